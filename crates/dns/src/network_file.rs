@@ -1,17 +1,17 @@
-//! Parses and prints the file with the DNS names of a network's containers. It has the format of aardvark-dns, the DNS
-//! server that cnm 0.1.0-beta uses.
+//! Parses and prints a network's file, from which the resolver learns the DNS names of the network's containers. The
+//! format comes from aardvark-dns, the DNS server that cnm 0.1.0-beta uses.
 //!
-//! The first line is `GATEWAYS UPSTREAM_SERVERS`. The resolver also listens on the gateways. The upstream servers are
-//! optional, and replace the host's DNS servers. Each other line is a container: `ID IPV4 IPV6 NAMES`. Commas separate
-//! the values of a field.
+//! The first line is `GATEWAYS UPSTREAM_SERVERS`. The gateways are the host's addresses in the network, and the
+//! resolver listens on them. The upstream servers are optional, and replace the host's DNS servers. Every further line
+//! is the entry of one container: `ID IPV4 IPV6 NAMES`. Commas separate the values within a field.
 //!
-//! In a local container's line, the last item of `NAMES` is not a DNS name. It is the *endpoint hash*: a hash of the
-//! container id and the interface name, by which DEL finds the line.
+//! In the line of a container on this host, the last item of `NAMES` is not a DNS name. It is the *endpoint hash*: a
+//! hash of the container id and the interface name, by which DEL finds the line.
 //!
-//! The `ID` of a container on another host is `@TUNNEL_ADDRESS/CONTAINER_ID`, optionally followed by `+` and the
-//! round-trip time to that host.
-//!
-//! For example, `@192.0.2.2/c1 10.1.0.3 fd00::3 web,www` is the container `c1` on the host 192.0.2.2, with two names.
+//! Containers on other hosts of an overlay have lines of the same format, but those lines are normally stored in
+//! separate files, one per host. Their `ID` is `@TUNNEL_ADDRESS/CONTAINER_ID`, optionally followed by `+` and the
+//! round-trip time to the host. For example, `@192.0.2.2/c1 10.1.0.3 fd00::3 web,www` is the container `c1` on the host
+//! 192.0.2.2, with two names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
@@ -118,10 +118,10 @@ pub struct NetworkFile {
     pub upstream_servers: Vec<IpAddr>,
     /// The lines of containers on this host.
     local: Vec<String>,
-    /// The lines of containers on other hosts.
+    /// Copies of the lines of containers on other hosts. Normally empty, because each other host has a separate file.
     ///
-    /// COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, reads only the network's file. While aardvark-dns
-    /// runs, cnm copies these lines here from their usual place, a separate file for each host.
+    /// COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, does not read the separate files. So while
+    /// aardvark-dns runs, cnm copies their lines into the network's file.
     pub(crate) remote: Vec<String>,
 }
 
@@ -152,14 +152,14 @@ impl NetworkFile {
         let Some(address) = words.next().and_then(|word| word.parse().ok()) else { return };
         let names: Vec<&str> = words.filter(|name| is_domain_name(name)).chain([IMPORTED_ID]).collect();
         let line = line(IMPORTED_ID, &[address], &names);
-        // The last item of `names` is always the placeholder `IMPORTED_ID`, so a single item means that no name is
-        // valid.
+        // Skip a container without a valid name. In that case, `names` holds only the appended `IMPORTED_ID`.
         if names.len() > 1 && !self.local.contains(&line) {
             self.local.push(line);
         }
     }
 
-    /// Adds an attachment's entry, and replaces its previous entry.
+    /// Adds an attachment's line, or replaces it if it exists. Also stores the gateways and upstream servers that
+    /// `entry` specifies.
     pub(crate) fn set(&mut self, entry: &DnsEntry) {
         self.remove(&entry.owner, &entry.addresses);
         self.gateways.extend(&entry.servers);
@@ -179,7 +179,8 @@ impl NetworkFile {
         }
     }
 
-    /// Whether the file has the entry's addresses, names, gateways and upstream servers.
+    /// Whether the file has everything that `entry` specifies: the container's addresses and names, and the network's
+    /// gateways and upstream servers.
     pub(crate) fn contains(&self, entry: &DnsEntry) -> bool {
         let expected = local_line(entry);
         let hash = entry.owner.tag().endpoint;
@@ -198,8 +199,10 @@ impl NetworkFile {
         self.local.iter().any(|line| endpoint_hash(line) == hash)
     }
 
-    /// Removes an attachment's line. A line that was imported from podman's own `dnsname` plugin names no attachment,
-    /// so it is found by the container's `addresses`.
+    /// Removes the line of the attachment `owner`.
+    ///
+    /// Lines that were imported from podman's own `dnsname` plugin do not say which attachment they belong to. Such a
+    /// line is removed if it has one of the container's `addresses`.
     pub(crate) fn remove(&mut self, owner: &Owner, addresses: &[IpAddr]) {
         let hash = owner.tag().endpoint;
         let has_address = |line: &str| {
@@ -245,7 +248,8 @@ impl fmt::Display for NetworkFile {
     }
 }
 
-/// Returns the hash of the container id and the interface name, which a local container's line has as its last name.
+/// Returns the last item of a line. For a local container, that item is the hash of the container id and the interface
+/// name.
 fn endpoint_hash(line: &str) -> &str {
     line.rsplit([',', ' ']).next().unwrap_or_default()
 }

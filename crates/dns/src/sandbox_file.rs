@@ -1,5 +1,10 @@
-//! Parses and prints a sandbox file, from which the resolver learns an attachment's network namespace. The first line
-//! is `INODE NETWORK PATH`. The lines `cookie NUMBER` and `own-resolver` may follow.
+//! Parses and prints the *sandbox files*, from which the resolver learns the network namespaces (sandboxes) of
+//! containers. The resolver opens its DNS sockets inside these namespaces. Each attachment has one file, with up to
+//! three lines:
+//!
+//! - `INODE NETWORK PATH`: the namespace's inode, the network, and the namespace's path.
+//! - `cookie NUMBER`, optional: the kernel's unique id of the namespace.
+//! - `own-resolver`, optional: the runtime runs its own DNS server in the namespace, as Docker does.
 
 use std::fmt;
 use std::fs;
@@ -47,9 +52,13 @@ impl SandboxFile {
         Some(Self { path: path.to_owned(), inode, cookie, network: network.to_owned(), has_own_resolver })
     }
 
-    /// Whether two attachments have the same network namespace. Equal inodes are no proof, because the kernel reuses
-    /// the inodes of deleted namespaces. So this also compares the cookies (`SO_NETNS_COOKIE`), which are never reused.
-    /// If a cookie is unknown, the two paths must be equal, or both lead to the inode.
+    /// Whether two sandbox files refer to the same network namespace.
+    ///
+    /// The inodes must be equal. That alone is no proof, because the kernel reuses the inodes of deleted namespaces. So
+    /// the cookies (`SO_NETNS_COOKIE`), which are never reused, must be equal, too.
+    ///
+    /// If either cookie is unknown, the paths decide instead. They must be the same path, or both must still lead to a
+    /// namespace with this inode.
     #[must_use]
     pub fn has_same_netns(&self, other: &Self) -> bool {
         self.inode == other.inode
@@ -65,7 +74,7 @@ impl SandboxFile {
         self.cookie.zip(cookie).is_some_and(|(saved, other)| saved != other)
     }
 
-    /// Whether `path` leads to a namespace with the saved inode.
+    /// Whether `path` leads to this file's network namespace, judging by the inode.
     #[must_use]
     pub fn is_at(&self, path: &str) -> bool {
         fs::metadata(path).is_ok_and(|data| data.ino() == self.inode)

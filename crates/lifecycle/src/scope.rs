@@ -1,11 +1,12 @@
-//! Selects how much of a container's networking CHECK compares and REPAIR restores.
+//! Selects how much of a container's networking CHECK compares and REPAIR restores. REPAIR is cnm's addition to the CNI
+//! commands, and is called by `cnm repair`.
 //!
 //! The default is everything: the objects on the host, and in the container's network namespace (the *sandbox*).
 //! `cnm repair --watch` examines only the host, and Nomad gets a reduced CHECK.
 
 use model::{Intent, Netns, Resource};
 
-/// What CHECK compares, and REPAIR restores.
+/// The part of a container's networking that CHECK examines, or that `cnm repair` restores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     /// The host and the sandbox.
@@ -21,7 +22,7 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// Removes the resources that are outside of the scope.
+    /// Removes the items that are outside of this scope from the list `resources`.
     pub(crate) fn retain_covered(self, resources: &mut Vec<Resource>) {
         resources.retain(|resource| match self {
             Self::All => true,
@@ -32,6 +33,7 @@ impl Scope {
     }
 }
 
+/// Whether a resource counts as part of the container's network namespace, and so is skipped by [`Scope::Host`].
 fn is_in_sandbox(resource: &Resource) -> bool {
     match resource {
         Resource::Address { netns, .. } | Resource::Up { netns, .. } | Resource::Route { netns, .. } => {
@@ -52,8 +54,8 @@ fn is_in_sandbox(resource: &Resource) -> bool {
         | Resource::BridgeEntries(_)
         | Resource::Firewall(_)
         | Resource::Shaping(_) => false,
-        // Let `Scope::Host` restore these resources, although their nftables tables are in the sandbox. A container
-        // deletes these tables only by accident, with `nft flush ruleset`.
+        // These resources have nftables tables in the sandbox, but count as host resources so that `Scope::Host`
+        // restores them. A container deletes these tables only by accident, with `nft flush ruleset`.
         Resource::Dns(_) | Resource::IngressTarget(_) => false,
     }
 }

@@ -1,5 +1,7 @@
-//! Finds and deletes the stale host links of networks whose configuration was deleted. Without a configuration, no
-//! plugin's DEL or GC can be called for them.
+//! Finds and deletes the host links, such as the bridge, of a network that no container on this host uses.
+//!
+//! The functions need only the network's name. So they also work after the network's configuration was deleted, when no
+//! plugin's DEL or GC can be called any more.
 
 use cni::Error;
 use model::{
@@ -10,14 +12,16 @@ use crate::deletion::delete_links;
 use crate::network::created_for;
 use crate::resources::routing::{rule, unreachable};
 
-/// Returns the networks for which links of the host were created. A network is listed once for each link.
+/// Returns the names of the networks for which cnm has created a host link, such as a bridge. A network with several
+/// links is listed several times.
 pub fn networks_with_links(kernel: &mut dyn Kernel) -> Result<Vec<String>, Error> {
     let links = kernel.links(Netns::Host, ALL_LINKS)?;
     Ok(links.iter().filter_map(|link| Owner::network_of_alias(&link.alias)).map(str::to_owned).collect())
 }
 
-/// Returns the links of the host that were created for a network. Empty if the network has an endpoint on this host, or
-/// if something else uses one of the links.
+/// Returns the host links that cnm has created for `network`, such as its bridge, provided that all of them are unused.
+/// The list is empty if a container on this host is connected to the network, or if anything else uses one of the
+/// links.
 pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>, Error> {
     let created = kernel.select_links(&created_for(network))?;
     if created.is_empty() {
@@ -25,9 +29,12 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
     }
 
     let is_created = |index: u32| created.iter().any(|link| link.index == index);
-    // cnm labels a network's endpoints with a link group (`ip link show group N`), derived from the network's name.
+    // cnm puts the links of a network's containers into a link group (`ip link show group N`), whose number is derived
+    // from the network's name.
     let group = network_group(network);
 
+    // The network is in use if any link outside of `created` belongs to a container of the network, or has one of the
+    // `created` links as its parent or master.
     let uses_on_host = |link: &Link| {
         !is_created(link.index) && (link.group == group || is_stacked_on(link, &created) || is_created(link.master))
     };
@@ -45,11 +52,12 @@ fn is_stacked_on(link: &Link, parents: &[Link]) -> bool {
         && parents.iter().any(|parent| parent.index == link.parent)
 }
 
-/// Whether a link in another namespace is a container's interface, such as a macvlan, in the network with this link
-/// group.
+/// Whether `link`, which is in a namespace other than the host's, is the interface of one of the network's containers,
+/// such as a macvlan. `group` is the link group with which cnm labels the network's links.
 ///
-/// cnm gives veths, bridges, VXLAN and ifb devices a group only on the host. In another namespace, they belong to a
-/// second cnm, which runs in a container and has a network of the same name.
+/// Veths, bridges, VXLAN and ifb devices do not count, because cnm puts them into the group only on the host. If such a
+/// link has the group in another namespace, it belongs to a second cnm, which runs inside a container and has a network
+/// of the same name.
 fn is_container_interface(link: &Link, group: u32) -> bool {
     link.group == group
         && !matches!(link.kind, LinkKind::Veth | LinkKind::Bridge { .. } | LinkKind::Vxlan(_) | LinkKind::Ifb)
@@ -58,8 +66,8 @@ fn is_container_interface(link: &Link, group: u32) -> bool {
 /// Deletes and returns the links that [`unused_links`] lists. Also deletes the network's shared firewall rules, policy
 /// routing rules and `unreachable` routes, and removes the network's subnets from their firewalld zone.
 pub fn delete_unused_links(kernel: &mut dyn LockableKernel, network: &str) -> Result<Vec<Link>, Error> {
-    // Take the host lock, so that a network does not look unused during an ADD. An overlay's or macvlan's ADD holds the
-    // lock until its endpoint's link exists.
+    // In the middle of an ADD, a network looks unused if the container's link does not exist yet. So take the host-wide
+    // lock, which the ADD of an overlay or macvlan holds until it has created that link.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let links = delete_under_lock(lock.kernel(), network)?;
     drop(lock);
@@ -71,7 +79,8 @@ pub fn delete_unused_links(kernel: &mut dyn LockableKernel, network: &str) -> Re
 fn delete_under_lock(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>, Error> {
     let links = unused_links(kernel, network)?;
     if !links.is_empty() {
-        // Some networks, such as ingress overlays, still have their shared firewall rules after the last DEL.
+        // The firewall rules that a network's containers share are usually removed by the last DEL. But some networks
+        // keep them, for example overlays with a routing mesh (`ingress`).
         kernel.firewall().remove_shared(network)?;
         rule::delete_all(kernel, network)?;
         unreachable::delete_all(kernel, network)?;

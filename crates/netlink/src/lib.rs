@@ -1,8 +1,10 @@
 //! Netlink sockets, and encoding and decoding of netlink messages (RFC 3549, `linux/netlink.h`).
 //!
-//! `linux` uses this crate for rtnetlink, `netfilter` for nf_tables and connection tracking. To change something, begin
-//! a [`Batch`] with [`Netlink::batch`], add messages and attributes, and send it with [`Netlink::exchange`]. To read
-//! one object, use [`Netlink::ask`]; to list objects, [`Netlink::dump`].
+//! The crate `linux` uses these sockets for rtnetlink. The crate `netfilter` uses them for nf_tables and connection
+//! tracking.
+//!
+//! To change something, begin a [`Batch`] with [`Netlink::batch`], add messages and attributes, and send it with
+//! [`Netlink::exchange`]. Use [`Netlink::ask`] to read one object, and [`Netlink::dump`] to list objects.
 
 #![forbid(unsafe_code)]
 

@@ -1,12 +1,16 @@
-//! The checks of `make check` that rustfmt and clippy do not have.
+//! Checks the project's sources and documents against the style rules that rustfmt and clippy do not cover.
+//! `make check` runs these checks.
 //!
-//! | module | finds |
+//! | module | reports |
 //! |---|---|
 //! | `cycles` | import cycles between the files of a crate |
 //! | `directories` | directories with too many modules |
-//! | `statements` | a `let` of several values, a hidden `if`, a `bool` literal as an argument |
+//! | `statements` | a `let` that sets several values at once |
+//! | `statements` | a condition that should be an `if`, as in `list.extend(condition.then(…))` |
+//! | `statements` | `true` or `false` as an argument, where an enum would be clearer |
 //! | `comments` | comment lines that are too long |
-//! | `words` | `that of` in comments and documents; the commit hashes of releases |
+//! | `words` | the phrase `that of` in comments and documents, where the noun should be repeated |
+//! | `words` | a release that is named by its commit hash instead of its version |
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,8 @@
 //! Sends the plugin's requests to `dhcp daemon`, which holds and renews the leases. Starts the daemon if it is not
 //! running.
+//!
+//! The daemon listens on a Unix socket. A request and its response are one line of JSON each. The daemon of the
+//! reference `dhcp` plugin may occupy the same socket, but speaks a different protocol; this module detects that case.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -46,6 +49,7 @@ impl DaemonClient<'_> {
         for _ in 0..MAX_ATTEMPTS {
             let stream = self.connect().map_err(failed)?;
             match socket::ask(&stream, &line, Framing::Line, RESPONSE_TIMEOUT) {
+                // The daemon has closed the connection without a response, so try again.
                 Ok(response) if response.is_empty() => {}
                 // Only the reference plugin's daemon speaks HTTP on this socket.
                 Ok(response) if response.starts_with("HTTP/") => {

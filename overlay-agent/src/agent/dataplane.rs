@@ -1,5 +1,11 @@
-//! Synchronises this host with the cluster: advertises the local containers with their names and ports, and writes the
-//! remote containers to the kernel and the container DNS.
+//! Synchronises this host with the cluster, in both directions:
+//!
+//! - It reads this host's containers, with their DNS names and published ports, and advertises them to the other hosts.
+//! - It makes the containers of other hosts (*remote* containers) reachable from this host: it writes their FDB and
+//!   neighbour entries to the kernel, and their names to the container DNS.
+//!
+//! It also updates the routing mesh (*ingress*). In an overlay with `ingress`, every host accepts connections to a
+//! published port, and load-balances them over the containers of all hosts.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,11 +20,13 @@ use crate::names::{self, NameFiles, RoundTrips};
 use crate::networks::{EndpointChanges, LocalNetworks};
 use crate::notifications::Received;
 
-/// How much [`Dataplane::update`] reads and writes.
+/// Selects whether [`Dataplane::update`] processes only recent changes, or all containers.
 pub(super) enum UpdateScope<'a> {
-    /// Only what these netlink notifications report. If they concern more than local containers, the update is full.
+    /// Process only the changes in these netlink notifications. If anything other than this host's containers has
+    /// changed, fall back to a full update.
     Notified(&'a Received),
-    /// The entries of all local and remote containers.
+    /// Read all local containers from the kernel, and update the FDB entries, neighbour entries and DNS names of all
+    /// remote containers.
     Full,
 }
 
@@ -33,8 +41,8 @@ pub(super) struct Dataplane {
     pub(super) round_trips: RoundTrips,
     /// One error message for each change that has failed since the last full update.
     pub(super) failures: BTreeSet<String>,
-    /// Whether writing the ingress rules is postponed, because the agent has just started and is still waiting for
-    /// other hosts' containers.
+    /// Whether writing the rules of the routing mesh is postponed, because the agent has just started and has not yet
+    /// learned the containers of all other hosts.
     is_ingress_deferred: bool,
 }
 
@@ -51,8 +59,8 @@ impl Dataplane {
         }
     }
 
-    /// Advertises the changes of this host's containers. Also rewrites the entries for remote containers, if `scope`
-    /// requires it.
+    /// Reads this host's containers with their DNS names and published ports, and advertises any change to the cluster.
+    /// A full update also writes the FDB entries, neighbour entries and DNS names of all remote containers.
     pub(super) async fn update(&mut self, scope: UpdateScope<'_>, cluster: &mut Cluster) -> anyhow::Result<()> {
         let after_local_change = match scope {
             UpdateScope::Notified(received) => self.kernel.update_local(received, cluster.remote())?,
@@ -86,14 +94,16 @@ impl Dataplane {
         Ok(())
     }
 
-    /// Stops new ingress connections to the container whose host-side veths are `links`. Returns the networks in which
-    /// the container has ingress ports.
+    /// Stops the routing mesh from sending new connections to a local container. `links` are the container's host-side
+    /// veths. Returns the networks in which the routing mesh publishes ports of the container.
     pub(super) fn drain(&mut self, links: &[String]) -> Result<BTreeSet<String>, KernelError> {
         self.ingress.drain(links, &self.local, &self.kernel)
     }
 
-    /// Keeps the open ingress connections to the unreachable host whose agent has the address `agent`, so that they
-    /// continue if the host returns soon. Call this before the cluster forgets the host.
+    /// Preserves the routing mesh's open connections to containers on an unreachable host, so that they can resume if
+    /// the host returns soon. `agent` is the address of that host's agent.
+    ///
+    /// Call this before the unreachable host is removed from `cluster`, while the host's containers are still known.
     pub(super) fn keep_connections(&mut self, agent: SocketAddr, cluster: &Cluster) {
         let Some(host) = cluster.members().others().find(|host| host.address == agent) else { return };
         for vni in cluster.ingress_networks().into_keys() {
@@ -111,23 +121,27 @@ impl Dataplane {
         Ok(())
     }
 
-    /// Records the hosts whose full list of containers has arrived. Shortly after a restart, the agent deletes stale
-    /// kernel entries only for these hosts, because it cannot yet tell which entries of other hosts are stale.
+    /// Records which other hosts have sent their complete list of containers since the agent started.
     ///
-    /// Call this before each write to the kernel. Otherwise a host could send its list and leave without being
-    /// recorded, and its entries would stay for the rest of the start-up period.
+    /// During its start-up period, the agent deletes stale FDB and neighbour entries only for the recorded hosts. For
+    /// any other host, it cannot yet tell which entries are stale.
+    ///
+    /// Call this before each write to the kernel. Otherwise the agent could miss a host that sends its list and then
+    /// leaves the cluster. That host's entries would stay until the start-up period ends.
     fn note_complete_hosts(&mut self, cluster: &Cluster) {
         if self.kernel.is_starting() {
             self.kernel.add_complete_hosts(cluster.complete_hosts());
         }
     }
 
-    /// Updates the kernel's entries and the DNS names for all remote containers. Returns the networks of this host.
+    /// Updates the FDB entries, neighbour entries and DNS names of all remote containers. Returns this host's networks,
+    /// as read from the kernel.
     fn write_all_remote(&mut self, cluster: &mut Cluster) -> Result<LocalNetworks, KernelError> {
         // Discard the pending changes of single endpoints, because this full update includes them.
         cluster.take_changes();
         self.note_complete_hosts(cluster);
-        // Tell `kernel` which networks this agent certainly manages, so that it may restore their firewall rules.
+        // Another control plane, such as FRR, may manage some of the host's overlays. But the overlays in `claims`
+        // certainly belong to this agent, so `self.kernel` may restore their VXLAN filter rules after a firewall flush.
         self.kernel.claimed_networks = cluster.claims().keys().copied().collect();
         let Update { networks, problems } = self.kernel.update(cluster.remote())?;
         self.failures = problems.into_iter().collect();
@@ -138,8 +152,8 @@ impl Dataplane {
         Ok(networks)
     }
 
-    /// Writes the entries and names of only the changed remote containers. With thousands of containers, a full update
-    /// takes a hundred times as long.
+    /// Updates the FDB entries, neighbour entries and DNS names of the remote containers in `changes`. With thousands
+    /// of containers, this is a hundred times as fast as a full update.
     pub(super) fn write_changed(&mut self, changes: &EndpointChanges, cluster: &Cluster) -> Result<(), KernelError> {
         self.note_complete_hosts(cluster);
         let mut failures = self.kernel.update_endpoints(changes, cluster.remote())?;
@@ -158,7 +172,10 @@ impl Dataplane {
         Ok(())
     }
 
-    /// Load-balances the ingress ports between all hosts' containers. Until all hosts are known, the old rules stay.
+    /// Writes the rules of the routing mesh, which load-balance each published port over the containers of all hosts.
+    ///
+    /// If the agent has just started and does not know all hosts yet, the write is postponed and the existing rules
+    /// stay.
     pub(super) fn write_ingress(&mut self, cluster: &Cluster) {
         self.is_ingress_deferred = !cluster.knows_all_hosts();
         if !self.is_ingress_deferred {
@@ -167,8 +184,8 @@ impl Dataplane {
         }
     }
 
-    /// Restores the firewall's check of VXLAN senders if the ruleset has changed. Also writes the ingress rules
-    /// if they were deferred at the agent's start.
+    /// Restores the firewall rules that accept VXLAN packets only from the overlay's hosts, if the ruleset has changed.
+    /// Also writes the rules of the routing mesh, if that was postponed at the agent's start.
     pub(super) fn restore_firewall(&mut self, cluster: &Cluster) {
         self.failures.extend(self.kernel.restore_senders());
         if self.is_ingress_deferred {

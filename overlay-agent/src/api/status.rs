@@ -1,4 +1,5 @@
-//! Collects the state of the cluster for `cnm overlay` and the metrics.
+//! Builds the agent's status report: the cluster's hosts, this host's overlays with their containers, and the current
+//! problems. `cnm overlay` and the metrics show this report.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -54,11 +55,13 @@ fn endpoint_status(host: &str, (mac, endpoint): (&Mac, &networks::Endpoint)) -> 
     Endpoint { host: host.to_owned(), mac: mac.to_string(), endpoint: endpoint.clone() }
 }
 
-/// Returns the other hosts, with those that are down at the end. A host is in one of three states:
+/// Returns the status of the other hosts. Hosts that are down come last.
 ///
-/// - `alive`: its heartbeats arrive.
-/// - `down`: its heartbeats have stopped, and it ignores pings or has no valid cluster key.
-/// - Neither: its heartbeats have stopped, but it still answers pings.
+/// The flags `alive` and `down` distinguish three states:
+///
+/// - `alive` is set if the host's heartbeats arrive.
+/// - `down` is set if the heartbeats have stopped, and the host does not answer pings or has no valid cluster key.
+/// - Neither flag is set if the heartbeats have stopped, but the host still answers pings.
 fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
     let up = members.others().map(|member| Host {
         name: member.record.name.clone(),

@@ -1,7 +1,11 @@
-//! Decides whether a container may be connected to a network on this host.
+//! Decides whether a container may be connected to an overlay on this host.
 //!
-//! The plugin asks for this decision with an `AdmitRequest`. A claim is a host's reservation of host subnets: the
-//! ranges of an overlay's subnet from which only that host assigns addresses.
+//! The plugin asks for this decision with an `AdmitRequest`. The agent refuses if the network's settings, or a static
+//! address requested for the container, conflict with another host.
+//!
+//! For ADD, this host also needs a *host subnet*: a range of the overlay's subnet from which only this host assigns
+//! addresses. A host *claims* such a range by announcing it to the other hosts, and may use it a second later. While
+//! the agent waits for that, or for information from other hosts, the request is *pending*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,8 +26,9 @@ use crate::problem::{Problem, network_problem};
 
 /// How long the agent may delay its response to ADD. The plugin gives up after five seconds.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(4);
-/// The longest time that a heartbeat may travel while other hosts relay it. So a heartbeat that arrives this long after
-/// an ADD's request was sent after that request, and proves that its host was still alive.
+/// The longest time that a heartbeat takes to reach this host, if other hosts relay it.
+///
+/// If a heartbeat arrives more than `RELAY_TIME` after an ADD began, its sender must have been alive during that ADD.
 const RELAY_TIME: Duration = Duration::from_millis(1300);
 /// The maximum number of host names in an error message.
 const MAX_NAMES: usize = 8;
@@ -40,12 +45,13 @@ pub enum Admission {
 }
 
 impl Cluster {
-    /// Checks whether this host can take part in a network, and claims host subnets if `request.claim` is set, as it is
-    /// for ADD. `waited` is the age of the request.
+    /// Decides whether this host may use the network in `request`. If `request.claim` is set, as it is for ADD, also
+    /// reserves address ranges (host subnets) for this host's containers. `waited` is the age of the request.
     pub async fn admit(&mut self, request: &AdmitRequest, waited: Duration) -> Admission {
         if let Err(problem) = check_network(request, &self.members, &self.claims) {
             return Admission::Refused(problem);
         }
+        // ADD waits for the other hosts' endpoints, which show the addresses that are in use.
         if request.claim && !self.subscribe_before_add(request).await && waited < ADMISSION_TIMEOUT {
             return Admission::Pending;
         }
@@ -56,6 +62,7 @@ impl Cluster {
         if request.claim {
             let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
             match self.claims.claim(request, &usage, &self.members.competition()) {
+                // `true` means that this host's claim has changed.
                 Ok(true) => self.advertise_admitted(request.vni),
                 Ok(false) => {}
                 Err(exhausted) => return refuse_exhausted(request, &self.members, exhausted),
@@ -64,7 +71,8 @@ impl Cluster {
 
         let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
         let admission = decide(request, &self.members, &self.claims, &usage, waited);
-        // IPAM is about to assign a free address. Count that address as used until the container appears in the kernel.
+        // IPAM is about to assign one of the free addresses. Until the container appears in the kernel, count one more
+        // address as used.
         if request.claim && request.requested.is_empty() && matches!(admission, Admission::Accepted(Some(_))) {
             self.subscriptions.note_admission(request.vni);
         }
@@ -85,7 +93,8 @@ impl Cluster {
         self.subscriptions.networks.get(vni).is_none_or(|network| network.has_joined)
     }
 
-    /// Starts to claim host subnets before a network's first ADD, which would otherwise wait a second for the claim.
+    /// Reserves address ranges (host subnets) for this host ahead of a network's first ADD. A new range becomes usable
+    /// only after a second, and the ADD would otherwise have to wait for that.
     pub fn claim_in_advance(&mut self, request: &AdmitRequest) {
         let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
         // Ignore the error that no host subnet is free: the first ADD reports it.
@@ -94,8 +103,10 @@ impl Cluster {
         }
     }
 
-    /// Claims the host subnets of containers that were connected before this agent's first start. Returns whether it
-    /// has tried to claim any.
+    /// Reserves address ranges (host subnets) for this host if it has containers in the network, but no range yet. That
+    /// happens if the containers were connected before the agent first started.
+    ///
+    /// Returns whether a reservation was attempted.
     pub(crate) fn claim_for_containers(&mut self, request: &AdmitRequest) -> bool {
         let network = self.subscriptions.networks.get(&request.vni);
         let has_containers =
@@ -111,8 +122,14 @@ impl Cluster {
     }
 }
 
-/// Checks that no other host uses this host's tunnel address or configured address ranges. Unless the container is
-/// already connected, the network must also agree with the cluster's definition (`decision`).
+/// Checks the network in `request` for conflicts with other hosts. Fails in these cases:
+///
+/// - The network's settings differ from the settings that the cluster has stored for it. This is not checked if the
+///   container is already connected.
+/// - The network is new on this host, and its subnet contains another host's underlay address.
+/// - The network is new to the cluster, and another host uses its VNI under a different name.
+/// - Another host has the same tunnel address.
+/// - Another host assigns addresses from a range that this host's configuration sets explicitly (`--ip-range`).
 fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> Result<(), Problem> {
     let AdmitRequest { vni, definition, local, .. } = request;
     let decision = members.decide(&definition.name);
@@ -127,12 +144,14 @@ fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> 
         return Err(problem);
     }
 
+    // The configuration may set this host's address ranges explicitly. `configured` lists all such ranges, and
+    // `unclaimed` lists the ones that this host has not reserved yet.
     let configured = request.fixed_subnets();
     let unclaimed = configured.iter().filter(|net| claims.get(*vni).is_none_or(|own| !own.subnets.contains_key(net)));
     for (host, network) in
         members.other_machines().filter_map(|host| Some((&host.record.name, host.networks.get(vni)?)))
     {
-        // The name is new to the cluster, but `host` already uses the VNI for a network with another name.
+        // The cluster has no network with the requested name, but `host` already uses the VNI for another network.
         if decision.definition.is_none() && network.definition.name != definition.name {
             let what =
                 format!("the name is {} on this host and {} on {host}", definition.name, network.definition.name);
@@ -141,7 +160,8 @@ fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> 
         if network.vtep == *local {
             return Err(duplicate_vtep_problem(*vni, &definition.name, host, *local));
         }
-        // If `host` has its gateway in one of the `unclaimed` subnets, both hosts would assign addresses from it.
+        // A host's gateway address lies in the range from which that host assigns addresses. So if a gateway of `host`
+        // is in a range that this host wants, both hosts would assign the same addresses.
         if let Some(subnet) = unclaimed.clone().find(|subnet| network.gateways.iter().any(|ip| subnet.contains(ip))) {
             return Err(duplicate_subnet_problem(request, host, *subnet));
         }
@@ -154,7 +174,7 @@ fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> 
     Ok(())
 }
 
-/// Returns the problem that this host and another host assign addresses from the same range.
+/// Builds the error for a range of addresses, `subnet`, that both this host and `host` use for their containers.
 fn duplicate_subnet_problem(request: &AdmitRequest, host: &str, subnet: IpNet) -> Problem {
     let what = format!("{host} assigns addresses from {subnet}, too");
     let advice = "if the configuration has a range of addresses (`--ip-range`), use a different range on each host; \
@@ -162,8 +182,11 @@ fn duplicate_subnet_problem(request: &AdmitRequest, host: &str, subnet: IpNet) -
     network_problem(request.vni, &request.definition.name, host, &what, advice)
 }
 
-/// Returns `None` unless an endpoint on another host has a requested static address. That host may have just failed, so
-/// the request is pending at first. A new heartbeat or the timeout leads to a refusal.
+/// Checks whether a static address in `request` is in use on another host. Returns `None` if there is no such conflict.
+///
+/// The other host may have failed a moment ago, in which case the address will soon be free. So the result is `Pending`
+/// at first. It becomes `Refused` when a new heartbeat proves that the host is alive, or when the request has waited
+/// for `ADMISSION_TIMEOUT`.
 fn find_address_conflict(request: &AdmitRequest, members: &Members, waited: Duration) -> Option<Admission> {
     for address in &request.requested {
         for host in members.other_machines() {
@@ -182,8 +205,10 @@ fn find_address_conflict(request: &AdmitRequest, members: &Members, waited: Dura
     None
 }
 
-/// Decides on the plugin's `request` after this host has claimed its host subnets. An ADD is pending until this host
-/// has a usable host subnet with a free address.
+/// Makes the final decision on a `request` that has no conflict with other hosts.
+///
+/// An ADD is accepted once this host has an address range (host subnet) with a free address. A newly reserved range is
+/// not usable at once, so the ADD may be pending for a while.
 fn decide(
     request: &AdmitRequest,
     members: &Members,
@@ -195,7 +220,7 @@ fn decide(
         // The plugin sets `claim` only to connect a container. Other requests need no free address.
         subnets if !request.claim => Admission::Accepted(subnets),
         Some(subnets) if claims.has_free_address(request.vni, usage) => Admission::Accepted(Some(subnets)),
-        // Without `host_prefixes`, the agent chooses no address range for this host, so there is nothing to wait for.
+        // The request lists no subnet to divide between the hosts, so there is no range to wait for.
         _ if request.host_prefixes.is_empty() => Admission::Accepted(None),
         _ if waited < ADMISSION_TIMEOUT => Admission::Pending,
         _ => {
@@ -206,7 +231,8 @@ fn decide(
     }
 }
 
-/// Refuses a request because no host subnet is free, and names the hosts that are down but still hold host subnets.
+/// Refuses a request because other hosts have reserved all ranges (host subnets) of the overlay's subnet. If some of
+/// those hosts are down, the error names them, because removing them would free their ranges.
 fn refuse_exhausted(request: &AdmitRequest, members: &Members, Exhausted(subnet): Exhausted) -> Admission {
     let mut what = format!("other hosts have taken all host subnets of {subnet}");
     let mut advice = "create the network with a larger subnet and smaller host subnets on all hosts: \

@@ -1,10 +1,15 @@
-//! Assigns an ingress address to each remote container with published ports.
+//! Assigns the *ingress addresses* of the routing mesh.
 //!
-//! An ingress address is an alias of a remote container, from a range that only this host uses. This host DNATs
-//! connections to the alias. Replies come from the alias, so the container's host can route them here without SNAT.
+//! In the routing mesh, this host accepts a connection to a published port, and may forward it to a container on
+//! another host (a *remote* container). The replies must return through this host. SNAT would ensure that, but would
+//! hide the client's address.
 //!
-//! Each assignment is stored as a kernel route from the ingress address to the container. A restarted agent reads these
-//! routes and keeps the assignments, so open connections survive.
+//! So this host gives each remote container with published ports a virtual IP address, its ingress address, and DNATs
+//! the connections to that address. The address comes from a range that only this host uses. Replies have the ingress
+//! address as their source, so the container's host sees from the range that they must go back to this host.
+//!
+//! Each assignment is stored in the kernel, as a route that leads from the ingress address to the container. A
+//! restarted agent reads these routes and keeps the assignments, so open connections survive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -16,17 +21,20 @@ use crate::networks::{IngressNetworks, Vni};
 /// A container's own address in a network.
 pub(super) type ContainerAddress = (Vni, IpAddr);
 
-/// Assigns an ingress address to each remote container in `targets`, keeping the `existing` assignments.
+/// Assigns an ingress address to each remote container in `targets`. An ingress address is a virtual IP address that
+/// this host uses as the DNAT target for the container. Containers keep their `existing` assignments.
 ///
-/// `subnets` has each network's range of such addresses. A container gets no address if that range is full.
+/// `subnets` has, for each network, the range from which this host takes ingress addresses. If the range is full, a
+/// container gets no address.
 pub(super) fn assign(
     existing: &BTreeMap<ContainerAddress, IpAddr>,
     targets: &BTreeSet<ContainerAddress>,
     subnets: &IngressNetworks,
 ) -> BTreeMap<ContainerAddress, IpAddr> {
-    // Different networks can give this host overlapping ranges, but their routes share one routing table. So track the
-    // used addresses across all networks.
+    // The ranges of two networks can overlap, but the routes to all ingress addresses are in one routing table. So an
+    // address must be unique across all networks.
     let mut used: BTreeSet<IpAddr> = existing.values().copied().collect();
+    // For each network and IP family, the offset in the range at which the search for a free address continues.
     let mut next: BTreeMap<(Vni, Family), u32> = BTreeMap::new();
     let mut assigned = BTreeMap::new();
 
@@ -38,7 +46,8 @@ pub(super) fn assign(
             continue;
         }
 
-        // Search the IPv4 range even for IPv6: an IPv6 ingress address is a fixed prefix plus an IPv4 ingress address.
+        // Find a free address. `subnet` is an IPv4 range, but serves both IP families: for an IPv6 container address,
+        // `ingress_address` puts a fixed IPv6 prefix before the IPv4 address.
         let number = next.entry((*vni, family)).or_insert(1);
         let count = 1_u32 << (32 - u32::from(subnet.prefix_len()));
         while *number < count {

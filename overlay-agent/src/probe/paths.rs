@@ -1,11 +1,13 @@
 //! Measures the paths to the other hosts of each overlay: whether packets arrive, how fast, and how large they may be.
 //!
-//! A router on the way may drop or fragment large packets. Small packets still arrive, so without this check the fault
-//! looks like a problem of the application. And heartbeats of a host may arrive although its tunnel address is wrong,
-//! or a firewall drops VXLAN packets.
+//! This finds two kinds of fault that the agents' heartbeats do not reveal:
 //!
-//! Checking a working path takes one ping to the other host's gateway. That ping travels inside the overlay, so it
-//! needs only the VXLAN port, and no ICMP on the underlay.
+//! - A router on the way drops or fragments large packets. Small packets still arrive, so the fault looks like a
+//!   problem of the application.
+//! - No VXLAN packets arrive, because the host's tunnel address is wrong or a firewall drops them.
+//!
+//! A host's own address in an overlay is called its *gateway*. Checking a working path takes one ping to the other
+//! host's gateway. That ping travels inside the overlay, so it needs only the VXLAN port, and no ICMP on the underlay.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -65,6 +67,7 @@ enum Scope {
     RoundTripAndMtu,
 }
 
+/// The result of measuring a path once.
 #[derive(Debug, Clone, Copy, Default)]
 struct Measurement {
     fault: Option<Fault>,
@@ -84,8 +87,9 @@ struct PathState {
     /// Whether the previous measurement had the same fault.
     is_repeated: bool,
     round_trips: VecDeque<Duration>,
-    /// The times of the next ping and of the next MTU measurement. `None` means at once.
+    /// When the next ping is due. `None` means at once.
     ping_due: Option<Instant>,
+    /// When the next MTU measurement is due. `None` means together with the next ping.
     mtu_due: Option<Instant>,
 }
 
@@ -107,9 +111,10 @@ impl Paths {
             let own_gateways: BTreeSet<IpAddr> = network.gateways().collect();
             for host in members.others() {
                 let Some(record) = host.networks.get(&vni) else { continue };
-                // To ping the other host's gateway, this host needs FDB entries for that host (`has_fdb`). It also
-                // needs its own gateway address, which must be in the same IP family and differ from the pinged
-                // address.
+                // Ping the other host at its address in the overlay (its gateway), if these conditions hold:
+                // - This host has FDB entries for the other host.
+                // - This host has an address of the same IP family in the overlay.
+                // - The two hosts do not share the gateway address.
                 let has_fdb = cluster.remote().get(&vni).is_some_and(|remote| remote.vteps.contains(&record.vtep));
                 let gateway = record.gateways.first().copied().filter(|gateway| {
                     let has_family = own_gateways.iter().any(|address| address.is_ipv4() == gateway.is_ipv4());
@@ -127,6 +132,7 @@ impl Paths {
         }
     }
 
+    /// Starts the measurements that are due, in the background. [`Paths::changed`] collects their results.
     pub(crate) fn measure_due(&mut self, sockets: &Arc<dyn ProbeSockets>) {
         let now = Instant::now();
         for (&path, state) in
@@ -209,8 +215,9 @@ impl PathState {
             self.mtu_due = Some(now + if fault.is_some() { SMALL_MTU_INTERVAL } else { MTU_INTERVAL });
         }
 
-        // A successful small ping says nothing about the MTU, so it must not clear an MTU fault. If `mtu_due` is
-        // `None`, the path is new or has failed, and so has no MTU fault to keep.
+        // Overwrite the stored fault, unless it may be an MTU fault and only a small ping has succeeded: such a ping
+        // says nothing about the MTU. If `mtu_due` is `None`, the stored fault cannot be an MTU fault, because the MTU
+        // has not been measured since the path was created or last failed.
         if has_failed || has_mtu || self.mtu_due.is_none() {
             self.is_repeated = self.fault == fault;
             self.fault = fault;
@@ -222,7 +229,8 @@ impl PathState {
         }
     }
 
-    /// Returns the fault to report. Too small an MTU is reported at once, lost pings only if two measurements agree.
+    /// Returns the fault to report. An MTU that is too small is reported at once. Lost pings are reported only after
+    /// two consecutive measurements have found the same fault.
     fn confirmed_fault(&self) -> Option<Fault> {
         self.fault.filter(|fault| self.is_repeated || matches!(fault, Fault::Mtu(_)))
     }
@@ -240,11 +248,13 @@ async fn measure(
     let mut pinger = Pinger::open(sockets, gateway.unwrap_or(vtep.into()), timeout)?;
     let Some(mut round_trip) = pinger.echo(ping::SMALLEST_SIZE).await else {
         let fault = match gateway {
+            // The ping inside the overlay was lost. If the host answers on the underlay, only VXLAN packets are
+            // dropped.
             Some(_) if Pinger::open(sockets, vtep.into(), timeout)?.echo(ping::SMALLEST_SIZE).await.is_some() => {
                 Some(Fault::VxlanIsDropped)
             }
-            // The ping is lost, but heartbeats arrive from the same address. So the path works, and a firewall only
-            // drops ICMP, which is not a fault.
+            // The ping went to the host's tunnel address. The host's heartbeats still arrive from that address, so the
+            // path works. A firewall merely drops ICMP, which is not a fault.
             None if vtep == agent.ip() => None,
             Some(_) | None => Some(Fault::Unreachable),
         };

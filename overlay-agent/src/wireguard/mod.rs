@@ -1,8 +1,8 @@
 //! Encrypts the traffic of containers between hosts with WireGuard.
 //!
-//! [`Tunnels`] creates the device `cnmwg`, which has an address of its own, and a peer for each other host. The VXLAN
-//! devices of encrypted networks use this address. The hosts learn the public keys of each other from the replicated
-//! state of the cluster, so the administrator only has to distribute the cluster's key.
+//! [`Tunnels`] creates the WireGuard device `cnmwg`, with one peer for each other host. The device has its own IP
+//! address. Encrypted overlays use that address as their VXLAN tunnel address, so their packets pass through WireGuard.
+//! The hosts learn each other's public keys by gossip, so the administrator only has to distribute the cluster's key.
 //!
 //! The device is never deleted, because the kernel would delete the VXLAN devices on it, too. The private key is stored
 //! only in the device, and in no file.
@@ -45,9 +45,12 @@ impl Tunnels {
         Ok(Self { id, device, planner: Planner::default(), started: Instant::now() })
     }
 
-    /// Restores the device's settings, and makes its peers match `hosts`. Returns the WireGuard settings that this host
-    /// must advertise. `is_seed` says whether other hosts contact this host to join the cluster; such a host also
-    /// advertises the public endpoints that it sees for hosts behind NAT.
+    /// Makes the peers of the WireGuard device match `hosts`. Also restores the device and its settings, in case
+    /// another program has deleted them. Returns what the other hosts need to know to reach this host, such as its
+    /// public key.
+    ///
+    /// `is_seed` says whether other hosts contact this host to join the cluster. If so, the result also lists the
+    /// public endpoints at which this host sees the hosts that are behind NAT.
     pub(crate) fn update(
         &mut self,
         hosts: &[TunnelHost],

@@ -69,6 +69,7 @@ fn parse_limit(node: &Node<'_>, [rate_key, burst_key]: [&str; 2]) -> Result<Opti
         (_, 1..8) => return Err(node.invalid_value(burst_key, "less than one byte: expected at least 8 bits")),
         _ => {}
     }
+    // The burst is stored in bytes, and must be less than `u32::MAX`.
     let bytes = u32::try_from(burst / 8).ok().filter(|bytes| *bytes != u32::MAX);
     let burst = bytes.ok_or_else(|| node.invalid_value(burst_key, "burst cannot be more than 4GB"))?;
     let limit = RateLimit { rate: rate / 8, burst };

@@ -1,10 +1,9 @@
 //! The CNI plugin `firewall`: accepts the forwarded traffic of a container where firewall rules of other programs
 //! (Docker, kube-proxy) would drop it. With `ingressPolicy` it also isolates networks from each other.
 //!
-//! This crate parses the configuration. The crate `netfilter` creates the rules.
-//!
-//! `adjust` changes nothing itself: it describes what ADD must set up for `owner`, the container's interface in this
-//! network. `cleanups` lists what DEL and GC remove.
+//! This crate changes nothing on the host. It parses the configuration, and describes the rules, which the crate
+//! `netfilter` then creates. The method `adjust` returns what ADD must set up for one container, and the method
+//! `cleanups` returns what DEL and GC must remove.
 
 #![forbid(unsafe_code)]
 
@@ -45,8 +44,8 @@ Keys:
     fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
         let attachment = AttachedContainer::parse(&previous, owner, self.ingress, host)?;
         let mut endpoint = Vec::new();
-        // `shares_rules` implies that one of cnm's own plugins has attached the container to a shared device, such as a
-        // bridge. So the name of the container's bridge port is known.
+        // `shares_rules` is set only if one of cnm's own plugins has attached the container to a bridge or a similar
+        // shared device. Only then is the container's bridge port known to have the name `owner.host_link()`.
         if attachment.shares_rules && self.ingress == Ingress::Isolated {
             // Isolate the bridge port, too. Firewall rules alone are not enough: they see packets between two ports of
             // a bridge only if `bridge-nf-call-iptables` is 1.

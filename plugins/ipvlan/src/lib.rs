@@ -1,10 +1,14 @@
 //! The network driver `ipvlan`: each container gets an interface with its own IP addresses and the MAC address of a
 //! parent interface, such as the host's `eth0`.
 //!
-//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
-//! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
-//! (`lease`). `owner` names the network, the container and the interface; the *sandbox* is the container's network
-//! namespace.
+//! This crate only describes kernel objects. The crate `lifecycle` creates, checks and deletes them. Three methods
+//! return the descriptions:
+//!
+//! - `network` describes the parent interface, which all containers share.
+//! - `endpoint` describes the ipvlan interface in the container's network namespace (the *sandbox*).
+//! - `join` describes that interface's addresses and routes. Its parameter `lease` is the IPAM plugin's result.
+//!
+//! The parameter `owner` holds the network name, the container id and the interface name.
 
 #![forbid(unsafe_code)]
 
@@ -108,7 +112,7 @@ reference plugin:
         let interface = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let lease = if lease.ips.is_empty() && self.ipam.is_none() { self.previous.clone() } else { lease };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..lease };
-        // All addresses belong to the result's only interface, which has the index 0.
+        // All addresses belong to the ipvlan interface, which has the index 0 in `result.interfaces`.
         assign_interface(&mut result, self.ipam.as_deref(), 0)?;
         Ok(Join { endpoint: announced_link_resources(&owner.ifname, &result), result, ..Join::default() })
     }

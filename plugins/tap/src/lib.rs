@@ -87,7 +87,8 @@ interface becomes its port), selinuxContext, ipam, dns";
         let resources = if self.ipam.is_some() {
             // All addresses belong to the tap, which has the index 0 in `result.interfaces`.
             assign_interface(&mut result, self.ipam.as_deref(), 0)?;
-            // Describe the addresses and routes, and let the kernel announce the addresses to the tap's neighbours.
+            // The tap gets the addresses and routes in `result`. The kernel announces the addresses to the tap's
+            // neighbours when the link comes up.
             announced_link_resources(link, &result)
         } else {
             vec![Resource::Up { netns: Netns::Sandbox, link: link.clone() }]

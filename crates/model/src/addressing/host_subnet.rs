@@ -5,8 +5,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-/// Returns the default prefix length of host subnets. An IPv4 subnet is divided into 256 host subnets and an IPv6
-/// subnet into 65,536, or into fewer if they would be smaller than a /28 or /124.
+/// Returns the default prefix length of the ranges (host subnets) into which an overlay's `subnet` is divided, one for
+/// each host.
+///
+/// The default yields 256 ranges for IPv4 and 65,536 for IPv6: for example, an IPv4 /16 is divided into /24s. A small
+/// subnet yields fewer ranges, because the prefix length is at most 28 for IPv4 and 124 for IPv6.
 #[must_use]
 pub fn default_host_prefix(subnet: IpNet) -> u8 {
     match subnet {
@@ -15,12 +18,11 @@ pub fn default_host_prefix(subnet: IpNet) -> u8 {
     }
 }
 
-/// Returns the host subnet that a host takes unless another host already has it.
+/// Returns a host's first choice for its own range (host subnet) of an overlay's `subnet`. `prefix` is the range's
+/// prefix length.
 ///
-/// The last bits of the host's address select it: with a `prefix` of 24, the host 192.0.2.7 gets 10.94.7.0/24 out of
-/// 10.94.0.0/16.
-///
-/// `prefix` is the prefix length of the host subnets.
+/// The last bits of the host's IP address are used as the number of the range. For example, if 10.94.0.0/16 is divided
+/// into /24s, the host 192.0.2.7 prefers 10.94.7.0/24.
 #[must_use]
 pub fn preferred_host_subnet(subnet: IpNet, prefix: u8, host: IpAddr) -> IpNet {
     nth_host_subnet(subnet, prefix, bits(host))

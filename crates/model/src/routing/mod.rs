@@ -1,4 +1,5 @@
-//! Routes and policy routing rules, on the host and in sandboxes.
+//! Types that describe addresses, routes and policy routing rules, on the host and in the network namespaces of
+//! containers (sandboxes).
 
 pub(crate) mod route;
 pub(crate) mod rule;

@@ -1,8 +1,14 @@
-//! Local copies of the other hosts' gossip states, and the times of their heartbeats.
+//! Keeps decoded copies (*replicas*) of what the other hosts advertise by gossip, and tracks their heartbeats.
 //!
-//! The gossip library chitchat keeps one state (a set of key-value pairs) per agent process. It tells a host's
-//! processes apart by a random number, the generation. A state is complete when all pairs of its latest update have
+//! The gossip library chitchat replicates *states*, which are sets of key-value pairs. Each agent process writes one
+//! state that describes its host and the host's networks. For each network, it writes a further state with the host's
+//! endpoints (containers). After an agent's restart, a random number, the *generation*, tells the new states from the
+//! old ones.
+//!
+//! An update of a state can arrive in several parts. The state is *complete* when all pairs of its latest update have
 //! arrived. Only complete states are copied, so the agent never acts on half an update.
+//!
+//! A *heartbeat* is an increase of a counter in a host's state. It arrives directly, or is relayed by other hosts.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -29,27 +35,31 @@ const STEADY_AFTER: Duration = Duration::from_secs(1);
 /// How long an agent's heartbeats can still arrive after it has exited, because other hosts relay them.
 const RELAYED_FOR: Duration = Duration::from_secs(3);
 
-/// The last complete state of each host, even if the host is unreachable.
+/// The latest consistent copy of what each other host has advertised, and the times of the host's heartbeats. A copy
+/// stays even if its host is unreachable.
 ///
-/// After a restart of an agent, the state of its old process is used until the new process has written everything. So
-/// its containers stay connected.
+/// When an agent restarts, the copy from its old process is used until the new process has advertised its complete
+/// state. So the containers on that host stay reachable during the restart.
 pub(in crate::cluster) struct Replicas {
     hosts: BTreeMap<SocketAddr, Replica>,
     histories: HashMap<SocketAddr, HeartbeatHistory>,
-    /// Whether a complete gossip state has arrived from every live agent that has written one. False while this host
-    /// knows no other agent.
+    /// Whether the gossip state of every live agent has fully arrived. Agents that are still joining do not count,
+    /// because they have not written their state yet. False while this host knows no other agent.
     pub(in crate::cluster) has_all_states: bool,
     clock: Clock,
 }
 
+/// The decoded copy of one host's gossip state.
 struct Replica {
     host: Member,
+    /// The version of the gossip state from which `host` was decoded.
     source: StateVersion,
     /// For each network, the version of the gossip state from which the host's endpoints were last copied.
     endpoints: BTreeMap<Vni, StateVersion>,
 }
 
-/// Identifies the gossip state from which a copy was made: the agent process (`generation`) and its state's version.
+/// Identifies one version of a host's gossip state. Version numbers start anew when the host's agent restarts, so they
+/// are only meaningful together with the `generation`, a random number that changes with each restart.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct StateVersion {
     generation: u64,
@@ -73,7 +83,7 @@ impl Clock {
     }
 }
 
-/// When heartbeats of a host have arrived, directly or relayed. The times are readings of `Clock`.
+/// The arrival times of one host's heartbeats, whether direct or relayed. The times are readings of `Clock`.
 #[derive(Default)]
 struct HeartbeatHistory {
     last_heartbeat: Duration,
@@ -86,6 +96,7 @@ struct HeartbeatHistory {
     forgotten: bool,
 }
 
+/// The latest heartbeat of one agent process: the counter's value, and its arrival time as a reading of `Clock`.
 #[derive(Default)]
 struct Heartbeat {
     number: u64,
@@ -111,7 +122,10 @@ impl Replicas {
         self.hosts.values().map(|replica| &replica.host)
     }
 
-    /// Returns the live hosts other than `this`. They include a running clone of `this`, which has the same host id.
+    /// Returns the live hosts, except the local host `this`.
+    ///
+    /// Another machine can have the same host id as `this`, for example a cloned virtual machine. It is included once
+    /// its heartbeats prove that it is running.
     pub(in crate::cluster) fn live_hosts(&self, this: &Member) -> impl Iterator<Item = &Member> + use<'_> {
         let address = this.address;
         let id = this.record.id;
@@ -144,18 +158,19 @@ impl Replicas {
         self.clock.now
     }
 
-    /// Whether an agent is really running at `address`. Other hosts relay an exited agent's heartbeats for up to
-    /// [`RELAYED_FOR`], so heartbeats must have been arriving for at least that long.
+    /// Whether heartbeats from `address` have kept arriving for at least [`RELAYED_FOR`]. That proves that an agent is
+    /// running there, because other hosts relay the heartbeats of an exited agent only for that long.
     ///
-    /// This matters if the heartbeats have this host's id: they come either from a running clone of this host, or from
-    /// this host before its address changed.
+    /// The proof is needed for heartbeats that carry this host's own id, but another address. They may come from a
+    /// cloned machine, which is a real conflict. Or they may be old heartbeats that this host sent before its address
+    /// changed.
     pub(in crate::cluster) fn outlives_relay_delay(&self, address: SocketAddr) -> bool {
         let Some(history) = self.histories.get(&address) else { return false };
         self.is_alive(address)
             && history.first_heartbeat.is_some_and(|first| history.last_heartbeat >= first + RELAYED_FOR)
     }
 
-    /// Removes the state of a host until its next heartbeat.
+    /// Removes the copy of a host's state. The state is not copied again until a new heartbeat of the host arrives.
     pub(in crate::cluster) fn forget(&mut self, address: SocketAddr) {
         self.hosts.remove(&address);
         if let Some(history) = self.histories.get_mut(&address) {
@@ -163,14 +178,17 @@ impl Replicas {
         }
     }
 
-    /// Copies the hosts and their networks from chitchat's `states`, except this process's own state, which has
-    /// `own_generation`. Returns whether anything has changed.
+    /// Updates the copies of the other hosts from their gossip `states`, and records their heartbeats. Returns whether
+    /// any copy has changed.
+    ///
+    /// `states` also contains this process's own state, which is recognised by `own_generation` and skipped.
     pub(in crate::cluster) fn copy_hosts(
         &mut self,
         states: &BTreeMap<ChitchatId, NodeState>,
         own_generation: u64,
     ) -> bool {
         self.clock.advance();
+        // One of the states is this process's own, so more than one means that another agent is known.
         self.has_all_states = states.len() > 1;
 
         // After an agent's restart, chitchat has several states for one address. Select the state with the highest
@@ -185,6 +203,8 @@ impl Replicas {
                 continue;
             }
 
+            // The epoch is stored in the `HostRecord`. Decode that record only if the state has changed and is
+            // complete. Otherwise, take the record from the existing copy.
             let copy = self.hosts.get(&address).filter(|replica| replica.source.generation == id.generation_id);
             let is_new = copy.is_none_or(|replica| replica.source.version != state.max_version());
             let new_record =
@@ -222,8 +242,10 @@ impl Replicas {
         last.arrived
     }
 
-    /// Replaces the copy of one host if `state` is complete and has changed, and returns whether it did. The host's
-    /// endpoints are carried over, because `copy_endpoints` updates them separately.
+    /// Decodes a host's gossip `state`, and stores it in place of the previous copy. Returns `false`, and does nothing,
+    /// if the state is unchanged, invalid, or has only partly arrived.
+    ///
+    /// The host's endpoints are kept from the previous copy, because `copy_endpoints` updates them separately.
     fn copy_host(&mut self, id: &ChitchatId, state: &NodeState) -> bool {
         let address = id.gossip_advertise_addr;
         let source = StateVersion { generation: id.generation_id, version: state.max_version() };
@@ -292,11 +314,14 @@ impl Replicas {
     }
 }
 
-/// Updates the copy of a host's endpoints to its current `state`, and returns the endpoints that have changed.
+/// Updates `endpoints`, the copy of a host's endpoints, from the host's gossip `state`. `previous` is the version of
+/// the state at the last update. Returns the endpoints that have changed, with their old values.
 fn update_endpoints(endpoints: &mut Endpoints, state: &NodeState, previous: Option<StateVersion>) -> ChangedEndpoints {
     let generation = state.chitchat_id().generation_id;
-    // Usually only the entries that are newer than the previous copy need decoding. Decode all entries if the host's
-    // agent has restarted, or if chitchat has already discarded tombstones that the copy has not seen.
+    // Usually it is enough to decode the entries that are newer than the version `previous`. Decode all entries in two
+    // cases:
+    // - The generation has changed, as after a restart of the host's agent, so the versions are not comparable.
+    // - chitchat has discarded tombstones that are newer than `previous`, so deletions could be missed.
     let usable = previous.filter(|source| source.generation == generation && state.last_gc_version() <= source.version);
     let Some(StateVersion { version, .. }) = usable else {
         let macs: BTreeSet<Mac> = entries(state).filter_map(|(key, _)| mac_of_key(key)).collect();

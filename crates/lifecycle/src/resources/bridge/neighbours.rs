@@ -1,4 +1,4 @@
-//! Permanent neighbour (ARP and NDP) entries on host links.
+//! Adds and checks permanent neighbour (ARP and NDP) entries on a host link, like `ip neigh replace … nud permanent`.
 
 use std::collections::HashSet;
 
@@ -8,6 +8,7 @@ use model::{Change, LinkName, Neighbour, Netns};
 use crate::errors::missing;
 use crate::session::Session;
 
+/// Queues the changes that add `entries` to the host link `link`. They take effect when the session is flushed.
 pub(crate) fn ensure(session: &mut Session<'_>, link: &str, entries: &[Neighbour]) -> Result<(), Error> {
     let index = session.index(Netns::Host, link)?;
     for entry in entries {
@@ -16,6 +17,7 @@ pub(crate) fn ensure(session: &mut Session<'_>, link: &str, entries: &[Neighbour
     Ok(())
 }
 
+/// Fails if the host link `link` lacks one of `entries`. Additional entries are allowed.
 pub(crate) fn check(session: &mut Session<'_>, link: &str, entries: &[Neighbour]) -> Result<(), Error> {
     let index = session.link(Netns::Host, link)?.map_or(0, |link| link.index);
     let actual: HashSet<Neighbour> = session.kernel.neighbours(Netns::Host, index)?.into_iter().collect();

@@ -2,6 +2,9 @@
 //!
 //! The VRF is a device with its own routing table in the container's network namespace (the *sandbox*). The interfaces
 //! that belong to the VRF are its *ports*.
+//!
+//! When an interface joins a VRF, the kernel brings it down and up, which deletes its routes and IPv6 addresses. This
+//! module restores them, and moves the routes of the table `main` to the VRF's table.
 
 use cni::Error;
 use ipnet::IpNet;
@@ -20,7 +23,8 @@ struct Vrf {
     table: u32,
 }
 
-/// Creates the VRF if it is missing, and makes the link its port. Each step can be repeated.
+/// Puts the container's interface `config.link` into the VRF, and creates the VRF if it is missing. The function is
+/// idempotent.
 pub(crate) fn join(session: &mut Session<'_>, config: &VrfPort) -> Result<(), Error> {
     let was_in_deleted_vrf = delete_outdated_vrf(session, config)?;
     let Vrf { index: vrf, table } = ensure(session, config)?;
@@ -55,8 +59,8 @@ pub(crate) fn join(session: &mut Session<'_>, config: &VrfPort) -> Result<(), Er
     routes.into_iter().try_for_each(|route| move_route(session, Route { link: link.index, ..route }, table))
 }
 
-/// Adds a route again that the link had before it joined the VRF. A route from `main` goes into the VRF's `table`. Any
-/// other route keeps its table.
+/// Restores a route that the link lost when it joined the VRF. If the route was in the table `main`, it is added to the
+/// VRF's `table` instead. Any other route keeps its table.
 fn move_route(session: &mut Session<'_>, mut route: Route, table: u32) -> Result<(), Error> {
     if route.table.is_none_or(|table| table == TABLE_MAIN) {
         // Joining the VRF normally removes the link's routes from `main`. The kernel keeps the next hops of IPv6
@@ -176,7 +180,7 @@ pub(crate) fn check(session: &mut Session<'_>, config: &VrfPort) -> Result<(), E
     Err(drift(format!("failed to find {link} associated to vrf {name}: it"), "has another master, or does not exist"))
 }
 
-/// Releases the endpoint's link from the VRF. The VRF is deleted with its last port.
+/// Removes the container's interface from the VRF `name`. If the VRF has no other interface, deletes the VRF.
 pub(crate) fn leave(kernel: &mut dyn Kernel, owner: &Owner, name: &str) -> Result<(), Error> {
     if !kernel.has_sandbox() {
         return Ok(());

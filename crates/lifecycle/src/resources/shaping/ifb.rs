@@ -1,4 +1,7 @@
-//! The ifb (intermediate functional block) device, whose qdisc limits the traffic that a sandbox sends.
+//! Creates, finds and deletes the ifb (intermediate functional block) devices of the plugin `bandwidth`.
+//!
+//! A queueing discipline (qdisc) can limit only outgoing packets, but a container's packets are incoming on its
+//! host-side veth. So they are redirected to an ifb device, whose qdisc limits them.
 //!
 //! As in the reference plugin, the device's name is derived from the network and the container id. If a container has
 //! two interfaces in one network, the names would collide, so the second device gets a different name. The device's MAC
@@ -26,7 +29,8 @@ impl Ifb {
     }
 }
 
-/// Who created an existing link whose name an attachment would use for its ifb device.
+/// The creator of a host link that has the name of an attachment's ifb device. The name alone does not prove that the
+/// link belongs to the attachment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Creator {
     /// cnm created the device for this attachment.
@@ -94,13 +98,15 @@ pub(super) fn find(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<Ifb>
     Ok(reference)
 }
 
-/// Deletes the ifb devices of `network` whose attachments are not `valid`. The reference plugin's devices do not say
-/// which network they belong to, and stay.
+/// Deletes the ifb devices of `network` during GC, except the devices of the attachments in `valid`.
+///
+/// Devices that the reference plugin has created are kept, because they do not show which network they belong to.
 pub(crate) fn remove_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[Owner]) -> Result<(), Error> {
     let valid_macs: HashSet<Mac> = valid.iter().map(Owner::ifb_mac).collect();
-    // GC moves links into `leaving_group` to delete them all at once. Search that group, too, because a killed GC may
-    // have left devices in it. The names of all ifb devices of `bandwidth` begin with `bwp`.
+    // The devices are normally in the network's link group. Before GC deletes them, it moves them to a second link
+    // group, `leaving_group`. Search both groups, because an earlier GC may have been killed after the move.
     let groups = [network_group(network), leaving_group(network)];
+    // The names of all ifb devices of the plugin `bandwidth` begin with `bwp`.
     let is_garbage = |link: &Link| {
         link.kind == LinkKind::Ifb
             && groups.contains(&link.group)

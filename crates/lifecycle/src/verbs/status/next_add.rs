@@ -1,9 +1,10 @@
-//! Predicts whether the next ADD would fail, with checks that only `cnm status` runs.
+//! Predicts whether the next ADD would fail, by comparing what that ADD would create with the state of the host.
 //!
-//! When a runtime calls STATUS, these checks are skipped, because an error would do more harm than good:
+//! Only `cnm status` runs these checks. They are skipped when a runtime calls STATUS, because an error would do more
+//! harm than good there:
 //!
-//! - Running containers still work, but containerd would report the whole node as not ready.
-//! - Some failures depend on the addresses that the next container gets, so its ADD may succeed.
+//! - containerd would report the whole node as not ready, although the running containers still work.
+//! - Some failures depend on the addresses that the next container gets, so its ADD may succeed after all.
 //! - Other failures, such as a full bridge, are resolved by a DEL, but Nomad skips DEL after a failed STATUS.
 
 use cni::Error;
@@ -74,7 +75,11 @@ pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Jo
     firewall::refuse_conflicts(session.kernel, owner, &wanted_rules)
 }
 
-/// Fails if the kernel would refuse the endpoint's link on its bridge or parent, or the link's MTU is too small.
+/// Checks the link that ADD would create for a container (`spec`). Fails in these cases:
+///
+/// - The link's bridge has no free port.
+/// - The link is a macvlan or ipvlan, and its parent is not an Ethernet interface.
+/// - The container gets an IPv6 address, and the link's MTU is too small for IPv6.
 fn check_endpoint_link(session: &mut Session<'_>, spec: &LinkSpec, join: &Join) -> Result<(), Error> {
     let mut mtu = spec.mtu;
     if let (Netns::Host, Some(name)) = (spec.requested_in(), spec.attached_to())
@@ -100,7 +105,8 @@ fn check_endpoint_link(session: &mut Session<'_>, spec: &LinkSpec, join: &Join) 
     }
 }
 
-/// Fails if `address` is an IPv6 address, and the host link `name` has IPv6 disabled or would be created so.
+/// Fails if `address` is an IPv6 address, and IPv6 is disabled on the host link `name`. If that link does not exist
+/// yet, the host's default for new links applies.
 fn refuse_disabled_ipv6(session: &mut Session<'_>, name: &str, address: IpNet) -> Result<(), Error> {
     if address.addr().is_ipv4() {
         return Ok(());
@@ -121,8 +127,8 @@ fn refuse_disabled_ipv6(session: &mut Session<'_>, name: &str, address: IpNet) -
     Err(not_available(format!("the address {address} cannot be added to {place}")).with_details(IPV6_DISABLED))
 }
 
-/// Fails if the host link `name` has an address that conflicts with the gateway address `wanted`. `resources` contains
-/// all of the network's gateway addresses.
+/// Fails if the host link `name` has an address that conflicts with `wanted`, a gateway address that ADD would add to
+/// the link. `resources` contains all of the network's gateway addresses.
 fn refuse_other_address(
     session: &mut Session<'_>,
     name: &str,
@@ -133,8 +139,9 @@ fn refuse_other_address(
     let mut existing = session.kernel.addresses(Netns::Host, link.index)?;
     existing.retain(|other| address::are_competing(wanted, *other));
 
-    // ADD tolerates other addresses on a link that already has the container's gateway address. Each IPAM range has its
-    // own gateway, and STATUS cannot know the next container's range. So succeed if the link has any of these gateways.
+    // ADD ignores conflicting addresses if the link already has the gateway address that the new container needs. Each
+    // IPAM range has its own gateway, and STATUS cannot know from which range the next container gets its address. So
+    // succeed if the link has the gateway of any range.
     let has_gateway = resources
         .iter()
         .any(|resource| matches!(resource, SharedResource::Address { address, .. } if existing.contains(&address.net)));
