@@ -1,22 +1,22 @@
-//! Sends requests to the control socket of `cnm-resolver`.
+//! Sends requests to the control socket of `cnm-resolver`, the DNS server for containers.
 //!
-//! The resolver has DNS sockets in each attachment's network namespace (its sandbox). It reads the namespace's path
-//! from the file `/run/cnm-dns/sandboxes/TAG`. The tag identifies the attachment: it consists of hashes of the network
-//! name, the container id and the interface name.
+//! The resolver listens inside each container's network namespace (the *sandbox*), with separate DNS sockets for each
+//! attachment. An attachment is identified by a *tag*, which consists of hashes of the network name, the container id
+//! and the interface name. The resolver reads the sandbox's path from the file `/run/cnm-dns/sandboxes/TAG`.
 //!
-//! A request is a line of text. The response is `ok` or an error message.
-//! - `update TAG`: opens the attachment's DNS sockets, or closes them if its file is gone. Without a tag, updates all
-//!   sandboxes. The resolver exits if no container is left.
+//! A request is a line of text. The response is `ok` or an error message. These are the requests:
+//! - `update TAG`: opens the attachment's DNS sockets, or closes them if the attachment's file is gone. The resolver
+//!   exits if no container is left.
+//! - `update`: does the same for all attachments.
 //! - `catch-up`: like `update`, but only if the directory `/run/cnm-dns/networks` or `/run/cnm-dns/sandboxes` has
 //!   changed since the last `catch-up`.
-//! - `add TAG`: like `update TAG`.
-//! - `check TAG`: checks that the DNS sockets are open, and that queries reach them. The resolver can also answer
-//!   at a network's gateway address; `check` without a tag checks only these addresses.
+//! - `check TAG`: checks that the attachment's DNS sockets are open, and that queries reach them.
+//! - `check`: checks only the sockets at the networks' gateway addresses, where the resolver can listen as well.
 //! - `ready`: responds when the DNS sockets in all sandboxes are open.
-//! - `version`: like `ready`.
 //!
-//! `add` and `version` duplicate other requests to detect the resolver of 0.1.0. That resolver responds to them with
-//! `unknown request`, and the caller then replaces it.
+//! COMPAT(0.1.0): `add TAG` is a synonym of `update TAG`, and `version` is a synonym of `ready`. The resolver of 0.1.0
+//! responds to these synonyms with `unknown request`. This is how a caller detects that old resolver, which it then
+//! replaces.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -35,7 +35,7 @@ pub const PING: &str = "ready";
 pub const OK: &str = "ok";
 /// The prefix of the response to a request that the resolver does not know.
 pub const UNKNOWN_REQUEST: &str = "unknown request";
-/// How long the resolver may need for a response.
+/// How long to wait for the resolver's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends a request to the resolver, and returns its response. Returns `None` if the resolver is not running, or exits

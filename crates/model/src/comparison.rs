@@ -1,18 +1,19 @@
-//! Compares an existing link with the settings that a plugin wants for it (its *description*, a `LinkSpec`). ADD
-//! thereby decides whether it can use an existing link, and CHECK reports the difference.
+//! Compares an existing link with the settings that a plugin wants for it, which a `LinkSpec` describes.
+//!
+//! ADD uses the comparison to decide whether it can reuse an existing link. CHECK reports the difference as an error.
 
 use crate::{Link, LinkKind, LinkSpec};
 
-/// Compares the existing link `have` with the description `want`.
+/// Compares the existing link `have` with the wanted settings `want`.
 ///
-/// Ignores settings that the description leaves to the kernel, and settings that the kernel or later plugins may
-/// change, like the MTU of a bridge.
+/// Ignores settings that `want` does not specify. Also ignores settings that the kernel or chained plugins may change,
+/// like the MTU of a bridge.
 ///
-/// `attached_to` is the index of the link `want.parent`, or else of the bridge `want.master`
-/// ([`LinkSpec::attached_to`]). It is 0 if the index is not known.
+/// `want` gives the link's parent or bridge only by name ([`LinkSpec::attached_to`]). The caller looks up that name,
+/// and passes the interface index as `attached_to`, or 0 if the index is not known.
 ///
 /// # Errors
-/// The first difference, as the end of a sentence: `has MTU 1500, not 1450`.
+/// The first difference, worded to follow the link's name in a message: `has MTU 1500, not 1450`.
 pub fn compare_link(have: &Link, want: &LinkSpec, attached_to: u32) -> Result<(), String> {
     if let Some(difference) = want.kind.difference(&want.name, &have.kind) {
         return Err(difference);

@@ -11,7 +11,8 @@ pub const NAMESPACES: &str = "/var/lib/cni/cnm-policies";
 /// The directory in which ADD writes a file (a *record*) for each pod. A record contains the pod's
 /// `NAMESPACE/NAME/UID`.
 pub const RECORDS: &str = "/run/cnm";
-/// A record's file name is this prefix, followed by the name of the pod's host-side veth.
+/// The prefix of each pod's file name in the directory [`RECORDS`]. The rest of the file name is the name of the pod's
+/// host-side veth.
 pub const RECORD_PREFIX: &str = "pod-";
 /// The Unix socket at which `cnm-kubernetes` accepts the plugin's requests. A request is one line: a verb such as
 /// `prepare`, a space, and the name of the pod's host-side veth.
@@ -21,13 +22,13 @@ pub const SOCKET: &str = "/run/cnm/policy.sock";
 /// the pod's NetworkPolicies.
 pub const PREPARE: &str = "prepare";
 /// The request that ADD sends once the pod has its addresses. `cnm-kubernetes` adds the addresses to the policies'
-/// nftables sets, and deletes conntrack entries from their previous use.
+/// nftables sets, and deletes the conntrack entries that earlier pods with the same addresses have left.
 pub const ADMIT: &str = "admit";
-/// The request that tells `cnm-kubernetes` that the pods' files in `RECORDS` have changed.
+/// The request that makes `cnm-kubernetes` reread the directory [`RECORDS`], which has a file for each pod on the node.
 ///
-/// The plugin sends it after deleting a pod, or after connecting a pod whose namespace has no NetworkPolicy. The plugin
-/// does not wait for the response.
+/// The plugin sends this request after deleting a pod, or after connecting a pod whose namespace has no NetworkPolicy.
+/// The plugin does not wait for the response.
 pub const REFRESH: &str = "refresh";
-/// The response of `cnm-kubernetes` to a request that has succeeded. Any other line is the reason why the plugin must
-/// try again.
+/// The response of `cnm-kubernetes` to a successful request. Any other response is an error message, after which the
+/// plugin repeats the request.
 pub const DONE: &str = "done";

@@ -1,5 +1,6 @@
 //! The first steps of every plugin call: opens the container's network namespace (the *sandbox*) and the netlink
-//! connection to the kernel, and parses the configuration.
+//! connection to the kernel, and parses the configuration. Also derives from the request how thorough CHECK, REPAIR and
+//! STATUS must be.
 
 use std::cell::RefCell;
 use std::io;
@@ -27,6 +28,7 @@ pub(crate) fn open<T>(
     // cnm's DNS server needs the sandbox's path, because it listens inside the sandbox.
     let dns_server = HostDns::new(sandbox.as_ref().map(Sandbox::path), request.is_host_only());
     let mut linux = Linux::open(sandbox)?.with_dns_server(dns_server);
+    // `parse` can query the host's links and firewall backends through callbacks, which all share `linux`.
     let shared = RefCell::new(&mut linux);
     let preferred_backend = || shared.borrow_mut().firewall().preferred();
     let can_use = |backend| shared.borrow_mut().firewall().usable(backend).is_ok();
@@ -56,8 +58,8 @@ pub fn ask_overlay_agent(request: &str) -> io::Result<String> {
     if response.is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(response) }
 }
 
-/// Returns who already uses `address`, for an error message: the host or its router. Such an address must not be given
-/// to a container on the host's LAN. Returns `None` if neither uses it.
+/// Checks whether this host or its default gateway has `address`, in which case a container on the host's LAN must not
+/// get it. Returns "the host" or "the host's router" for use in an error message, or `None` if neither has the address.
 pub fn find_lan_user(address: IpAddr) -> Result<Option<&'static str>, Error> {
     Ok(linux::find_lan_user(address)?)
 }
@@ -67,12 +69,14 @@ pub(crate) fn owner(request: &Request) -> Owner {
     Owner::new(request.network.as_str(), request.container_id.as_str(), request.ifname.as_str())
 }
 
-/// Opens the sandbox for ADD and CHECK. Returns `None` if the plugin attaches containers to the host's network
-/// namespace.
+/// Opens the container's network namespace for ADD and CHECK. Returns `None` if the plugin attaches containers to the
+/// host's network namespace.
 ///
 /// # Errors
-/// `Code::InvalidNetns` if there is no such network namespace, or if it is the host's and the plugin needs a separate
-/// one (`isolation`), or vice versa.
+/// `Code::InvalidNetns` in these cases:
+/// - `CNI_NETNS` cannot be opened as a network namespace.
+/// - It is the host's namespace, but the plugin needs a separate one (`Isolation::Private`).
+/// - It is a separate namespace, but the plugin needs the host's (`Isolation::Host`).
 pub(crate) fn open_sandbox(
     request: &Request,
     isolation: Isolation,
@@ -120,10 +124,10 @@ fn same_netns_error() -> Error {
         .with_details("this is the host's network namespace; a container there needs no network, or one of type host")
 }
 
-/// Returns which objects CHECK and REPAIR examine for this request.
+/// Returns which kernel objects CHECK and REPAIR examine for this request. By default, they examine all objects.
 ///
-/// `cnm repair --watch` requests only the host's objects. Nomad gets only the essential checks, because it kills a
-/// container whose CHECK fails.
+/// For `cnm repair --watch`, they skip the objects inside the container. For Nomad, they examine only the essential
+/// objects, because Nomad kills a container whose CHECK fails.
 pub(crate) fn scope(request: &Request) -> Scope {
     if request.is_host_only() {
         Scope::Host
@@ -140,8 +144,8 @@ pub(crate) fn problems(request: &Request) -> Problems {
     if request.asks_for_all_problems() { Problems::All } else { Problems::OfAdd }
 }
 
-/// Changes the code of an internal error to `NotAvailable`. In a response to STATUS, that code means that ADD would
-/// fail.
+/// Changes the error code `Internal` to `NotAvailable`, which is how STATUS reports that ADD would fail. Other errors
+/// stay as they are.
 pub(crate) fn internal_to_not_available(error: Error) -> Error {
     match error.code {
         Code::Internal => Error { code: Code::NotAvailable, ..error },

@@ -1,8 +1,8 @@
 //! The type `Problem`: a fault that cnm's daemons or `cnm status` report to an administrator, with advice.
 //!
-//! The type has no serialization here, because there are three JSON formats that must not change: on the socket of
-//! `overlay-agent`, in the Kubernetes daemon's status file, and in the output of `cnm status --json`. The code that
-//! writes a format also does the conversion.
+//! This crate defines no JSON format for the type, because problems appear in three formats that must not change: in
+//! the output of `cnm status --json`, on the socket of `overlay-agent`, and in the Kubernetes daemon's status file. The
+//! code that writes each format converts the problems itself.
 
 #![forbid(unsafe_code)]
 
@@ -11,7 +11,8 @@ use std::fmt;
 /// How much a problem affects containers. The worst severity sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// The whole Kubernetes node is cut off, so cnm's pod is not ready. `cnm status` fails.
+    /// The problem affects a whole Kubernetes node, for example its routes to other nodes or its NetworkPolicies. cnm's
+    /// pod on that node is reported as not ready, and `cnm status` fails.
     Critical,
     /// Some containers or connections do not work. `cnm status` fails.
     Error,
@@ -57,7 +58,7 @@ impl Problem {
         Self::new(Severity::Warning, msg, details)
     }
 
-    /// Whether the problem cuts a whole Kubernetes node off.
+    /// Whether the problem affects a whole Kubernetes node, so that cnm's pod on that node is not ready.
     #[must_use]
     pub fn is_critical(&self) -> bool {
         self.severity == Severity::Critical

@@ -1,4 +1,6 @@
-//! Finds words that make a reader look elsewhere: a pronoun in place of a noun, and a commit in place of a version.
+//! Checks the wording of documents and comments. Reports two mistakes:
+//! - The pronouns `that of` and `those of`, where the text should repeat the noun.
+//! - The commit hash of a release, where the text should give the release's version number.
 
 use std::path::Path;
 
@@ -48,7 +50,9 @@ pub(crate) fn released_commits(script: &str) -> Vec<&str> {
         .collect()
 }
 
-/// Finds `commits` outside of the script and the table that translate them to versions.
+/// Finds lines that refer to a release by its commit hash instead of its version. `commits` lists the releases' hashes.
+///
+/// [`RELEASES_SCRIPT`] and the tables in [`RELEASES_PAGE`] are exempt, because they map the versions to their commits.
 pub(crate) fn find_commits(path: &Path, source: &str, commits: &[&str]) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (line, number) in source.lines().zip(1..) {

@@ -33,9 +33,8 @@ dhcp daemon: renews the leases of containers. The plugin dhcp starts it when it 
 struct Arguments {
     settings: DaemonSettings,
     pid_file: Option<PathBuf>,
-    /// The descriptor of an inherited listening socket (`-listener`).
-    ///
-    /// COMPAT(0.1.0): only that release's plugin opens the socket itself, and starts the daemon with this argument.
+    /// COMPAT(0.1.0): the descriptor of an inherited listening socket (`-listener`). The `dhcp` plugin of 0.1.0 opens
+    /// the daemon's socket itself, and passes it with this argument when it starts the daemon.
     listener: Option<i32>,
 }
 
@@ -69,8 +68,8 @@ fn serve(arguments: Arguments) -> io::Result<()> {
     let listener = match listener.or_else(systemd_listener) {
         Some(descriptor) => UnixListener::from(inherited_descriptor(descriptor)?),
         None => match listen(&settings.socket) {
-            // Another daemon has the socket, so this process is not needed. For example, a plugin may have started a
-            // second daemon while systemd was restarting this one after a crash.
+            // Another daemon already listens on the socket, so exit without an error. For example, while systemd waits
+            // to restart a crashed daemon, a plugin may start a new one. The restarted daemon is then not needed.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && settings.started_by_plugin => return Ok(()),
             listener => listener?,
         },
@@ -99,6 +98,7 @@ fn parse(arguments: &[String]) -> Result<Arguments, String> {
         let name = argument.strip_prefix('-').ok_or_else(|| format!("unexpected argument {argument}"))?;
         let name = name.strip_prefix('-').unwrap_or(name);
         let (name, value) = name.split_once('=').map_or((name, None), |(name, value)| (name, Some(value.to_owned())));
+        // The reference plugin's `-broadcast` is accepted, but has no effect and needs no value.
         if name == "broadcast" {
             continue;
         }
@@ -112,6 +112,7 @@ fn parse(arguments: &[String]) -> Result<Arguments, String> {
             "timeout" => settings.timeouts.reply = time()?,
             "resendmax" => settings.timeouts.max_pause = time()?,
             "resendtimeout" => settings.timeouts.total = time()?,
+            // COMPAT(0.1.0): only the plugin of 0.1.0 passes `-listener`.
             "listener" => {
                 parsed.listener = Some(value.parse().map_err(|_| format!("{argument}: expected a number"))?);
                 settings.started_by_plugin = true;

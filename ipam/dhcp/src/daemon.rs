@@ -1,5 +1,9 @@
-//! The main loop of `dhcp daemon`: handles the plugin's requests, and schedules the renewal of leases. The module
-//! `daemon_client` starts the daemon.
+//! The main loop of `dhcp daemon`, which holds the containers' DHCP leases. The `dhcp` plugin starts the daemon when it
+//! is needed (module `daemon_client`).
+//!
+//! The loop accepts the plugin's requests on a Unix socket, and handles each in its own thread. Once a second (a
+//! *tick*), it queues the leases that are due for renewal, and starts worker threads for them. Every ten seconds (a
+//! *sweep*), it also queues the leases of ended containers for release, and checks whether the daemon can exit.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -125,8 +129,8 @@ impl Daemon {
             Ok((stream, _)) => stream,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
             Err(error) => {
-                // Sleep to avoid a busy loop: the connection stays in the backlog, for example until a file descriptor
-                // is free.
+                // After an error such as EMFILE, the connection stays in the backlog, so the next poll(2) on the
+                // listener would return at once. Sleep to avoid a busy loop; `poll` without descriptors is a sleep.
                 log::warn(format!("cannot accept a connection from a plugin: {error}; trying again"));
                 let _ = poll(&mut [], timeout);
                 return;
@@ -169,7 +173,8 @@ impl Daemon {
         }
     }
 
-    /// Runs a worker thread: maintains the queued leases until the queue is empty.
+    /// Runs a worker thread: renews the queued leases until the queue is empty. A lease whose container has ended is
+    /// released instead.
     fn work(&self) {
         while let Some(attachment) = self.take_from_queue() {
             self.leases.maintain(&attachment);
@@ -219,6 +224,7 @@ impl Daemon {
         Ok(!has_pending_connection)
     }
 
+    /// Reads one request from a plugin's connection, executes it, and writes the response as one line of JSON.
     fn answer(&self, stream: &UnixStream) {
         let mut line = String::new();
         let timeout = Some(REQUEST_TIMEOUT);

@@ -1,5 +1,7 @@
-//! The settings of `dhcp daemon`, and its access to containers' network namespaces, whose paths depend on the setting
-//! `-hostprefix`.
+//! The settings of `dhcp daemon`.
+//!
+//! This module also opens containers' network namespaces, because their paths depend on a setting: a daemon that runs
+//! in a container must put `-hostprefix` before each path of the host.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -31,7 +33,8 @@ impl DaemonSettings {
         Ok((file, inode))
     }
 
-    /// Opens the network namespace of a lease.
+    /// Opens the network namespace of the container that has `lease`. Fails if the saved path has been reused for
+    /// another namespace, which a different inode reveals.
     pub(crate) fn open_netns_of(&self, lease: &Lease) -> io::Result<File> {
         let (file, inode) = self.open_netns(&lease.netns)?;
         if inode == lease.inode { Ok(file) } else { Err(io::Error::other("the container has ended")) }

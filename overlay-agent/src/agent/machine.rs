@@ -1,5 +1,5 @@
-//! The agent's access to the kernel and the network, as a trait that the simulation can replace. The state files and
-//! the Unix socket are not part of it.
+//! The trait `Machine`, through which the agent accesses the kernel and the network. Tests implement the trait to run
+//! agents on simulated hosts. The agent accesses its state files and its Unix socket directly, without this trait.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -32,7 +32,8 @@ pub(super) trait Machine {
     /// Returns this host's new address if it differs from `current`. See [`own_address::find_changed`].
     fn find_changed_address(&self, config: &Config, current: IpAddr, seeds: &[SocketAddr]) -> Option<IpAddr>;
     fn has_address(&self, address: IpAddr) -> bool;
-    /// Opens the WireGuard device. `underlay` is the agent's address in the underlay. See [`Encryption::open`].
+    /// Opens the WireGuard device. `underlay` is the agent's IP address and port outside of the WireGuard tunnels. See
+    /// [`Encryption::open`].
     fn open_encryption(&self, config: &Config, id: HostId, underlay: SocketAddr, is_behind_nat: bool) -> Encryption;
     /// Opens the agent's UDP port, and starts the gossip. See [`Cluster::start`].
     async fn start_cluster(
@@ -41,8 +42,11 @@ pub(super) trait Machine {
         addresses: OwnAddresses,
         state: PersistentState,
     ) -> anyhow::Result<Cluster>;
-    /// Opens the forwarding tables, the DNS files and the ingress rules. `drained_path` is the file that lists the
-    /// drained containers, which the load balancer avoids because they are about to be stopped.
+    /// Returns the [`Dataplane`], through which the agent writes the overlays' FDB and neighbour entries, the files of
+    /// the container DNS, and the routing mesh's firewall rules.
+    ///
+    /// `drained_path` is the file that lists the drained containers. They are about to be stopped, so the routing mesh
+    /// sends them no new connections.
     fn open_dataplane(&self, drained_path: PathBuf) -> Result<Dataplane, KernelError>;
     /// Subscribes to the netlink notifications that concern overlays. See [`kernel::watch_overlays`].
     fn watch_overlays(&self) -> io::Result<Notifications>;

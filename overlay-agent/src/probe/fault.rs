@@ -7,6 +7,7 @@ use model::{ENCRYPTED_UNDERLAY, Vxlan};
 use crate::networks::{LinkSettings, Vni};
 use crate::problem::{Problem, network_problem};
 
+/// A fault on the network path from this host to another host of an overlay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     /// The host answers no ping, at its tunnel address or in the overlay. Perhaps a firewall drops both ICMP and VXLAN.

@@ -18,11 +18,15 @@ pub(crate) struct Tunnel {
     pub(crate) endpoint: SocketAddr,
     /// The fingerprints of the cluster keys that the host has.
     pub(crate) keys: Vec<Fingerprint>,
-    /// The public address and port at which the advertising host sees each peer that is behind NAT. Only seeds (the
-    /// hosts that agents contact first) advertise this map. If every host did, the gossip would grow quadratically.
+    /// The public addresses of the host's peers behind NAT. For each such peer, the map has the source address and port
+    /// with which the peer's packets arrive.
+    ///
+    /// Only seeds (the hosts that agents contact first) advertise this map. If every host did, the gossip would grow
+    /// quadratically with the number of hosts.
     #[serde(default, rename = "heard")]
     pub(crate) observed: BTreeMap<HostId, SocketAddr>,
-    /// The relay through which the host reaches peers that it cannot connect to directly.
+    /// The id of the host's relay: another host that forwards the packets for peers that the host cannot reach
+    /// directly.
     #[serde(default)]
     pub(crate) relay: Option<HostId>,
 }
@@ -33,7 +37,8 @@ pub(crate) struct TunnelHost {
     pub(crate) id: HostId,
     pub(crate) tunnel: Tunnel,
     pub(crate) is_behind_nat: bool,
-    /// The host's public address from the setting `seeds`. Set only for a seed behind NAT, as in most clouds.
+    /// The public address under which the setting `seeds` lists the host. `None` unless the host is a seed and is
+    /// behind NAT, as the virtual machines of most clouds are.
     pub(crate) public_address: Option<IpAddr>,
     /// Whether the other host has an encrypted network in common with this host.
     pub(crate) shares_encrypted_network: bool,

@@ -1,4 +1,5 @@
-//! The command `cnm`. When executed under a driver's name, the binary acts as that network driver for podman or Docker.
+//! The command `cnm`. The same binary is also cnm's network driver for podman and for Docker: the file name under which
+//! it is executed (`argv[0]`) selects what it does.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

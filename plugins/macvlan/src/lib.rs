@@ -1,10 +1,14 @@
 //! The network driver `macvlan`: each container gets an interface with its own MAC address on the LAN of a parent
 //! interface, such as the host's `eth0`. The configuration calls the parent `master`.
 //!
-//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
-//! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
-//! (`lease`). `owner` names the network, the container and the interface; the *sandbox* is the container's network
-//! namespace.
+//! This crate only describes kernel objects; the crate `lifecycle` creates, checks and deletes them. Three methods of
+//! the trait `Driver` return the descriptions:
+//! - `network`: the links on the host that all containers share, such as the parent.
+//! - `endpoint`: the container's interface.
+//! - `join`: the container's addresses and routes, from the IPAM plugin's result (the parameter `lease`).
+//!
+//! The parameter `owner` holds the network name, the container id and the interface name. The *sandbox* is the
+//! container's network namespace.
 
 #![forbid(unsafe_code)]
 
@@ -71,16 +75,17 @@ bcqueuelen, ipam, dns; and beyond the reference plugin:
             resources.push(SharedResource::Link(host_access::link(&self.host_macvlan(), self)));
         }
 
-        // Find out whether ADD may create links on the host, which the last DEL must then delete. The only link that
-        // ADD never creates is a plain parent such as `eth0` (`created_as: None`).
+        // If ADD may create links on the host, the last DEL must delete them. ADD may create every link in `resources`
+        // except a parent that must already exist, such as `eth0` (`created_as: None`).
         let creates_links =
             resources.iter().any(|resource| !matches!(resource, SharedResource::Parent { created_as: None, .. }));
         Network {
             resources,
             lifetime: if creates_links { LinkLifetime::UntilLastEndpoint } else { LinkLifetime::UntilGc },
             endpoint_links: EndpointLinks::InSandboxes { kind: "macvlan" },
-            // List the host's macvlan (`hostAccess`) and the dummy parent (`internal`) even if those keys are off. The
-            // keys may have been on during ADD, and DEL and GC must still find the links and their routes.
+            // `hostAccess` creates a macvlan for the host, and `internal` creates a dummy parent. Name both links even
+            // if these options are off: they may have been on during ADD, and DEL and GC must still find the links and
+            // their routes.
             access_link: Some(self.host_macvlan()),
             optional_links: vec![self.internal_parent(), self.host_macvlan()],
             ..Network::default()
@@ -116,8 +121,9 @@ bcqueuelen, ipam, dns; and beyond the reference plugin:
             if self.uplink == Uplink::Internal {
                 result.routes.retain(|route| !leaves_network(route, &result.ips));
             }
-            // Let the kernel announce the container's addresses (gratuitous ARP) when the link comes up. This works
-            // because a macvlan, unlike a bridge port, passes frames immediately.
+            // Let the kernel announce the container's addresses (gratuitous ARP) as soon as the link comes up. A
+            // macvlan passes frames from that moment on, so the announcement need not be delayed as it is for a bridge
+            // port.
             join.endpoint.extend(announced_link_resources(link, &result));
             if self.host_access {
                 host_access::add_addresses_and_routes(
@@ -151,7 +157,8 @@ impl Macvlan {
         format!("dm-{}", &OwnerTag::short_hash(&self.name)[..12])
     }
 
-    /// Returns the name of the host's own interface on the network (`hostAccess`).
+    /// Returns the name of the macvlan that the option `hostAccess` creates on the host, so that the host and the
+    /// containers can reach each other.
     fn host_macvlan(&self) -> String {
         format!("mv-{}", &OwnerTag::short_hash(&self.name)[..12])
     }

@@ -22,15 +22,16 @@ use crate::peers::{Peers, is_set};
 pub(crate) struct Underlay {
     /// Source address of the VXLAN packets.
     pub(crate) local: IpAddr,
-    /// The primary name of the interface that the configuration key `underlay` selects, even if the key's value is an
-    /// alternative name (`altname`).
+    /// The name of the interface that the configuration key `underlay` selects. If the key gives an alternative name
+    /// (`altname`), this field has the interface's primary name.
     pub(crate) named_device: Option<String>,
     /// The interface that has the address `local`. `None` if it is `lo` or a dummy device.
     pub(crate) local_device: Option<String>,
-    /// The interfaces on which VXLAN packets from other hosts arrive. May be empty if `local` is an address of `lo` or
-    /// of a dummy device.
+    /// The interfaces on which VXLAN packets from other hosts arrive. The list can be empty if this host's tunnel
+    /// address is on `lo` or on a dummy device, because the packets then arrive on some other interface.
     pub(crate) interfaces: Vec<String>,
-    /// Index of the interface that sends the packets, or 0 if the routing table decides.
+    /// Index of the interface to which the VXLAN device is bound, and through which it sends all packets. 0 if the
+    /// device is not bound, so that the routing table chooses the interface.
     pub(crate) bound_index: u32,
     /// The MTU between the hosts, in bytes. `None` if it is unknown.
     pub(crate) mtu: Option<u32>,
@@ -251,8 +252,8 @@ fn find_encrypted_underlay(request: &Request, context: &Context<'_>) -> Result<L
         return Err(Error::config(msg)
             .with_details("install the module, or create the network without encryption on all hosts"));
     }
-    // `has_feature` also returns true if the kernel's modules cannot be listed. So the kernel may still lack WireGuard,
-    // and the error mentions that.
+    // The kernel may lack WireGuard even though the check above has passed, because `has_feature` returns true when it
+    // cannot list the kernel's modules. So the message mentions that possibility.
     let msg = format!(
         "encrypted: this host has no device {ENCRYPTED_UNDERLAY}; overlay-agent creates it if the kernel has {}",
         KernelFeature::Wireguard
@@ -321,10 +322,11 @@ fn is_vpn(link: &Link) -> bool {
     ["wireguard", "tun", "ovpn", "ovpn-dco", "xfrm", "vti", "vti6"].contains(&link.kind.name())
 }
 
-/// Returns the subnets that get an `unreachable` route, so that their packets do not leak while the interface `vpn` is
-/// down:
-/// - the subnet of the tunnel address `local`;
-/// - for ADD, also the destination of each route through `vpn` that is a single address or contains `local`.
+/// Returns the subnets in which other hosts are reached through the VPN interface `vpn`. Each subnet gets an
+/// `unreachable` route, so that packets to it do not leak through the default route while the VPN is down.
+///
+/// The result has the subnet of this host's tunnel address `local`. For ADD, it also has the destinations of two kinds
+/// of routes through `vpn`: routes to a single address, and routes to a subnet that contains `local`.
 ///
 /// CHECK ignores the VPN's routes. It would otherwise fail for each route that the VPN has gained since ADD.
 fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> Result<BTreeSet<IpNet>, Error> {

@@ -10,12 +10,15 @@ pub(crate) fn has_old_firewall_layout(response: &Node<'_>) -> bool {
     response.number("firewallLayout", 0..=u32::MAX).ok().flatten() < Some(FIREWALL_LAYOUT)
 }
 
-/// Returns whether the overlay's bridge has an address in each range that 0.1.0-beta would have chosen for this host.
+/// Returns whether this host still uses the host subnets that 0.1.0-beta has chosen for it. That is the case if the
+/// overlay's bridge has an address in each of them.
 ///
-/// 0.1.0-beta derives the ranges from the host's tunnel address, without reserving them through `overlay-agent`. The
-/// other hosts still treat these ranges as taken, so this host can keep them.
+/// A host subnet is the range of an overlay's subnet from which one host assigns addresses. 0.1.0-beta derives it from
+/// the host's tunnel address, without claiming it through `overlay-agent`: for example, the host 192.0.2.7 gets
+/// 10.94.7.0/24 out of 10.94.0.0/16. The other hosts still treat such a range as taken, so this host can keep it.
 ///
-/// `divided` lists the subnets that the hosts divide up, each with the prefix length of one host's range.
+/// `divided` lists the overlay's subnets that are divided into host subnets, each with the prefix length of its host
+/// subnets.
 pub(crate) fn uses_unclaimed_subnets(context: &Context<'_>, vxlan: &Vxlan, divided: &[(IpNet, u8)]) -> bool {
     let links = context.host.links().unwrap_or_default();
     let device = links.iter().find(|link| matches!(link.kind, LinkKind::Vxlan(existing) if existing.vni == vxlan.vni));

@@ -1,9 +1,10 @@
 //! Lends an existing host link, such as a network card, to a container (plugin `host-device`). ADD moves the link into
 //! the container's network namespace (the *sandbox*), and DEL gives it back.
 //!
-//! The alias of the link records the attachment that uses the link (its *owner*), and the link's original settings on
-//! the host. The alias is set first and removed last, so DEL and GC find the link even if a plugin was killed halfway,
-//! or if the kernel has moved it back because the sandbox was deleted.
+//! While the link is lent, cnm overwrites its alias (`ip link set … alias`). cnm's alias records the attachment that
+//! uses the link (its *owner*), and the settings that the link had on the host: name, group, up state and original
+//! alias. ADD sets cnm's alias before any other change, and DEL removes it last. So DEL and GC find the link even if a
+//! plugin was killed halfway, or if the kernel has moved the link back because the sandbox was deleted.
 
 use std::collections::HashSet;
 
@@ -19,9 +20,9 @@ use crate::errors::{Failures, after_cleanup, apply_all};
 
 /// Moves the host's link `device` into the sandbox. If that fails, the link's settings on the host are restored.
 pub(super) fn move_into_sandbox(kernel: &mut dyn LockableKernel, owner: &Owner, device: &str) -> Result<(), Error> {
-    // Hold the lock from setting the link's alias until the link is in the sandbox. No other call can then see this ADD
-    // half done. So a link that is on the host and has cnm's alias is left over from an earlier container, and may be
-    // taken.
+    // Hold the host-wide lock until the link is in the sandbox. For a moment before the move, the link is still on the
+    // host but already has cnm's alias. Without the lock, another ADD could mistake it for a link that an earlier
+    // container has left behind, and take it.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let kernel = lock.kernel();
     if kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))?.is_some() {
@@ -79,7 +80,8 @@ pub(crate) fn give_back(kernel: &mut dyn LockableKernel, owner: &Owner, failures
     }
 }
 
-/// Does the work of `give_back`. The caller holds the host lock exclusively.
+/// Gives the link that `owner` uses back to the host, like [`give_back`]. The caller must hold the host-wide lock
+/// exclusively.
 fn give_back_locked(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
     let tag = owner.tag();
     if kernel.has_sandbox() {
@@ -117,8 +119,8 @@ pub(crate) fn remove_invalid(kernel: &mut dyn LockableKernel, network: &str, val
     restore_host_links(lock.kernel(), &|tag| tag.network == network && !valid.contains(tag))
 }
 
-/// Restores the original settings of host links that still have cnm's alias from an attachment. `is_selected` selects
-/// the attachments.
+/// Restores the original settings of links that are back on the host, but still have the alias that ADD gave them. That
+/// alias names an attachment. A link is restored only if `is_selected` accepts its attachment.
 fn restore_host_links(kernel: &mut dyn Kernel, is_selected: &dyn Fn(&OwnerTag) -> bool) -> Result<(), Error> {
     let mut failures = Failures::default();
     for link in kernel.links(Netns::Host, ALL_LINKS)? {
@@ -131,7 +133,9 @@ fn restore_host_links(kernel: &mut dyn Kernel, is_selected: &dyn Fn(&OwnerTag) -
     failures.into_result()
 }
 
-/// Restores a host link's original settings. The alias is restored last, because it is the only record of the settings.
+/// Restores the name, group, up state and alias that a host link had before ADD.
+///
+/// The original alias is restored last, because it overwrites cnm's alias, which is the only record of `settings`.
 fn restore(kernel: &mut dyn Kernel, link: &Link, settings: &HostSettings) -> Result<(), Error> {
     let index = || LinkName::Index(link.index);
     let mut changes = Vec::new();
@@ -146,8 +150,8 @@ fn restore(kernel: &mut dyn Kernel, link: &Link, settings: &HostSettings) -> Res
 
 /// Applies changes on the host one by one, and stops at the first error.
 ///
-/// A link's alias stores its original settings, so callers set the alias first and remove it last. A batch would
-/// continue after an error, and could leave a changed link without that alias.
+/// The order matters: cnm saves a link's original settings in its alias, so callers set that alias first and remove it
+/// last. A netlink batch would continue after an error, and could leave a changed link without its saved settings.
 fn apply_in_order(kernel: &mut dyn Kernel, changes: impl IntoIterator<Item = Change>) -> Result<(), KernelError> {
     changes.into_iter().try_for_each(|change| kernel.apply(Netns::Host, &[change]).into_iter().collect())
 }

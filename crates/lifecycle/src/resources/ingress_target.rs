@@ -1,8 +1,10 @@
 //! Manages the NAT rules with which a container accepts connections from an overlay's routing mesh.
 //!
-//! The routing mesh publishes a container's port on every host. A host forwards connections to a remote container by an
-//! *ingress address*: a stand-in for the container that no other host uses, so that replies can return through that
-//! host. Rules in the container's namespace redirect the stand-in to the container's real address.
+//! The routing mesh publishes a container's port on every host. Suppose that a client connects to host A, and the
+//! container is on host B. Host A forwards the connection by NAT, so the replies must return through host A. To make
+//! these replies recognisable, host A addresses the container by a stand-in address that no other host uses, such as
+//! 240.16.0.1. This is an *ingress address*. DNAT rules in the container's network namespace (the *sandbox*) translate
+//! it to the container's real address. See `docs/design/ingress.md`.
 
 use cni::Error;
 use model::{IngressTarget, Kernel, Owner};
@@ -21,9 +23,11 @@ pub(super) fn check(session: &mut Session<'_>, target: &IngressTarget) -> Result
     Err(missing(format!("DNAT rule that forwards `ingress` traffic to {} in the sandbox", target.link)))
 }
 
-/// Deletes the sandbox's routing mesh rules for the endpoint's link. The kernel does not delete them with the link.
+/// Deletes the DNAT rules with which the container accepts the routing mesh's connections on the interface
+/// `owner.ifname`. The kernel does not delete these rules when the interface is deleted.
 pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
     if kernel.has_sandbox() {
+        // An empty list of addresses deletes the rules.
         kernel.set_ingress_target(&IngressTarget { link: owner.ifname.clone(), addresses: Vec::new() })?;
     }
     Ok(())

@@ -1,8 +1,12 @@
-//! DEL, and the clean-up after a failed ADD. Every step is tried, and objects that do not exist are no error.
+//! DEL, and the clean-up after a failed ADD. Both try every step even if one fails, and ignore objects that do not
+//! exist.
 //!
-//! `owner` identifies the container's interface (the *endpoint*). DEL finds the endpoint's firewall rules and neighbour
-//! entries by its IP addresses. The runtime may call DEL without prevResult, so ADD stores these addresses in the alias
-//! of the host-side veth.
+//! An *endpoint* is a container's interface in a network, and the parameter `owner` identifies it. The plugin's driver
+//! only describes the endpoint's kernel objects (`Driver::endpoint`, `Driver::join`); this module deletes them. The
+//! driver describes firewall rules as *intents*, such as "masquerade this address".
+//!
+//! DEL uses the container's IP addresses to find its firewall rules and neighbour entries. The runtime may call DEL
+//! without prevResult, so ADD also stores these addresses in the alias of the host-side veth.
 
 use cni::{AddResult, Error, Ip};
 use model::errno::ENODEV;
@@ -47,9 +51,11 @@ impl<D: Driver> Verbs<'_, D> {
             Some(spec) if spec.netns == Netns::Sandbox => {
                 in_sandbox::delete(kernel, owner, spec, &driver.network(), &mut failures);
             }
+            // The driver describes a link on the host: the host's end of a veth pair.
             Some(spec) => {
                 let link = failures.or_default(on_host::find(kernel, owner, spec, previous));
-                // Work out which firewall rules (intents) ADD has created, to avoid searching all rules.
+                // Work out from the container's addresses which firewall rules ADD has created. Otherwise the firewall
+                // would have to search all of its rules for them.
                 let intents = link.as_ref().and_then(|link| intents_of_alias(driver, owner, link));
                 let intents = intents.or_else(|| previous.and_then(|result| intents_of_result(driver, owner, result)));
 
@@ -61,6 +67,7 @@ impl<D: Driver> Verbs<'_, D> {
                     failures.add(bridge::entries::delete(kernel, bridge, link.as_ref(), previous));
                 }
             }
+            // The driver creates no link.
             None if kernel.has_sandbox() => failures.add(bring_down(kernel, &endpoint.resources)),
             None => {}
         }
@@ -74,9 +81,10 @@ impl<D: Driver> Verbs<'_, D> {
     }
 }
 
-/// Rolls back a failed ADD. `link_index` is the index of the endpoint's link on the host, if it has such a link.
+/// Rolls back a failed ADD. `link_index` is the index of the container's host-side veth, if there is one.
 ///
-/// As in DEL, a DHCP lease is released before the link is deleted, and any other address afterwards.
+/// As in DEL, a DHCP lease is released before the container's link is deleted. An address from any other IPAM plugin is
+/// released afterwards.
 pub(crate) fn undo<D: Driver>(
     driver: &D,
     kernel: &mut dyn LockableKernel,
@@ -100,8 +108,8 @@ pub(crate) fn undo<D: Driver>(
         Some(_) => {
             let link = link_index.map(|index| Link { index, ..Link::default() });
             let network = driver.network();
-            // Read the link before deleting it. Its alias lists the container's IP addresses, which are needed to
-            // delete the container's neighbour entries on the bridge.
+            // Read the host-side veth's alias before the veth is deleted. The alias lists the container's IP addresses,
+            // which are needed to delete the container's neighbour entries on the bridge.
             let link_with_alias = if let Some(link) = &link
                 && network.bridge_entries.is_some()
             {
@@ -110,7 +118,8 @@ pub(crate) fn undo<D: Driver>(
                 None
             };
 
-            // `None`: the endpoint's firewall rules are not known, so all rules are searched.
+            // It is not known which firewall rules the failed ADD has created. Pass `None` for them, so that the
+            // firewall searches all of its rules.
             on_host::delete(kernel, owner, &network, link.as_ref(), None, &mut failures);
             if let (Some(bridge), Some(_)) = (&network.bridge_entries, &link) {
                 failures.add(bridge::entries::delete(kernel, bridge, link_with_alias.as_ref(), None));
@@ -138,10 +147,12 @@ fn bring_down(kernel: &mut dyn Kernel, resources: &[Resource]) -> Result<(), Err
     failures.into_result()
 }
 
-/// Reconstructs which firewall rules (intents) ADD has requested for an endpoint, from the addresses in its link's
-/// alias. Returns `None` if the alias belongs to another attachment or does not list the addresses.
+/// Reconstructs the descriptions of the firewall rules that ADD has created for a container's interface. Takes the
+/// container's IP addresses from the alias of `link`, the host-side veth.
+///
+/// Returns `None` if the alias belongs to another attachment or does not list the addresses.
 fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option<Vec<Intent>> {
-    // ADD writes `[?]` if the addresses do not fit into the alias.
+    // If the addresses are too long for the alias, ADD writes `[?]` in their place, so they cannot be read back.
     if OwnerTag::read(&link.alias) != Some(owner.tag()) || link.alias.contains("[?]") {
         return None;
     }
@@ -152,15 +163,17 @@ fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option
     intents_of_result(driver, owner, &AddResult { ips, ..AddResult::default() })
 }
 
-/// Reconstructs which firewall rules (intents) ADD has requested for an endpoint, from the addresses in `result`.
+/// Reconstructs the descriptions of the firewall rules that ADD has created for a container's interface. Takes the
+/// container's addresses from `result`, the result of ADD.
 ///
-/// Returns `None` if `result` lacks a needed value; the firewall then has to search all rules to find the endpoint's
-/// rules.
+/// Returns `None` if `result` is not sufficient, for example if it lacks the MAC address for the `macspoofchk` rules.
+/// The firewall then has to search all of its rules for the container's rules.
 fn intents_of_result<D: Driver>(driver: &D, owner: &Owner, result: &AddResult) -> Option<Vec<Intent>> {
     let mac = recorded_mac(sandbox_interface(result, owner));
     let endpoint = driver.endpoint(owner, mac.unwrap_or(Mac::PLACEHOLDER));
     let lease = AddResult { ips: result.ips.clone(), ..AddResult::default() };
-    // `join` only describes objects. The sandbox's path (`""`) does not affect firewall rules.
+    // `join` changes nothing in the kernel: it only lists the objects that ADD creates for these addresses. Pass an
+    // empty path for the sandbox, because no firewall rule depends on that path.
     let join = driver.join(owner, "", lease).ok()?;
 
     let intents = intents(endpoint.resources.iter().chain(&join.endpoint));

@@ -1,9 +1,14 @@
 //! REPAIR: restores what CHECK finds missing or different, for a container that stays connected. REPAIR is cnm's
 //! extension of CNI, and `cnm repair` calls it.
 //!
-//! Each object is compared first, and only objects that differ from the driver's description are changed. So
-//! connections that work are not interrupted. The container's interface (the *endpoint*) is never deleted, and its
-//! addresses are never released. The caller holds a file lock for the endpoint, so its DEL cannot run at the same time.
+//! The plugin's driver describes the kernel objects that ADD creates, in three parts:
+//! - `Network`: the objects that all containers share, such as the bridge.
+//! - `Endpoint`: the container's interface (the *endpoint*), and the objects that do not depend on its IP addresses.
+//! - `Join`: the objects that depend on the IP addresses, such as routes.
+//!
+//! REPAIR compares each object with this description, and changes only the objects that differ. So connections that
+//! work are not interrupted. The container's interface is never deleted, and its addresses are never released. The
+//! caller holds a file lock for the endpoint, so a DEL of the same endpoint cannot run at the same time.
 
 use cni::{AddResult, Code, Error, Interface, Request};
 use model::{
@@ -20,11 +25,12 @@ use crate::session::{CallState, Session};
 use crate::{Ipam, Scope, Verbs};
 
 impl<D: Driver> Verbs<'_, D> {
-    /// Restores an attachment's objects, and its network's shared objects such as the bridge. `sandbox` is `CNI_NETNS`,
-    /// and `previous` the result of ADD.
+    /// Restores an attachment's kernel objects, and its network's shared objects such as the bridge. `sandbox` is the
+    /// value of `CNI_NETNS`, and `previous` is the result of ADD.
     ///
     /// # Errors
-    /// Fails if an object cannot be restored. A deleted endpoint link needs a new ADD; nothing is changed in that case.
+    /// Fails if an object cannot be restored. If the container's interface has been deleted, fails without changing
+    /// anything, because only a new ADD can create that interface.
     pub fn repair(
         &self,
         kernel: &mut dyn LockableKernel,
@@ -35,7 +41,7 @@ impl<D: Driver> Verbs<'_, D> {
         let Self { driver, ipam, request, scope } = *self;
         let previous = &require_prev_result(driver, owner, previous)?;
         let interface = recorded_interface::<D>(kernel, owner, sandbox, previous)?;
-        // Describe the objects that ADD has created; these two calls change nothing.
+        // Ask the driver which objects ADD creates for this container. These two calls change nothing in the kernel.
         let mut endpoint = driver.endpoint(owner, recorded_mac(interface).unwrap_or(Mac::PLACEHOLDER));
         let mut join = driver.join(owner, sandbox, AddResult { interfaces: Vec::new(), ..previous.clone() })?;
         let link = PendingRepair { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope }
@@ -61,11 +67,12 @@ impl<D: Driver> Verbs<'_, D> {
     }
 }
 
-/// The description of the attachment that REPAIR restores.
+/// The input for repairing one attachment: the kernel objects that it should have, and the result of its ADD.
 struct PendingRepair<'a> {
     owner: &'a Owner,
     endpoint: &'a Endpoint,
-    /// The objects that depend on the endpoint's addresses, such as the gateway, routes and masquerading.
+    /// The kernel objects that ADD derives from the container's IP addresses, such as the gateway address, routes and
+    /// masquerading rules.
     join: &'a Join,
     /// The result of ADD.
     previous: &'a AddResult,
@@ -76,22 +83,27 @@ struct PendingRepair<'a> {
 }
 
 impl PendingRepair<'_> {
-    /// Restores the network and the endpoint, in the same order as ADD. `alias` is the endpoint link's current alias.
+    /// Restores the network's shared objects and the container's objects, in the order in which ADD creates them.
+    ///
+    /// `alias` is the current alias of the link that [`Self::find_link`] returns, such as the host-side veth.
     fn repair(&self, kernel: &mut dyn LockableKernel, mut network: Network, alias: &str) -> Result<(), Error> {
         let Self { owner, endpoint, join, previous, .. } = *self;
         let mut state = CallState::default();
 
-        // With the lock, the DEL of another endpoint cannot delete links that were just restored.
+        // Hold the host-wide lock, so that another container's DEL cannot delete shared links, such as the bridge, that
+        // were just restored.
         let mut lock = HostLock::take(kernel, LockMode::Shared)?;
         let session = &mut Session::new(lock.kernel(), &mut state);
-        // Fail if another program's link, such as an administrator's bridge, is missing or down. ADD has listed such
-        // foreign links in the alias of the container's veth, so they are known even after their deletion.
+        // A network may use links that another program has created, such as an administrator's bridge. cnm does not
+        // restore these *foreign* links, so fail if one is missing or down. A deleted link cannot show who created it,
+        // which is why ADD lists the foreign links in the alias of the host-side veth.
         let foreign = link::foreign_links(session, &network.resources, alias)?;
         link::require_foreign(session, &network.resources, &foreign)?;
         self.keep_bridge_macs(session, &mut network)?;
         resources::repair_all_shared(session, &owner.network, network.lifetime, &network.resources)?;
         let addresses: Vec<_> = previous.ips.iter().map(|ip| ip.address).collect();
-        // The new alias lists the foreign links again, so that a later repair does not recreate them.
+        // `repair_link` also restores the host-side veth's alias. Keep the names of other programs' links (`foreign`)
+        // in that alias, so that a later repair does not recreate such a link if it is missing.
         let host_veth = self.repair_link(session, owner.full_alias(&addresses, join.name.as_deref(), &foreign))?;
         drop(lock);
 
@@ -99,7 +111,8 @@ impl PendingRepair<'_> {
         let mut lease_resources = join.endpoint.clone();
         let mut intents = firewall::intents(link_resources.iter().chain(&join.endpoint));
         if let (Some(host_veth), Some(link)) = (host_veth, &endpoint.link) {
-            // Make the resources refer to the host's veth by its actual name, `host_veth`.
+            // The driver's description calls the host-side veth `link.name`, but the existing veth may have another
+            // name. Use its actual name, `host_veth`.
             replace_link_name(&mut link_resources, &link.name, &host_veth);
             replace_link_name(&mut lease_resources, &link.name, &host_veth);
             // A host veth with an unexpected name was created by the reference plugin. Add no `macspoofchk` rules for
@@ -107,11 +120,11 @@ impl PendingRepair<'_> {
             intents.retain(|intent| host_veth == link.name || !matches!(intent, Intent::SpoofCheck { .. }));
         }
 
-        // A `Session` borrows `kernel`, which `firewall::repair` needs, too. So each step gets a new `Session`; all
-        // share the link cache in `state`.
+        // Create a new `Session` for each step: a single one would keep `kernel` borrowed, but `firewall::repair` needs
+        // `kernel` in between. The sessions share their link cache through `state`.
         resources::repair_all(&mut Session::new(kernel, &mut state), &link_resources)?;
-        // Netfilter does not match altnames, so put the interfaces' primary names into the rules. If an interface is in
-        // a VRF, its masquerading rules get the VRF's name.
+        // Rules must use the interface names that netfilter sees. So replace an altname with the primary name. In
+        // masquerading rules, also replace an interface that is in a VRF with the VRF's name.
         firewall::use_kernel_names(&mut Session::new(kernel, &mut state), &mut intents)?;
         firewall::repair(kernel, owner, &intents)?;
 
@@ -122,8 +135,11 @@ impl PendingRepair<'_> {
         resources::repair_all(session, &lease_resources)
     }
 
-    /// Returns the endpoint's link, or `None` if the plugin creates no link. Fails if the link is missing, if a DEL has
-    /// begun to delete it, or if the sandbox belongs to another container.
+    /// Returns the link that ADD has set up: the host's end of a veth pair, or else the interface in the container.
+    /// Returns `None` if the plugin creates no link.
+    ///
+    /// Fails if the link is missing, or if a DEL has begun to delete it. Also fails if the container's interface or
+    /// network namespace has been replaced since ADD.
     fn find_link(&self, kernel: &mut dyn Kernel) -> Result<Option<Link>, Error> {
         let Some(spec) = &self.endpoint.link else { return Ok(None) };
         let mut state = CallState::default();
@@ -133,6 +149,7 @@ impl PendingRepair<'_> {
             Netns::Sandbox => in_sandbox::find_described(session, spec)?,
         };
 
+        // DEL moves the host-side veth into this link group before it deletes the veth.
         if link.group == leaving_group(&self.owner.network) {
             let msg = format!("{} of {} is being disconnected", self.owner.ifname, self.owner.container);
             return Err(Error::new(Code::UnknownContainer, msg)
@@ -153,8 +170,8 @@ impl PendingRepair<'_> {
         Ok(Some(link))
     }
 
-    /// Sets the MAC address of missing bridges in `network` from prevResult, so that the containers' neighbour caches
-    /// stay valid when the bridges are created again.
+    /// Makes sure that a deleted bridge is created again with its old MAC address, so that the containers' neighbour
+    /// caches stay valid. Copies that address from prevResult into the bridge's description in `network`.
     fn keep_bridge_macs(&self, session: &mut Session<'_>, network: &mut Network) -> Result<(), Error> {
         for resource in &mut network.resources {
             if let SharedResource::Link(spec) = resource

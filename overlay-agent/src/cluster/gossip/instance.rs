@@ -26,28 +26,34 @@ pub(in crate::cluster) const MEMBERSHIP_INSTANCE: u32 = 0;
 const MEMBERSHIP_INTERVAL: Duration = Duration::from_millis(500);
 /// How often agents gossip about a network's endpoints. Changes are sent at once, so this only repairs lost messages.
 const NETWORK_INTERVAL: Duration = Duration::from_secs(2);
-/// How long the gossip library keeps deleted entries and dead nodes (agent processes that send no heartbeats).
+/// How long chitchat, the gossip library, keeps deleted entries and dead nodes. A node is an agent process, and is dead
+/// when its heartbeats have stopped. If a host returns after this period, its whole state is sent again.
 ///
-/// The period must be short: each gossip exchange begins with a list of all nodes, which must fit into one message, and
-/// each agent restart leaves a dead node in that list for half of the period. If a host returns after the period, its
-/// whole state is sent again.
+/// The period must be short, because each restart of an agent leaves a dead node behind. Every gossip exchange begins
+/// with a list of nodes, which must fit into one message, and chitchat includes a dead node in that list for the first
+/// half of the period.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
-/// The gossip key that a host writes at the end of each update. A receiver has only part of an
-/// update if this key is missing, or if another key has a newer version.
+/// The gossip key that a host writes last in each update of its entries.
+///
+/// An update can arrive in parts, and this key shows whether all have arrived: a copy of a host's state is complete if
+/// it has this key, and no other key has a newer version.
 const COMMIT_MARKER: &str = "end";
-/// The key that marks a host which has not written its entries yet, because it is waiting for the other hosts' entries.
+/// The gossip key that a host sets while it is joining. A joining host waits for the other hosts' entries before it
+/// writes its own. Its first write deletes this key.
 const JOINING: &str = "joining";
 
-/// The maximum number of hosts to which this host sends its whole gossip state directly. They relay the state to the
-/// remaining hosts in about a second.
+/// The maximum number of gossip exchanges that [`Instance::push`] starts at once, each with a different host. If there
+/// are more hosts, the regular gossip brings the update to the rest in about a second.
 const MAX_EXCHANGES: usize = 100;
 
 /// The result of [`Instance::write`], which says how the change must be sent to the other hosts.
 pub(in crate::cluster) enum Written {
+    /// No entry has changed, so there is nothing to send.
     Nothing,
-    /// A full gossip exchange is needed: the other hosts do not know this process yet, or the changes exceed a message.
+    /// The changed entries must be sent by a full gossip exchange. Either they are too large for one message, or this
+    /// was the first write, so the other hosts do not know this agent process yet.
     NeedsExchange,
-    /// The changes fit into this message, which can be sent directly.
+    /// A message with all changed entries. It can be sent to each other host as it is, without a gossip exchange.
     Changes(Vec<u8>),
 }
 
@@ -65,8 +71,10 @@ pub(in crate::cluster) struct Instance {
 }
 
 impl Instance {
-    /// Starts a gossip instance. `number` is [`MEMBERSHIP_INSTANCE`], or a VNI for that network's endpoints.
-    /// `changed` is notified when another host has written entries.
+    /// Starts a gossip instance.
+    ///
+    /// `number` selects what the instance replicates: [`MEMBERSHIP_INSTANCE`] for the cluster's membership, or a
+    /// network's VNI for the endpoints of that network. `changed` is notified when another host has written entries.
     pub(in crate::cluster) async fn start(
         socket: &GossipSocket,
         number: u32,
@@ -80,10 +88,13 @@ impl Instance {
             gossip_interval: interval,
             listen_addr: address,
             seed_nodes: vec![],
-            // chitchat's failure detector only selects gossip partners; the agent decides itself which hosts are down.
-            // The detector adapts to the message rate, so it could mistake a normal pause after a burst for a failure.
-            // The arguments are the phi threshold, the number of samples, the maximum and initial heartbeat intervals,
-            // and how long dead nodes are kept. They keep the detector's timeout at ten gossip intervals or more.
+            // chitchat's failure detector only affects which hosts chitchat gossips with. The agent decides separately
+            // which hosts are down.
+            //
+            // The detector adapts its timeout to the rate of heartbeats, so after a burst it could mistake a normal
+            // pause for a failure. The values below keep the timeout at ten gossip intervals or more. In order, they
+            // are the phi threshold, the number of samples, the maximum heartbeat interval, the initial heartbeat
+            // interval, and how long dead nodes are kept.
             failure_detector_config: FailureDetectorConfig::new(15.0, 10, interval * 10, interval * 2, GRACE_PERIOD),
             marked_for_deletion_grace_period: GRACE_PERIOD,
             catchup_callback: None,
@@ -158,6 +169,8 @@ impl Instance {
     }
 }
 
+/// Replaces the entries in this host's `state` with `new`, and ends the update with [`COMMIT_MARKER`]. Returns how the
+/// changes must be sent to the other hosts.
 fn replace_entries(state: &mut NodeState, new: &BTreeMap<String, String>) -> Written {
     let version = state.max_version();
     let stale: Vec<String> =

@@ -21,10 +21,12 @@ pub(crate) fn isolate(session: &mut Session<'_>, link: &str) -> Result<(), Error
     set(session, link, PortFlags { isolated: true, ..flags })
 }
 
+/// Sets the flags of the bridge port `link`, if they differ from `flags`.
 pub(crate) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
-    // Never turn hairpin mode off. By default, `vxlan-overlay` asks for hairpin mode only during ADD, so a repair would
-    // otherwise undo what ADD has set.
+    // COMPAT(0.1.0-beta): never turn hairpin mode off. In `vxlan-overlay`, the mode is on by default, but only ADD
+    // applies that default, because containers of 0.1.0-beta may lack the mode. So during REPAIR, `flags.hairpin` can
+    // be false for a port on which ADD has turned hairpin mode on.
     let flags = PortFlags { hairpin: actual.hairpin || flags.hairpin, ..flags };
     if actual == flags {
         return Ok(());
@@ -35,8 +37,8 @@ pub(crate) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) ->
 
 pub(crate) fn check(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
-    // Two flags may be on even if `flags` does not ask for them:
-    // - `isolated`: a later plugin in the network's list may have set it.
+    // Ignore two flags if they are on although `flags` does not ask for them:
+    // - `isolated`: a chained plugin may have set it.
     // - `hairpin`: `vxlan-overlay` enables it by default during ADD, but does not require it during CHECK.
     let actual =
         PortFlags { isolated: actual.isolated && flags.isolated, hairpin: actual.hairpin && flags.hairpin, ..actual };

@@ -1,5 +1,11 @@
-//! Creates and checks routes. If a sandbox has several networks, also chooses the metrics that rank their default
-//! routes.
+//! Creates and checks routes, and chooses the metrics of default routes.
+//!
+//! A container that is connected to several networks can have a default route from each of them in its network
+//! namespace (the *sandbox*). The kernel uses the route with the lowest metric. Normally the network that was connected
+//! first keeps the traffic, because later networks get higher metrics. As in netlink, the metric is called `priority`
+//! in the code.
+//!
+//! A parameter `resources` lists the kernel objects that the plugin wants for a container, including its routes.
 
 use cni::{Error, Request};
 use model::configuration::may_replace_gateway;
@@ -37,15 +43,16 @@ pub(crate) fn set_missing_default_metrics(
     resources: &mut [Resource],
 ) -> Result<(), Error> {
     for (name, route) in default_routes(resources) {
-        // Skip a route that still exists.
+        // If the check passes, the sandbox still has this route, so REPAIR will not create it.
         if !is_different(check(session, Netns::Sandbox, name, route))? {
             continue;
         }
         route.link = session.index(Netns::Sandbox, name)?;
         route.priority = choose_default_metric(session, request, route)?;
 
-        // The restored route must not take the traffic from a network that was connected later. Such a network has a
-        // higher link index. Among IPv4 routes with equal metrics, the newest wins, so raise the metric in a tie.
+        // A network that was connected later may have overridden this route by adding its own with the same metric:
+        // among IPv4 routes with equal metrics, the newest wins. The restored route would be the newest, and would take
+        // the traffic back. So raise its metric in that case. A later network is recognised by its higher link index.
         let competing_routes = routes_of_other_links(session, route)?;
         let is_replaced = competing_routes
             .iter()
@@ -81,7 +88,8 @@ pub(crate) fn omit_replaced_defaults(
     Ok(())
 }
 
-/// Returns the default routes of the sandbox's main table, with the names of their links.
+/// Returns those routes among `resources` that are default routes in the sandbox's main table, each with the name of
+/// its link.
 fn default_routes(resources: &mut [Resource]) -> impl Iterator<Item = (&str, &mut Route)> {
     resources.iter_mut().filter_map(|resource| match resource {
         Resource::Route { netns: Netns::Sandbox, link, route } if is_default(route) => Some((link.as_str(), route)),
@@ -96,15 +104,18 @@ fn is_default(route: &Route) -> bool {
 
 /// Returns the metric of a new default route.
 ///
-/// The route keeps its configured metric in these cases:
+/// Connecting a container to a further network must not divert its open connections. So the new route is ranked against
+/// the default routes of the container's other networks:
 ///
-/// - Its link is the sandbox's first link.
-/// - The sandbox is a Kubernetes pod, or `ipam.routes` specifies the gateway (see `may_replace_gateway`).
+/// - If no metric is configured, the route gets a higher metric than all of them. It takes over only when they are
+///   deleted.
+/// - If a metric is configured, the route gets the lowest unused metric that is at least the configured one.
 ///
-/// Any other route belongs to an additional network, and must not divert the container's open connections:
+/// In three cases, the route is not ranked and keeps its configured metric:
 ///
-/// - If a metric is configured, the route gets the first free metric from that value on.
-/// - Otherwise the route gets a higher metric than all other default routes. It takes over only when they are deleted.
+/// - The route's link is the sandbox's first link.
+/// - The sandbox is a Kubernetes pod.
+/// - The user has named the route's gateway in `ipam.routes` (see [`may_replace_gateway`]).
 fn choose_default_metric(session: &mut Session<'_>, request: Option<&Request>, route: &Route) -> Result<u32, Error> {
     if route.link <= FIRST_LINK || request.is_some_and(|request| may_replace_gateway(request, route)) {
         return Ok(route.priority);
@@ -134,12 +145,12 @@ fn free_metric(routes: &[DefaultRoute], first: u32) -> u32 {
     (first..=u32::MAX).find(|metric| routes.iter().all(|route| route.priority != *metric)).unwrap_or(first)
 }
 
-/// Checks that a route matches `want`:
+/// Checks that the link `name` has a route that matches `want`:
 ///
 /// - The destination and the gateway must be equal.
-/// - If a metric is configured, a default route must have at least that metric, because ADD ranks it after other
-///   networks' default routes. Any other route must have exactly that metric.
-/// - The table is compared only if one is configured, because `vrf` or `sbr` may have moved the route.
+/// - The metric is compared only if one is configured, and must then be equal. A default route may also have a higher
+///   metric, because ADD may have raised it to avoid a tie with another network's default route.
+/// - The table is compared only if one is configured, because the plugin `vrf` or `sbr` may have moved the route.
 pub(crate) fn check(session: &mut Session<'_>, netns: Netns, name: &str, want: &Route) -> Result<(), Error> {
     let via = want.gateway.map(|gateway| format!(" via {gateway}")).unwrap_or_default();
     let object = || format!("route {}{via} on {name} {netns}", want.dst.trunc());

@@ -1,5 +1,8 @@
-//! CHECK for `bandwidth`: compares the kernel's qdiscs with the configured rate limits. Also accepts the qdiscs that
-//! the reference plugin creates for the same configuration.
+//! CHECK for the plugin `bandwidth`: compares the kernel's qdiscs with the configured rate limits. Also accepts the
+//! qdiscs that the reference plugin creates for the same configuration.
+//!
+//! A tbf qdisc can limit all traffic of a link. If the limit depends on subnets (`shapedSubnets`, `unshapedSubnets`),
+//! an htb qdisc is needed: its filters sort the packets into a rate-limited class and an unlimited class.
 
 use cni::Error;
 use ipnet::IpNet;
@@ -37,8 +40,10 @@ pub(in crate::resources) fn check(kernel: &mut dyn Kernel, shaping: &Shaping) ->
     }
 }
 
-/// Checks that a link's root qdisc enforces the configured rate limit. `address` says whether a packet's source or
-/// destination is compared with the subnets in `limited`.
+/// Checks that the root qdisc of the link `name` enforces the configured rate limit.
+///
+/// `limited` can restrict the limit to some subnets, or exempt some. The qdisc's filters must then match these subnets
+/// against the packet's source or destination address, as the parameter `address` specifies.
 fn check_root(
     name: &str,
     qdiscs: &Qdiscs,
@@ -65,9 +70,11 @@ fn check_root(
     result.map_err(|difference| drift(object, difference))
 }
 
-/// Whether one of the htb `filters` puts the packets whose `address` is in `subnet` into `class`.
+/// Whether an htb qdisc has a filter that sorts the packets of `subnet` into `class`. The parameter `address` specifies
+/// whether the filter should match the source or the destination address.
 ///
-/// A filter on the destination address always counts, because the reference plugin uses it for both directions.
+/// A filter that matches the destination is accepted in either case, because the reference plugin matches the
+/// destination in both directions of traffic.
 fn has_filter(filters: &[SubnetFilter], subnet: IpNet, class: u16, address: PacketAddress) -> bool {
     filters.iter().any(|filter| {
         let matches_address = filter.address == address || filter.address == PacketAddress::Destination;
