@@ -1,9 +1,15 @@
-//! The catalog: the replicated list of the cluster's overlays. Each entry has a network's definition (the subnets and
-//! options that must be the same on all hosts), or records that the network was removed.
+//! The catalog: the replicated list of the cluster's overlays. Each entry has a network's *definition* (the subnets and
+//! options that must be the same on all hosts), or records that the network was removed. A host that has created the
+//! network also keeps its own settings for it, the host's *copy*.
 //!
-//! Every host stores all entries and may write any of them. If two entries have the same name, the higher `revision`
-//! wins. An `Edit` raises the revision: `Remove` by 1, `Join` (a host confirms that it has the network) by 2, and
-//! `Replace` by at least 10,000. So if two hosts edit an entry without seeing each other, the larger step wins.
+//! Every host stores all entries and may write any of them. Of two entries for the same network, the one with the
+//! higher `revision` wins. An `Edit` raises the revision: `Remove` by 1, `Join` (a host confirms that it has the
+//! network) by 2, and `Replace` by at least 10,000. So if two hosts edit an entry without seeing each other, the larger
+//! step wins.
+//!
+//! A host that runs `network rm` cannot know whether it had the last copy. So every `network rm` records a removal, and
+//! the hosts that still have the network undo the removal with a `Join`. The removal lists the hosts that are allowed
+//! to do so, the *exempt* hosts. This keeps a former member's stale copy from reviving the network.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +41,7 @@ pub(super) struct Entry {
     pub(super) written: Option<Reverse<u64>>,
     /// The definition, or `None` if the network was removed.
     pub(super) network: Option<OverlayDefinition>,
+    /// The details of the removal, if the network was removed.
     pub(super) removal: Option<Removal>,
 }
 
@@ -43,34 +50,45 @@ pub(super) struct Entry {
 pub(super) struct Removal {
     /// The definition that the cluster had until the removal.
     pub(super) network: OverlayDefinition,
-    /// The hosts that had the network or were unreachable. For 30 days, they may undo the removal by an `Edit::Join`.
+    /// The hosts that may undo the removal within 30 days, by writing the definition back to the catalog. These are the
+    /// hosts that still had the network at the time of the removal, or were unreachable then.
     pub(super) exempt: BTreeSet<HostId>,
 }
 
+/// A change to a network's entry in the catalog.
 pub(super) enum Edit {
     /// A host has removed the network.
     Remove(Removal),
-    /// A host has the network with the cluster's settings, or has created a network whose name is new.
+    /// A host confirms that it has the network, and that its settings match the cluster's definition. Also used when a
+    /// host creates a network whose name is new to the cluster.
     Join(OverlayDefinition),
-    /// A host has created the network again with other settings, or after a removal.
+    /// A host has recreated the network: either with different settings, or after the cluster had removed the network.
     Replace(OverlayDefinition),
 }
 
 impl Entry {
-    /// Returns the definition, unless it may be outdated. That is possible if it is from a hand-written configuration
-    /// file instead of `network create`, or if cnm 0.3.0 wrote the entry (`written` is `None`).
+    /// Returns the entry's definition if it can be trusted to be up to date. It cannot be trusted in two cases:
+    ///
+    /// - It comes from a hand-written configuration file, which can change without the agent's knowledge.
+    /// - cnm 0.3.0 wrote the entry (`written` is `None`).
     pub(super) fn authoritative(&self) -> Option<&OverlayDefinition> {
         self.network.as_ref().filter(|network| network.is_from_command() && self.written.is_some())
     }
 
-    /// Whether the cluster has removed this network, and `host` must therefore give up its own copy, `network`.
+    /// Whether this entry records a removal that forces `host` to give up the network. `network` is that host's copy of
+    /// the settings.
+    ///
+    /// A removal does not affect a copy that was created afterwards or comes from a hand-written file. Nor does it
+    /// affect a host that may still undo the removal.
     pub(super) fn removes(&self, network: &OverlayDefinition, host: Option<HostId>) -> bool {
         let Self { written: Some(Reverse(removed_at)), removal: Some(removal), .. } = self else { return false };
-        // A host in `exempt` has 30 days to undo the removal if it runs a version after 0.3.0.
-        // COMPAT(0.3.0): a host with that version (`created` is `None`) cannot undo a removal, so it gets no deadline.
+        // The right to undo a removal expires after 30 days.
+        // COMPAT(0.3.0): a host with that version (`created` is `None`) never writes the definition back. Its exemption
+        // does not expire, because the host would otherwise lose a network that it still uses.
         let is_in_time = network.created.is_none() || unix_time() < removed_at + CLAIM_LIFETIME_SECONDS;
         let created = network.created.unwrap_or_default();
-        // A host that created the network just before the removal may be missing from `exempt`, but counts as exempt.
+        // A host may have lost contact and created its copy just before the removal. The removing host had not noticed
+        // the lost contact yet, and so did not list that host in `removal.exempt`. Treat it as exempt anyway.
         let is_concurrent = removed_at.saturating_sub(created) <= DETECTION_TIME;
         let is_exempt = is_in_time && (is_concurrent || host.is_some_and(|id| removal.exempt.contains(&id)));
         network.is_from_command() && created < *removed_at && !is_exempt
@@ -81,8 +99,9 @@ impl Entry {
         self.revision = match edit {
             Edit::Remove(_) => self.revision.saturating_add(1),
             Edit::Join(_) => self.revision.saturating_add(2),
-            // Add 10,000, so that this edit wins even against a concurrent `Edit::Join` from every other host. The Unix
-            // time makes the later of two replacements win.
+            // A replacement must win over concurrent `Edit::Join`s. Those add 2 each, so 10,000 is more than all other
+            // hosts add together. The revision is also at least the Unix time, so that the later of two concurrent
+            // replacements wins.
             Edit::Replace(_) => self.revision.saturating_add(10_000).max(unix_time()),
         };
         (self.network, self.removal) = match edit {
@@ -93,7 +112,8 @@ impl Entry {
 }
 
 impl Catalog {
-    /// Revokes a host's right to undo the removal of networks. Called when the host is taken out of the cluster.
+    /// Deletes `host` from the `exempt` list of every removed network, so that the host cannot bring those networks
+    /// back. Called when the host is taken out of the cluster.
     pub(super) fn end_exemptions(&mut self, host: HostId) {
         for entry in self.0.values_mut() {
             if entry.removal.as_mut().is_some_and(|removal| removal.exempt.remove(&host)) {
@@ -106,9 +126,10 @@ impl Catalog {
     pub(super) fn merge<'a>(&mut self, catalogs: impl Iterator<Item = &'a Self>) {
         for (name, entry) in catalogs.flat_map(|other| &other.0) {
             let own_entry = self.0.entry(name.clone()).or_default();
-            // COMPAT(0.3.0): when a host with cnm 0.3.0 joins, its definitions without a `version` get the highest
-            // revision, and would overwrite the cluster's definitions. So keep `own_entry`, and raise it to the same
-            // revision. It then wins the tie, because it has the field `written`.
+            // COMPAT(0.3.0): a host with that release can overwrite the cluster's definitions just by joining, because
+            // it gives the highest revision to its definitions without a `version`. Ignore such a definition, and raise
+            // the revision of this host's entry to the same value. This host's entry then wins the tie, because it has
+            // a `written` time and the entry from 0.3.0 has none.
             let is_unversioned = entry.network.as_ref().is_some_and(|network| network.version.is_none());
             if entry.written.is_none()
                 && is_unversioned
@@ -121,9 +142,11 @@ impl Catalog {
             }
         }
 
-        // Drop the removals that a host made before it met any other host (revision 0). They must not remove networks
-        // from a cluster that the host joins later.
+        // A removal has revision 0 if the host that removed the network knew no other host. Forget such removals, so
+        // that they do not affect the networks of a cluster that the host joins later.
         self.0.retain(|_, entry| entry.network.is_some() || entry.revision > 0);
+        // Keep only the newest removals.
+        // COMPAT(0.3.0): an entry from that release has no `written` time, but its revision is the Unix time.
         let removals = self.0.iter().filter(|(_, entry)| entry.network.is_none());
         let newest_first: BTreeSet<_> =
             removals.map(|(name, entry)| (entry.written.unwrap_or(Reverse(entry.revision)), name.clone())).collect();
@@ -132,7 +155,7 @@ impl Catalog {
         }
     }
 
-    /// Returns the entries that are in none of the other `catalogs`.
+    /// Returns this catalog without the entries that any of the other `catalogs` has in identical form.
     pub(super) fn without<'a>(&self, catalogs: impl Iterator<Item = &'a Self>) -> Self {
         let mut rest = self.clone();
         catalogs.for_each(|other| rest.0.retain(|name, entry| other.0.get(name) != Some(entry)));

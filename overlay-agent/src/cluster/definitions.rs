@@ -1,7 +1,14 @@
-//! Records this host's `network create` and `network rm` in the catalog, the list of overlays that all hosts replicate.
+//! Records this host's `network create` and `network rm` in the *catalog*, the list of overlays that all hosts
+//! replicate.
 //!
-//! A definition consists of an overlay's subnets and the options that must be the same on all hosts. A host advertises
-//! its own copy of a definition in its claim, the record that reserves its address ranges.
+//! For each overlay, the catalog has the cluster's *definition*: the subnets and options that must be the same on all
+//! hosts. Any host may edit an entry of the catalog. Each edit raises the entry's *revision*, and the highest revision
+//! wins (module `catalog`).
+//!
+//! A host that has the overlay also advertises its own settings for it, the host's *copy*. The copy is part of the
+//! host's *claim*, the record that reserves the host's address ranges. `Members::decide` compares the copies with the
+//! catalog. Its result `may_replace` says whether this host may change the cluster's definition. A host may do so if
+//! its copy is compatible with the definition, or was compatible when the host removed the network.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -14,19 +21,25 @@ use super::decision::Decision;
 use super::records::Claim;
 use crate::clock::unix_time;
 
-/// How often a host raises the revision of its catalog entries, in seconds. If a host is disconnected for longer and
-/// removes a network, the removal loses against the higher revision of the hosts that still use the network.
+/// The interval, in seconds, at which the hosts that have a network raise the revision of its catalog entry.
+///
+/// This protects the network from a host that has been cut off for longer than the interval. If that host removes the
+/// network, its removal has a lower revision than the cluster's entry, and is ignored when the host returns.
 const RENEWAL_INTERVAL: u64 = 7 * 24 * 3600;
 
 impl Cluster {
-    /// Advertises a network that was created on this host. If the agent was stopped at the time (`version` is `None`),
-    /// the settings were never compared with the cluster's definition, and do not replace that definition.
+    /// Advertises a network that was created on this host.
+    ///
+    /// A network without a `version` was created before the agent was started. Its settings were never compared with
+    /// the cluster's definition, so they do not replace that definition.
     pub fn define_network(&mut self, mut network: OverlayDefinition) {
         if network.version.is_some() {
             self.record_creation(network.clone());
         } else {
             network.version = self.claims.get(network.vni).and_then(|claim| claim.network.version);
-            // Running containers may predate the option `internal`, so advertise it only if the kernel enforces it.
+            // The configuration may have been made `internal` after the running containers were started. They are then
+            // not cut off from other networks, so do not advertise the network as internal. Clear `creator` as well,
+            // because it can contain the flag `--internal`.
             let local = self.subscriptions.local().find(|(vni, _)| **vni == network.vni);
             if network.internal == Some(true) && local.is_some_and(|(_, running)| !running.local.is_internal) {
                 network = OverlayDefinition { internal: None, creator: None, ..network };
@@ -38,9 +51,11 @@ impl Cluster {
         self.advertise_claims();
     }
 
-    /// Advertises this host's settings and address ranges for a network after an ADD has changed them. If the new
-    /// settings conflict with the cluster's definition in the catalog, they replace that definition. The agent has
-    /// checked during ADD that this host may do so.
+    /// Advertises this host's settings and address ranges for a network. Called when the agent has accepted an ADD that
+    /// changes them.
+    ///
+    /// If the new settings conflict with the cluster's definition in the catalog, they replace that definition. Before
+    /// it accepted the ADD, the agent checked that this host is allowed to replace the definition.
     pub(super) fn advertise_admitted(&mut self, vni: Vni) {
         if let Some(Claim { network, .. }) = self.claims.get(vni)
             && let Some(in_catalog) = self.members.catalog.0.get(&network.name).and_then(Entry::authoritative)
@@ -51,14 +66,16 @@ impl Cluster {
         self.advertise_claims();
     }
 
+    /// Records in the catalog that `network create` has created the network `new` on this host.
     fn record_creation(&mut self, new: OverlayDefinition) {
         let Decision { definition, may_replace, entry, .. } = self.members.decide(&new.name);
         let edit = match definition {
             None if entry.revision == 0 => Edit::Join(new),
             None => Edit::Replace(new),
             Some(current) if current.difference(&new).is_none() => {
-                // Equal settings can come from different flags of `network create` (`creator`), which other hosts
-                // inherit. Decide whether the catalog gets the new flags or keeps the current flags.
+                // The settings are equal, but the flags given to `network create` (stored in `creator`) may still
+                // differ, for example the labels. Other hosts create the network with the flags in the catalog, so
+                // decide whether the new flags replace the current flags there.
                 let prefers_new_flags = may_replace || new.version > current.version || current.creator.is_none();
                 Edit::Join(if prefers_new_flags || !current.is_from_command() { new } else { current })
             }
@@ -74,7 +91,9 @@ impl Cluster {
         let released = self.members.being_removed.remove(name);
         let members = &self.members;
         if let Decision { definition: Some(network), own, others, .. } = members.decide(name) {
-            // `exempt` hosts may undo the removal: they have the network, or are unreachable and may have created it.
+            // Other hosts may still need the network, so list the hosts that are allowed to undo the removal
+            // (`exempt`). These are the hosts that have the network, and all unreachable hosts, which may have created
+            // it in the meantime.
             let unreachable = members.known.iter().filter(|host| !members.is_steady(host.address)).map(|host| host.id);
             let exempt = others.iter().map(|copy| copy.id).chain(unreachable).flatten().collect();
             let removed = released.or(own.map(|copy| copy.network)).unwrap_or_else(|| network.clone());
@@ -85,8 +104,11 @@ impl Cluster {
         self.advertise_claims();
     }
 
-    /// Adds this host's networks to the cluster's catalog, unless their settings conflict with the cluster's settings.
-    /// The catalog can lack a network that another host has removed, or that this host created before joining.
+    /// Writes this host's networks to the catalog if their entries are missing or due for renewal. Skips a network
+    /// whose settings on this host conflict with the cluster's definition.
+    ///
+    /// An entry is missing if another host has removed the network, or if this host created the network before it
+    /// joined the cluster.
     pub(super) fn complete_catalog(&mut self) {
         let is_alone = self.members.others().next().is_none();
         if self.members.is_starting() || !(is_alone || self.members.replicas.has_all_states) {
@@ -103,7 +125,9 @@ impl Cluster {
             let is_in_catalog = entry.network.is_some_and(|in_catalog| {
                 in_catalog.conflict(&current).is_none() && (in_catalog.is_from_command() || !current.is_from_command())
             });
-            // `written` is `None` if cnm 0.3.0 wrote the entry. The revision is 0 if the writer knew no other host.
+            // Once this host knows other hosts, an entry must be written again if it is older than `RENEWAL_INTERVAL`,
+            // or if it has revision 0 because its author knew no other host.
+            // COMPAT(0.3.0): an entry from that release has no `written` time, and is always written again.
             let is_fresh = entry.written.is_some_and(|Reverse(written)| {
                 is_alone || (entry.revision > 0 && unix_time() < written + RENEWAL_INTERVAL)
             });
@@ -117,8 +141,8 @@ impl Cluster {
         let (Edit::Join(network) | Edit::Replace(network) | Edit::Remove(Removal { network, .. })) = &edit;
         let entry = self.members.catalog.0.entry(network.name.clone()).or_default();
         let known = &self.members.known;
-        // A host that knows no others is new, or was off so long that they all expired. It writes revision 0,
-        // so that its entry loses against the entry of a cluster that it joins.
+        // This host is an outsider if it is new, or if it was off for so long that its records of all other hosts have
+        // expired. An outsider writes revision 0, so that the cluster's entry wins when the outsider joins.
         let is_outsider = known.iter().next().is_none() && (entry.revision == 0 || !known.expired_at_start.is_empty());
         entry.apply(edit);
         if is_outsider {
@@ -128,8 +152,11 @@ impl Cluster {
         self.schedule.request_write();
     }
 
-    /// Returns the cluster's definition of a network. Returns `None` if only this host has the network: podman removes
-    /// networks without notifying the agent, and a new network must not inherit the settings of a removed one.
+    /// Returns the cluster's definition of a network, from which this host can create the network.
+    ///
+    /// Returns `None` if the cluster has no such network, or if only this host has it. In the second case, the agent's
+    /// record may be stale, because podman removes networks without notifying the agent. A new network of the same name
+    /// must not inherit the stale settings.
     pub(crate) fn find_network(&self, name: &str) -> Option<OverlayDefinition> {
         let Decision { definition, own, others, may_replace, .. } = self.members.decide(name);
         if own.is_some() && others.is_empty() && may_replace { None } else { definition }
@@ -140,7 +167,8 @@ impl Cluster {
         matches!(self.members.decide(name), Decision { definition: Some(_), may_replace: false, .. })
     }
 
-    /// Returns the result of [`Cluster::find_network`] for every known network name.
+    /// Returns the definitions of the cluster's networks. Like [`Cluster::find_network`], it omits the networks that
+    /// only this host has.
     pub(crate) fn list_networks(&self) -> Vec<OverlayDefinition> {
         let claimed = self.members.known.iter().flat_map(|host| host.claims.values()).map(|claim| &claim.network.name);
         let used = self.members.others().flat_map(|host| host.network_names());

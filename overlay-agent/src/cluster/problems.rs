@@ -12,6 +12,7 @@ use crate::networks::{LinkSettings, Vni};
 use crate::problem::{Problem, host_problem, network_problem};
 use crate::transport::{Rejection, Statistics};
 
+/// Returns the problems that concern whole hosts rather than single networks, such as wrong keys and unreachable seeds.
 pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
     let statistics = members.statistics();
     let seeds: Vec<_> = members.seeds.resolved().into_iter().collect();
@@ -22,7 +23,8 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
         let host = describe_host(members, ip);
         let advice =
             "write the same `key` to the configuration on all hosts, then run `systemctl reload overlay-agent`";
-        // If this host has found its cluster, and the sender is not a member, the wrong key is only a warning.
+        // A wrong key is normally an error. It is just a warning if this host has already found its cluster and the
+        // sender is not a member of that cluster.
         let is_stranger = has_cluster && members.known.iter().all(|host| host.address.ip() != ip);
         let severity = if is_stranger { Severity::Warning } else { Severity::Error };
         problems.push(Problem { severity, ..host_problem(&host, format!("{host} uses another key"), advice) });
@@ -35,8 +37,9 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
     problems.extend(nat_problems(members, &statistics));
 
     for host in members.others().filter(|host| host.record.id == Some(members.id)) {
-        // Other hosts relay heartbeats from this host's previous address for a while. So `host` counts as a copy of
-        // this host only if its heartbeats keep arriving after that time.
+        // `host` has this host's id, so it may be a clone of this host. But it may also be this host under a previous
+        // address, whose last heartbeats other hosts still relay. That relaying ends after a fixed time, so report a
+        // clone only if the heartbeats have been arriving for longer.
         if members.replicas.outlives_relay_delay(host.address) {
             let msg = format!("{} has the id of this host: one is a copy of the other", host.record.name);
             let advice = "on one of them, run: systemctl stop overlay-agent; rm -r /var/lib/cni/overlay-agent; \
@@ -44,7 +47,8 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
             problems.push(host_problem(&host.record.name, msg, advice));
         }
     }
-    // Each start of an agent adds to the gossip's list of agent processes, which must fit into one message.
+    // Gossip messages list the agent processes that their sender knows, and every restart of an agent adds a process.
+    // `TooManyProcesses` means that this list would not fit into one message.
     if statistics.senders_with(Rejection::TooManyProcesses).next().is_some() {
         let msg = "the cluster has too many hosts, or some agents are in a restart loop";
         let advice = "look for repeated restarts on each host with: journalctl -u overlay-agent";
@@ -58,6 +62,8 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
     problems
 }
 
+/// Whether this host has found its cluster: it reaches another host, is a seed itself, or has seen one of its `seeds`
+/// in the cluster before.
 fn has_found_cluster(members: &Members, seeds: &[(String, Option<SocketAddr>)]) -> bool {
     let mut seed_addresses = seeds.iter().filter_map(|(_, address)| *address);
     members.other_machines().any(|host| !members.is_unreachable(host.address))
@@ -70,7 +76,8 @@ fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
     for host in members.others() {
         // `translated` lists the hosts whose datagrams arrive from another address than they advertise.
         let Some(source) = statistics.translated.get(&host.address).map(|source| source.ip()) else { continue };
-        // `public_address` is `Some` if `seeds` lists the host by the address of its NAT gateway.
+        // A host behind NAT can still serve as a seed, if the configuration lists it by its NAT gateway's address
+        // (`public_address`).
         let is_seed_without_networks = host.networks.is_empty() && members.public_address(host).is_some();
         // NAT is harmless for a host that is reached through WireGuard, and for a seed without networks. It is also
         // harmless if some datagrams do arrive from the host's advertised address (`authenticated`).
@@ -91,6 +98,8 @@ fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
     problems
 }
 
+/// Returns a problem for each seed that cannot be resolved or does not answer. `seeds` has each configured name with
+/// the address that it resolves to.
 fn seed_problems(members: &Members, seeds: Vec<(String, Option<SocketAddr>)>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (seed, address) in seeds {
@@ -99,8 +108,9 @@ fn seed_problems(members: &Members, seeds: Vec<(String, Option<SocketAddr>)>) ->
             problems.push(host_problem(&seed, format!("seed {seed}: the host name cannot be resolved"), advice));
             continue;
         };
-        // Do not report a seed that has belonged to the cluster (`proven_seeds`) while other hosts are reachable. But
-        // report a seed that was never seen in the cluster: a firewall may be splitting the cluster in two.
+        // A seed that does not answer is harmless if it was seen in the cluster before (`proven_seeds`) and other hosts
+        // are reachable. A seed that was never seen there is still reported, because a firewall may be splitting the
+        // cluster in two.
         let is_dispensable = members.other_machines().any(|host| !members.is_unreachable(host.address))
             && members.proven_seeds.contains(&address);
         let is_removed = members.known.removed().any(|host| host.address == address);
@@ -163,6 +173,7 @@ pub(super) fn find_host_inside_subnet(vni: Vni, definition: &LinkSettings, membe
     })
 }
 
+/// Returns the problem that `host` uses the same tunnel address (`vtep`) in `network` as this host.
 pub(super) fn duplicate_vtep_problem(vni: Vni, network: &str, host: &str, vtep: IpAddr) -> Problem {
     let advice =
         "give each host an address of its own, or select another one with `local` in the network configuration";

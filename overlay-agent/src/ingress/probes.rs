@@ -1,4 +1,5 @@
-//! Health checks for ingress ports: finds the published TCP ports on which local containers do not listen.
+//! Health checks for *ingress* ports, which all hosts of an overlay publish and load-balance over the containers. The
+//! checks find the TCP ports on which a local container does not listen, so that it gets no connections for them.
 //!
 //! A probe is a SYN from this host's address in the overlay. If the container replies with SYN-ACK, the host's kernel
 //! resets the connection, so the application never sees it. A port counts as closed only if the container replies with
@@ -29,12 +30,14 @@ const FLAGS_OFFSET: usize = 13;
 /// An address of this host in an overlay, from which probes are sent.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Gateway {
-    /// Index and name of the bridge.
+    /// Interface index of the overlay's bridge.
     pub(super) link: u32,
+    /// Name of the overlay's bridge.
     pub(super) device: String,
     pub(super) address: IpAddr,
 }
 
+/// The health checks of all overlays on this host.
 #[derive(Default)]
 pub(super) struct Probes {
     gateways: BTreeMap<Gateway, Prober>,
@@ -72,6 +75,7 @@ impl Probes {
             self.has_changed |= !new.is_empty() && prober.probe(&gateway, &new);
             self.gateways.insert(gateway, prober);
         }
+        // The gateways that remain in `previous` have no targets any more, so their ports stop counting as closed.
         self.has_changed |= previous.values().any(|prober| !prober.closed.is_empty());
     }
 
@@ -83,7 +87,7 @@ impl Probes {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// Returns one problem for each bridge on which the firewall of this host refuses probes.
+    /// Returns one problem for each gateway address whose probes this host's firewall blocks.
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
         self.gateways.iter().filter_map(|(Gateway { device, .. }, prober)| {
             let target = prober.blocked.first()?;
@@ -116,14 +120,15 @@ impl Prober {
         let Some(socket) = &self.socket else { return false };
         let before: Vec<SocketAddr> = self.closed.keys().copied().collect();
 
+        // Count the coming probe as unanswered in advance. An RST resets the count below.
         self.closed.retain(|target, unanswered| {
             *unanswered += u8::from(targets.contains(target));
             *unanswered <= MAX_UNANSWERED
         });
         for batch in Vec::from_iter(targets).chunks(MAX_UNREAD) {
             for &&target in batch {
-                // A permission error comes from this host's firewall. After other errors, the port just gets no reply,
-                // and counts as open.
+                // A permission error means that this host's firewall has blocked the probe. Ignore other errors: they
+                // have the same effect as a probe that gets no reply.
                 if socket.send(target).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
                     self.blocked.insert(target);
                 } else {

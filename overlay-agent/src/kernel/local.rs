@@ -1,5 +1,8 @@
-//! Tracks the FDB and neighbour entries ("entries") of this host's containers. Following the kernel's notifications
-//! avoids a dump for each new container, which would include all remote containers.
+//! Keeps the agent's cache of the FDB and neighbour entries of this host's containers up to date.
+//!
+//! ADD creates these static entries on the overlay's bridge, and the agent learns the local containers from them. The
+//! agent could dump the kernel's tables after each ADD, but a dump also contains the entries of all remote containers.
+//! So this module applies the kernel's netlink notifications to the cache instead.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -11,10 +14,11 @@ use super::overlay::{Devices, Overlay, Tables};
 use crate::networks::{RemoteNetwork, RemoteNetworks, Vni};
 use crate::notifications::Received;
 
-/// Applies notifications to the entries of this host's containers in `tables`. `devices` has the VXLAN device and the
-/// bridge of each network.
+/// Updates `tables.entries`, the cached FDB and neighbour entries of this host's containers, from the `received`
+/// netlink notifications. `devices` has the VXLAN device and the bridge of each network.
 ///
-/// Returns `false` if a full update is needed, because a notification concerns a container on another host.
+/// Returns `false` if a notification concerns a container on another host. The caller must then dump the kernel's
+/// tables.
 pub(super) fn apply_notifications(
     tables: &mut Tables,
     received: &Received,
@@ -31,7 +35,8 @@ pub(super) fn apply_notifications(
             continue;
         }
         let Some(vni) = network_of(changed.link, tables, devices) else {
-            // The link was deleted, or belongs to another program.
+            // The entry's link is not part of an overlay: it was deleted, or belongs to another program. Forget all
+            // cached entries of that link.
             tables.entries.retain(|listed| listed.link != changed.link);
             continue;
         };
@@ -53,6 +58,7 @@ pub(super) fn apply_notifications(
     true
 }
 
+/// Returns the overlay to which the link with this `index` belongs, as its bridge or as a port of that bridge.
 fn network_of(index: u32, tables: &Tables, devices: &BTreeMap<Vni, Devices>) -> Option<Vni> {
     let link = tables.links.iter().find(|link| link.index == index)?;
     devices.iter().find(|(_, devices)| [link.index, link.master].contains(&devices.bridge)).map(|(vni, _)| *vni)
@@ -69,8 +75,10 @@ impl Overlay<'_> {
         })
     }
 
-    /// Whether each local container has its FDB and neighbour entries. Entries can be missing during ADD. The agent can
-    /// also overwrite them in a race with ADD, if the container has just moved here.
+    /// Whether each local container has its FDB and neighbour entries.
+    ///
+    /// Entries are missing while an ADD is in progress. They can also be lost when a container moves to this host: the
+    /// agent may overwrite ADD's new entries, because it still takes the container for a remote one.
     pub(super) fn has_all_entries(&self) -> bool {
         let ports: HashSet<u32> = self.static_ports().map(|(_, port)| port.link.index).collect();
         self.ports.keys().all(|port| ports.contains(port)) && self.plan_local_repairs(&self.entries_by_key()).is_empty()

@@ -12,6 +12,7 @@ use crate::networks::LocalNetwork;
 
 /// The used addresses of one network.
 pub(in crate::cluster) struct Usage<'a> {
+    /// The network's state in this host's kernel, or `None` if this host does not run the network.
     pub(in crate::cluster) local: Option<&'a LocalNetwork>,
     /// The number of ADDs in progress: the agent has accepted them, but their containers are not in the kernel yet.
     pub(in crate::cluster) admitted: usize,
@@ -20,9 +21,10 @@ pub(in crate::cluster) struct Usage<'a> {
 
 /// The source in which to look up the IP addresses that containers on other hosts use.
 pub(in crate::cluster) enum ClusterAddresses<'a> {
-    /// An index of all used addresses in the network, including this host's addresses.
+    /// The set of all addresses that are in use in the network, including this host's addresses.
     Index(&'a HashSet<IpAddr>),
-    /// Each other host's endpoints. A slower fallback while there is no index, as when two endpoints share an address.
+    /// The endpoints of each other host. Searching them is slow, so they are used only if the agent has no `Index` for
+    /// the network. That happens, for example, while two endpoints have the same address.
     Hosts(Vec<&'a Endpoints>),
 }
 
@@ -56,6 +58,7 @@ impl Usage<'_> {
             }
         };
 
+        // The index also contains this host's addresses.
         addresses.retain(|address| !self.local_addresses().any(|local| local == *address));
         addresses
     }
