@@ -1,4 +1,7 @@
-//! Reads the keys of a configuration that the CNI specification defines.
+//! Reads the configuration of a [`Request`], which represents one call of a plugin.
+//!
+//! This module covers the keys that are not specific to one plugin: the keys of the CNI specification and its
+//! conventions, and cnm's own `cnm.dev/…` keys.
 
 use std::net::IpAddr;
 
@@ -146,13 +149,13 @@ impl Request {
         self.conf().flag(OWN_IPAM_ONLY).unwrap_or_default()
     }
 
-    /// Returns the attachments that GC must keep. The list is empty if the key is missing.
+    /// Returns the attachments that GC must keep, from the key `cni.dev/valid-attachments`.
     ///
-    /// The key is `cni.dev/valid-attachments`. The text of specification 1.1.0 has `cni.dev/attachments`, which is read
-    /// if the first one is missing.
+    /// Version 1.1.0 of the specification calls the key `cni.dev/attachments`, so that name is the fallback. The list
+    /// is empty if both keys are missing.
     ///
     /// # Errors
-    /// `Code::Decoding` or `Code::InvalidConfig` if any entry is invalid. Skipping it would make GC remove an
+    /// `Code::Decoding` or `Code::InvalidConfig` if any entry is invalid. Skipping the entry would make GC remove an
     /// attachment that is in use.
     pub fn valid_attachments(&self) -> Result<Vec<Attachment>, Error> {
         let root = self.conf();

@@ -1,8 +1,13 @@
-//! Reads and writes the files in `/run/cnm-dns`, from which `cnm-resolver` learns the networks and sandboxes.
+//! Reads and writes the files in `/run/cnm-dns`, from which `cnm-resolver`, the DNS server for containers, learns what
+//! to serve:
 //!
-//! A network's file lists the DNS names of its containers. A sandbox file names an attachment's network namespace, and
-//! has the attachment's tag as its file name. A tag identifies an attachment: it consists of hashes of the network
-//! name, the container id and the interface name.
+//! - `networks/NAME`, the *network's file*, lists the DNS names of the network's containers on this host.
+//! - `domains/NAME` has the network's DNS domain.
+//! - `hosts/NAME/ADDRESS` lists the DNS names of an overlay's containers on the remote host with that address.
+//! - `sandboxes/TAG`, a *sandbox file*, says which network namespace an attachment is in.
+//!
+//! `NAME` is the network's name, or its hash if the name is very long. A *tag* identifies an attachment: it consists of
+//! hashes of the network name, the container id and the interface name.
 
 use std::fs::{self, File};
 use std::io;
@@ -30,7 +35,8 @@ pub(crate) const AARDVARK_PID_FILE: &str = "aardvark.pid";
 /// 255 bytes.
 const MAX_NAME: usize = 200;
 
-/// The directory `/run/cnm-dns`. A process must hold the DNS lock to change the files of networks and sandboxes.
+/// The directory `/run/cnm-dns`, from which the resolver reads its data. To change a file in `networks/` or
+/// `sandboxes/`, a process must hold the *DNS lock*, the lock on `/run/cnm-dns.lock`.
 #[derive(Debug)]
 pub struct Directory {
     root: PathBuf,
@@ -47,7 +53,7 @@ pub(crate) struct StoredNetwork {
     pub(crate) internal: bool,
 }
 
-/// Returns the name of a network's file.
+/// Returns the name under which a network's files are stored: the network's name, or its hash if the name is too long.
 pub(crate) fn file_name(network: &str) -> String {
     if network.len() <= MAX_NAME { network.to_owned() } else { OwnerTag::network_hash(network) }
 }
@@ -61,7 +67,7 @@ impl Directory {
         Ok(Self { _lock: Some(lock_dns()?), ..Self::unlocked() })
     }
 
-    /// Opens the directory for reading. That needs no lock, because files are replaced atomically.
+    /// Opens the directory without taking the lock. Readers need no lock, because files are replaced atomically.
     #[must_use]
     pub fn unlocked() -> Self {
         static PATH: LazyLock<PathBuf> = LazyLock::new(|| run_path(ROOT));
@@ -110,7 +116,7 @@ impl Directory {
     }
 
     /// Returns the directory with the DNS entries of one network's containers on other hosts. `name` is the network's
-    /// name, as `file_name` converts it.
+    /// name, or its hash if the name is too long for a file name.
     #[must_use]
     pub fn hosts_of(&self, name: &str) -> PathBuf {
         self.hosts().join(name)
@@ -136,14 +142,13 @@ impl Directory {
         list(&self.sandboxes())
     }
 
-    /// Whether an attachment has a sandbox file (the file that names its network namespace), valid or not. `tag` is the
-    /// file's name: the hashes that identify the attachment.
+    /// Whether the attachment identified by `tag` has a [`SandboxFile`], even an invalid one.
     pub(crate) fn has_sandbox(&self, tag: &str) -> bool {
         self.sandboxes().join(tag).exists()
     }
 
-    /// Reads the file that names an attachment's network namespace. `tag` is the file's name: the hashes that identify
-    /// the attachment. Returns `None` if the file is missing or invalid.
+    /// Reads the file that says which network namespace an attachment is in. `tag` identifies the attachment. Returns
+    /// `None` if the file is missing or invalid.
     pub fn read_sandbox(&self, tag: &str) -> Result<Option<SandboxFile>, KernelError> {
         Ok(read(&self.sandboxes().join(tag))?.and_then(|text| SandboxFile::parse(&text)))
     }
@@ -152,7 +157,7 @@ impl Directory {
         replace(&self.sandboxes().join(tag), &self.temporary(), &file.to_string())
     }
 
-    /// Deletes the file from which the resolver learns an attachment's network namespace. `tag` is the file's name.
+    /// Deletes the file that says which network namespace an attachment is in. `tag` identifies the attachment.
     pub fn remove_sandbox(&self, tag: &str) -> Result<(), KernelError> {
         remove(&self.sandboxes().join(tag))
     }
@@ -248,7 +253,8 @@ impl Directory {
         Ok(list(&self.hosts_of(&file_name(network)))?.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
-    /// Writes the file with a remote host's containers. Deletes the file if `text` is empty.
+    /// Saves `text`, the DNS entries of a network's containers on the remote `host`. Deletes that host's file if `text`
+    /// is empty.
     pub(crate) fn write_host(&self, network: &str, host: IpAddr, text: &str) -> Result<(), KernelError> {
         let path = self.host_path(network, host);
         if text.is_empty() {
@@ -280,6 +286,7 @@ fn replace(path: &Path, temporary: &Path, text: &str) -> Result<(), KernelError>
         .map_err(|error| KernelError::io(format!("write {}", path.display()), &error))
 }
 
+/// Reads a text file. Returns `None` if it does not exist.
 pub(crate) fn read(path: &Path) -> Result<Option<String>, KernelError> {
     match fs::read(path) {
         // Invalid UTF-8 is not an error: it only damages single lines, which the parsers ignore.

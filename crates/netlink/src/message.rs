@@ -71,7 +71,7 @@ pub struct Attributes<'a> {
 }
 
 impl<'a> Attributes<'a> {
-    /// Returns the attributes in a nested attribute, from its value.
+    /// Returns the attributes inside a nested attribute. `bytes` is the value of the outer attribute.
     pub const fn inside(bytes: &'a [u8]) -> Self {
         Self { bytes }
     }
@@ -97,7 +97,7 @@ impl<'a> Iterator for Attributes<'a> {
 /// The error that the kernel returned for one message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
-    /// `errno`, positive.
+    /// The `errno` as a positive number, or 0 for an I/O error that has no `errno`.
     pub errno: i32,
     /// The kernel's error text (`NLMSGERR_ATTR_MSG`), or empty.
     pub message: String,
@@ -122,7 +122,9 @@ pub fn acknowledgement(message: &Message<'_>) -> Option<Result<(), Refusal>> {
         return Some(Ok(()));
     }
 
-    // The attributes follow the errno and, in an error, the echoed request or only its header.
+    // Find the attributes, which hold the error text. In `NLMSG_DONE`, they directly follow the errno. In
+    // `NLMSG_ERROR`, a copy of the failed request comes in between. With the flag `CAPPED`, that copy is only the
+    // request's header.
     const ERRNO_LENGTH: usize = 4;
     let request_length = read_u32(message.payload.get(ERRNO_LENGTH..).unwrap_or_default()) as usize;
     let attributes_offset = match message.kind {

@@ -1,14 +1,18 @@
-//! Makes sure that the objects which `cnm repair` has restored for a chained plugin, such as `portmap`'s rules, are
-//! deleted with the container's interface (the *endpoint*).
+//! Makes sure that objects restored by `cnm repair` are deleted together with their *endpoint*, the container's
+//! interface in a network.
 //!
-//! `cnm repair` restores objects by calling the plugin with REPAIR, cnm's extension of CNI. The chained plugin's DEL
-//! can miss these objects if it ran just before the repair, or if the runtime calls the reference plugin of the same
-//! name. But the *driver* (the main plugin, such as `bridge`) of a repaired endpoint is always cnm's, and its DEL runs
-//! last. So REPAIR first writes the plugin's [`Cleanup`]s into a file of the endpoint, and the driver's DEL and GC
-//! execute them.
+//! `cnm repair` calls a chained plugin, such as `portmap`, with REPAIR, cnm's extension of CNI. The plugin then
+//! restores its objects, such as firewall rules. Its DEL normally deletes them, but misses them in two cases:
 //!
-//! The first line of a file is the container id and the interface name. Each other line is a *cleanup*: a kind of
-//! object to delete, such as `portmap` or `vrf blue`.
+//! - The DEL ran just before the repair.
+//! - The runtime sends the DEL to the reference plugin of the same name instead of cnm's plugin.
+//!
+//! The endpoint's *driver* (the main plugin, such as `bridge`) can delete them instead: the driver of a repaired
+//! endpoint is always cnm's, and its DEL runs last. So before REPAIR restores anything, it lists what to delete in the
+//! endpoint's *cleanup file*. The driver's DEL and GC work through that list.
+//!
+//! The first line of a cleanup file has the container id and the interface name. Each other line is a [`Cleanup`]: a
+//! kind of object to delete, such as `portmap` or `vrf blue`.
 
 use std::fs;
 use std::io;
@@ -22,17 +26,18 @@ use system::file::{self, Access, Durability, file_names};
 use system::lock::HOST_LOCK;
 use system::user_namespace::run_path;
 
-/// The directories for the cleanup files. The second is the fallback if `/run` is read-only or is not the host's
-/// `/run`.
+/// The directories for the cleanup files, in which REPAIR lists what DEL must delete. The second directory is the
+/// fallback if `/run` is read-only or is not the host's `/run`.
 const DIRECTORIES: [&str; 2] = ["/run/cnm-repaired", "/var/lib/cni/repaired"];
-/// The extension of a cleanup file while it is being written.
+/// The extension of the temporary file that is written first, and then renamed to its final name.
 const TEMPORARY_EXTENSION: &str = "new";
 
-/// Records in an endpoint's file which kinds of objects REPAIR may restore, so that the driver's DEL removes them.
+/// Saves in a file which kinds of objects REPAIR may restore for the endpoint `owner`. The main plugin's DEL reads the
+/// file and removes those objects.
 pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
-    // Write to /run only if it is the host's /run, because DEL reads the file on the host. cnm's Kubernetes pod has a
-    // private /run, and mounts the host's `/run/cnm.lock` into it. So in the pod, /run and the lock file are on
-    // different file systems.
+    // DEL reads the file on the host, so write to /run only if it is the host's /run. cnm's Kubernetes pod has a
+    // private /run, into which the host's lock file `/run/cnm.lock` is mounted. To detect that case, test whether /run
+    // and the lock file are on different file systems.
     let is_host_run = file_system_of(HOST_LOCK).is_none_or(|lock| Some(lock) == file_system_of("/run"));
     let [preferred, fallback] = DIRECTORIES;
     if is_host_run && record_in(preferred, owner, cleanups).is_ok() {
@@ -66,24 +71,27 @@ fn record_in(directory: &str, owner: &Owner, cleanups: &[Cleanup]) -> io::Result
     )
 }
 
-/// DEL: removes the objects that REPAIR has listed in the endpoint's cleanup file, and then deletes the file.
+/// Removes the objects that REPAIR has recorded for the endpoint `owner`, and then the file that lists them. Called by
+/// the main plugin's DEL.
 ///
 /// # Errors
-/// Lists everything that could not be removed. Then the file stays.
+/// If some objects cannot be removed. The error names all of them, and the file is kept.
 pub(crate) fn clean_up(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
     let directories = DIRECTORIES.into_iter().map(run_path).filter(|directory| directory.exists());
     let mut paths = directories.map(|directory| directory.join(owner.tag().to_string()));
     paths.try_for_each(|path| execute(kernel, &owner.network, &path))
 }
 
-/// GC: like [`clean_up`], for the endpoints of a network that are not `valid`.
+/// Removes the objects that REPAIR has recorded for the endpoints of `network`, except for the endpoints in `valid`.
+/// Called by the main plugin's GC.
 ///
 /// # Errors
-/// Lists everything that could not be removed.
+/// If some objects cannot be removed. The error names all of them.
 pub(crate) fn clean_up_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[Attachment]) -> Result<(), Error> {
     let mut failures = Failures::default();
     for directory in DIRECTORIES.map(run_path) {
         for name in file_names(&directory).unwrap_or_default() {
+            // A file's name begins with the hash of its network's name.
             if !name.starts_with(&OwnerTag::network_hash(network)) {
                 continue;
             }
@@ -124,6 +132,7 @@ fn read(path: &Path) -> Option<(Attachment, Vec<Cleanup>)> {
     Some((Attachment { container_id: container_id.into(), ifname: ifname.into() }, lines.filter_map(parse).collect()))
 }
 
+/// Returns the line that stands for `cleanup` in a cleanup file.
 fn print(cleanup: &Cleanup) -> String {
     match cleanup {
         Cleanup::Firewall(PluginRules::Driver) => "driver".into(),

@@ -32,7 +32,8 @@ const DEFAULT_OPTIONS: [u8; 5] = [SUBNET_MASK, ROUTERS, NAME_SERVERS, DOMAIN_NAM
 /// The keys of `ipam` that ADD needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DhcpConf {
-    /// The DHCP options that the client sends: the key `provide`, and the parameter request list (option 55).
+    /// The DHCP options that the client sends. They are the options in `ipam.provide`, and option 55, which lists the
+    /// options that the client wants from the server.
     pub(crate) options: Options,
     /// The metric of all routes. 0 means the kernel's default.
     pub(crate) priority: u32,

@@ -1,10 +1,16 @@
 //! The IPAM plugin `dhcp`: containers get their addresses from a DHCP server, like other machines of the LAN.
 //!
-//! The plugin is short-lived, but leases must be renewed. So a daemon holds them (modules `daemon` and `command`). The
-//! plugin starts the daemon on demand, and sends it requests through a Unix socket (`daemon_client`, `protocol`).
+//! The plugin is short-lived, but leases must be renewed. So a daemon holds the leases, and saves each one in a file.
+//! The plugin starts the daemon on demand, and sends it requests through a Unix socket.
 //!
-//! `leases` is the daemon's table of leases, and `renewal` is the state machine of one lease. `client` exchanges the
-//! packets of `message` with DHCP servers, and `interface` changes the container's address and routes.
+//! This file is the plugin. The main modules are:
+//!
+//! - `daemon`, `command`: the daemon and its command line.
+//! - `daemon_client`, `protocol`: the plugin's requests to the daemon.
+//! - `leases`: the daemon's table of leases.
+//! - `renewal`: the state machine of one lease.
+//! - `client`, `message`: the exchange with DHCP servers, and the format of its packets.
+//! - `interface`: changes to the container's address and routes.
 
 #![forbid(unsafe_code)]
 
@@ -164,8 +170,10 @@ impl Plugin for Dhcp {
         compare_address(&response, &recorded_addresses(request)?, &request.ifname)
     }
 
-    /// Makes the daemon request the address in prevResult, unless the attachment has a valid lease. A repair of only
-    /// the host's side (`is_host_only`), as by `cnm repair --watch`, does not wait for a DHCP server.
+    /// Makes the daemon request the address in prevResult again, unless the attachment still has a valid lease.
+    ///
+    /// Waits for the DHCP server's reply, except if the repair is limited to the host's network namespace
+    /// (`is_host_only`). `cnm repair --watch` sets that limit.
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let conf = DhcpConf::parse(request)?;
         let socket = socket(request)?;
@@ -200,8 +208,8 @@ impl Plugin for Dhcp {
         // Parse the configuration only to report its errors.
         DhcpConf::parse(request)?;
         let daemon = DaemonClient { socket: &socket, cni_path: &request.path };
-        // Succeed if there is neither a running daemon nor a lease file, because the first ADD starts the daemon.
-        // Otherwise query the daemon: it may be the reference plugin's daemon, with which ADD would fail.
+        // If there is neither a running daemon nor a lease file, all is well: the first ADD will start the daemon.
+        // Otherwise query the daemon. The socket may belong to the reference plugin's daemon, and ADD would then fail.
         if !daemon.may_have_leases() {
             return Ok(());
         }

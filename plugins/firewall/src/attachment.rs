@@ -33,8 +33,9 @@ impl AttachedContainer {
         }
 
         let host_interface = result.interfaces.iter().find(|interface| interface.sandbox.is_empty());
-        // If prevResult lists no host interface, as for a macvlan, the container's traffic bypasses the host. Skip
-        // `host_device` then, because it would fall back to the interface of the host's route to the container.
+        // If prevResult lists no host interface, as for a macvlan, the container's traffic bypasses the host, so there
+        // is no device. Do not call `host_device` in that case: it would look up the host's route to the container, and
+        // return that route's unrelated interface.
         let mut device = match host_interface {
             Some(_) => host_device(result, owner, host).map_err(|error| Error::internal(error.to_string()))?,
             None => None,

@@ -1,9 +1,8 @@
 //! The CNI plugin `portmap`: publishes ports of a container on the host, like `docker run -p`.
 //!
-//! This crate parses the configuration. The crate `netfilter` creates the rules.
-//!
-//! `adjust` changes nothing itself: it describes what ADD must set up for `owner`, the container's interface in this
-//! network. `cleanups` lists what DEL and GC remove.
+//! This crate changes nothing itself. It parses the configuration and describes the published ports, and the crate
+//! `netfilter` creates the rules. The method `adjust` returns what ADD must set up, and the method `cleanups` returns
+//! what DEL and GC must remove. Their parameter `owner` identifies the container's interface in this network.
 
 #![forbid(unsafe_code)]
 
@@ -62,7 +61,8 @@ If two containers ask for the same host port, the second gets the port when the 
         if targets.is_empty() {
             let msg = format!("prevResult.ips: {} has no IP address, so its ports cannot be published", owner.ifname);
             let advice = "the plugin before portmap must give the container an address: see its \"ipam\"";
-            // `report` fails only if the caller requires every port, as `cnm connect` does. Otherwise ADD just warns.
+            // ADD normally just prints this error as a warning. It fails only if the caller insists that all ports are
+            // published, as `cnm connect` does.
             self.on_unusable_port.report(Error::config(msg).with_details(advice))?;
             return Ok(Adjustment { result: previous, ..Adjustment::default() });
         }
@@ -71,6 +71,8 @@ If two containers ask for the same host port, the second gets the port when the 
         // `device` is the host's interface that leads to the container, usually the bridge.
         let device = host_device(&previous, owner, host).map_err(|error| Error::internal(error.to_string()))?;
 
+        // `network` collects the objects that the network's containers share, and `endpoint` this container's own
+        // objects.
         let mut network = Vec::new();
         let mut endpoint = Vec::new();
         for target in targets {
@@ -120,8 +122,10 @@ If two containers ask for the same host port, the second gets the port when the 
     }
 }
 
-/// Returns what a container needs if its ports are published on all hosts (`ingress`): NAT rules that accept the
-/// connections which other hosts forward, and routing for the replies.
+/// Describes the setup inside a container whose ports are published on all hosts (`ingress`).
+///
+/// Other hosts forward connections to stand-in addresses, so NAT rules must redirect them to the container's own
+/// address. The container also needs routes for the replies.
 fn ingress_resources(owner: &Owner, previous: &AddResult) -> [Resource; 2] {
     let ips = addresses_of(previous, &owner.ifname);
     let sources = ips.iter().map(|ip| Source { address: ip.address, gateway: ip.gateway }).collect();
@@ -136,7 +140,8 @@ fn ingress_resources(owner: &Owner, previous: &AddResult) -> [Resource; 2] {
 
 /// Returns the container's first address of each address family.
 ///
-/// As with the reference plugin, addresses of other interfaces are ignored, and those without an interface are used.
+/// Like the reference plugin, this ignores an address that `prevResult` assigns to another interface. An address that
+/// `prevResult` assigns to no interface counts as the container's.
 fn targets(owner: &Owner, previous: &AddResult) -> Result<Vec<IpNet>, Error> {
     let mut targets: Vec<IpNet> = Vec::with_capacity(2);
     for (position, ip) in previous.ips.iter().enumerate() {

@@ -9,6 +9,7 @@ use crate::session::Session;
 
 /// Fails if the sandbox's `lo` has a non-loopback address, like the reference plugin `loopback`.
 pub(super) fn refuse_other_addresses(session: &mut Session<'_>) -> Result<(), Error> {
+    // Apply the queued changes before reading the addresses.
     session.flush()?;
     let lo = session.link(Netns::Sandbox, "lo")?.unwrap_or_default();
     for address in session.kernel.addresses(Netns::Sandbox, lo.index)? {
@@ -23,8 +24,8 @@ pub(super) fn refuse_other_addresses(session: &mut Session<'_>) -> Result<(), Er
     Ok(())
 }
 
-/// Checks that the sandbox has no link but lo. Links that are down do not count: tunnel modules add a fallback device
-/// to every namespace.
+/// Checks that the sandbox has no link but `lo`. Links that are down do not count, because tunnel modules add a
+/// fallback device, such as `tunl0`, to every namespace.
 pub(super) fn check_only_loopback(session: &mut Session<'_>) -> Result<(), Error> {
     let links = session.kernel.links(Netns::Sandbox, ALL_LINKS)?;
     if let Some(link) = links.iter().find(|link| link.name != "lo" && link.up) {

@@ -7,8 +7,7 @@
 //! - `Endpoint`: what one container needs first, such as its veth pair.
 //! - `Join`: what depends on the addresses from the IPAM plugin, such as routes and masquerading.
 //!
-//! An *endpoint* is a container's interface in one network, and a *sandbox* is the container's network namespace. The
-//! *host lock* is a file lock that protects shared objects from concurrent plugin calls.
+//! An *endpoint* is a container's interface in one network, and a *sandbox* is the container's network namespace.
 
 use std::io;
 use std::path::Path;
@@ -42,16 +41,16 @@ pub struct Network {
     pub resources: Vec<SharedResource>,
     /// How long the network keeps its host links.
     pub lifetime: LinkLifetime,
-    /// Whether GC and the last DEL keep the network's links and firewall rules. For example, an overlay with `ingress`
-    /// needs them to forward published ports to other hosts.
+    /// Whether DEL and GC keep the network's links and firewall rules even if no endpoint remains. For example, an
+    /// overlay with a routing mesh (`ingress`) still needs them to forward connections to containers on other hosts.
     ///
     /// Once the network's configuration is removed, `cnm network rm` or `cnm prune` deletes the links and rules.
     pub outlives_endpoints: bool,
-    /// Where DEL and GC look for the links of remaining endpoints. The shared objects are deleted when no endpoint
-    /// remains.
+    /// Where DEL and GC look for the links of remaining endpoints, to find out whether the shared objects are still in
+    /// use.
     pub endpoint_links: EndpointLinks,
-    /// Name of the link by which the host has a route to each endpoint (`hostAccess` of macvlan). DEL finds the
-    /// endpoint's route by its metric ([`Owner::route_metric`]).
+    /// Name of the link through which the host reaches the containers of a macvlan network with `hostAccess`. The link
+    /// has one route for each endpoint. DEL recognises an endpoint's route by its metric ([`Owner::route_metric`]).
     pub access_link: Option<String>,
     /// Name of the bridge that has static FDB and neighbour entries for each container ([`Resource::BridgeEntries`]).
     pub bridge_entries: Option<String>,
@@ -62,14 +61,17 @@ pub struct Network {
 
 /// How long a network keeps the host links that it created (bridge, VLAN parent, VXLAN device).
 ///
-/// Its shared firewall rules are always removed with the last endpoint.
+/// With either lifetime, the network's shared firewall rules are removed with the last endpoint. The exception is a
+/// network with [`Network::outlives_endpoints`], which keeps both its links and its rules.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum LinkLifetime {
     /// Until GC finds no valid attachment, like the reference plugin's bridge.
     #[default]
     UntilGc,
-    /// Until the last endpoint is removed. Two networks cannot share such links. ADD holds the host lock in shared
-    /// mode, so that a concurrent DEL cannot delete the links before the new endpoint exists.
+    /// Until the last endpoint is removed. Two networks cannot share such links.
+    ///
+    /// A concurrent DEL must not delete the links before a new endpoint exists. To prevent that, ADD holds a shared
+    /// lock on the host's lock file, `/run/cnm.lock`.
     UntilLastEndpoint,
 }
 
@@ -111,7 +113,8 @@ pub struct Join {
     /// Name of the container's bridge port, if it has one. ADD waits until the port forwards frames, because the first
     /// packets of the container would be lost otherwise.
     pub port: Option<String>,
-    /// New MAC address of the link in the sandbox, if it is derived from the IP address ([`Mac::of_ip`]).
+    /// The MAC address that ADD sets on the container's interface, if the driver derives it from the IP address
+    /// ([`Mac::of_ip`]). With `None`, the interface keeps its MAC address.
     pub mac: Option<Mac>,
     /// Name of the sandbox link whose addresses ADD announces (gratuitous ARP, unsolicited neighbour advertisements)
     /// once the bridge port forwards frames.
@@ -119,13 +122,13 @@ pub struct Join {
     /// The container's name, for the alias of its link on the host. An overlay's control plane advertises the name to
     /// the other hosts.
     pub name: Option<String>,
-    /// Links that ADD has not created, but adds to the result.
+    /// Existing links, such as `lo`, that ADD lists in its result although it has not created them.
     pub existing_links: Option<ExistingLinks>,
     /// The result of ADD. MAC addresses and MTUs are filled in later, with the kernel's values.
     pub result: AddResult,
 }
 
-/// Links that ADD has not created, but adds to the result.
+/// Existing links that ADD lists in its result although it has not created them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExistingLinks {
     /// The link lo of the sandbox, with its addresses.
@@ -182,7 +185,7 @@ pub enum Need {
 pub trait Driver: Sized {
     /// The `type` in configurations, for example `bridge`.
     const TYPE: &'static str;
-    /// The help text.
+    /// The text that the plugin prints for `--help`.
     const HELP: &'static str;
     /// The configuration's keys that the driver reads. [`cni::COMMON_KEYS`] are not listed.
     const KEYS: &'static [&'static str];
@@ -211,8 +214,9 @@ pub trait Driver: Sized {
         Network::default()
     }
 
-    /// Describes the objects, such as the veth pair, that the endpoint `owner` needs before it gets addresses. `mac` is
-    /// the MAC address of its interface, unless the configuration names another.
+    /// Describes the objects, such as the veth pair, that an endpoint needs before it gets IP addresses. `owner`
+    /// identifies the endpoint. The container's interface gets the MAC address `mac`, unless the configuration
+    /// specifies one.
     fn endpoint(&self, _owner: &Owner, _mac: Mac) -> Endpoint {
         Endpoint::default()
     }

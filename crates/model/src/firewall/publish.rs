@@ -1,4 +1,5 @@
-//! Published ports, for the plugin `portmap`.
+//! Describes published ports, as in `docker run -p`. The plugin `portmap` fills in these types, and the crate
+//! `netfilter` turns them into NAT rules. An *endpoint* is a container's interface in one network.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -21,9 +22,11 @@ pub struct Publication {
     pub device: Option<String>,
     /// The ports, in the order of the configuration.
     pub ports: Vec<PublishedPort>,
-    /// Whether the container has a default route through this network. If a container publishes a port on several
-    /// networks, packets from outside go to the first network with a default route, because the replies leave through
-    /// that network.
+    /// Whether the container has a default route through this network.
+    ///
+    /// This matters if a container is in several networks and publishes the same port in each. Its replies to outside
+    /// clients follow its default route. So the host forwards connections from outside through the first network that
+    /// gives the container a default route.
     pub has_default_route: bool,
     /// Which packets to the published ports are masqueraded (hairpin NAT).
     pub masquerade: Hairpin,
@@ -36,8 +39,8 @@ pub struct Publication {
     /// Whether the ports are published on all hosts of the overlay (routing mesh). Several containers of the network
     /// may then publish the same port.
     pub ingress: bool,
-    /// Whether a host port that another container already uses is accepted instead of refused. This endpoint then takes
-    /// over the port when the other container is deleted. Does not apply with `ingress`.
+    /// What happens if another container already uses a host port. With `false`, ADD fails. With `true`, ADD succeeds,
+    /// and this endpoint takes over the port when the other container is deleted. Does not apply with `ingress`.
     pub may_wait: bool,
 }
 
@@ -139,8 +142,8 @@ pub enum Hairpin {
     /// No packets are masqueraded. The port cannot be reached from the endpoint's own network or at the host's loopback
     /// address.
     Off,
-    /// Masquerades packets from the endpoint's own network, also from the endpoint itself, and from the host's loopback
-    /// address.
+    /// Masquerades packets whose source is the host's loopback address or is in the endpoint's own network. That
+    /// includes the endpoint's own packets.
     SameNetwork,
     /// Masquerades all packets to the port (`masqAll`).
     All,
@@ -149,7 +152,8 @@ pub enum Hairpin {
 /// How iptables rules mark the packets to be masqueraded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SetMark {
-    /// Sets this bit (0 to 31) of the packet mark, in the reference plugin's chains.
+    /// Sets this bit (0 to 31) of the packet mark. The rule is in the chain `CNI-HOSTPORT-SETMARK`, as with the
+    /// reference plugin.
     Bit(u8),
     /// Jumps to this chain of another program, which marks and masquerades the packets (`externalSetMarkChain`).
     Chain(String),

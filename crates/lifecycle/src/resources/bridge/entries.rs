@@ -1,7 +1,9 @@
-//! A bridge's static entries for an endpoint: an FDB entry for the MAC address, and neighbour (ARP and NDP) entries for
-//! the IP addresses. An overlay's control plane reads these entries to learn this host's containers.
+//! Creates, checks and deletes a bridge's static entries for an *endpoint*, a container's interface in the network.
+//! Each endpoint has an FDB entry for its MAC address, and neighbour (ARP and NDP) entries for its IP addresses. An
+//! overlay's control plane reads these entries to learn this host's containers.
 //!
-//! The kernel deletes the FDB entry together with the bridge port. DEL has to delete the neighbour entries.
+//! The kernel deletes the FDB entry together with the bridge port, but DEL has to delete the neighbour entries. It
+//! finds the endpoint's IP addresses in the port's alias (`ip link set … alias`), where ADD has written them.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -13,6 +15,7 @@ use model::{BridgeEntries, Change, FdbEntry, Kernel, Link, LinkName, Mac, Neighb
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
 
+/// Queues the creation of an endpoint's FDB and neighbour entries.
 pub(crate) fn create(session: &mut Session<'_>, entries: &BridgeEntries) -> Result<(), Error> {
     let BridgeEntries { bridge, port, link, addresses } = entries;
     let bridge = session.index(Netns::Host, bridge)?;
@@ -27,6 +30,7 @@ pub(crate) fn create(session: &mut Session<'_>, entries: &BridgeEntries) -> Resu
     Ok(())
 }
 
+/// Fails if one of an endpoint's FDB and neighbour entries is missing.
 pub(crate) fn check(session: &mut Session<'_>, entries: &BridgeEntries) -> Result<(), Error> {
     let BridgeEntries { bridge, port, link, addresses } = entries;
     let mac = mac_of(session, link)?;

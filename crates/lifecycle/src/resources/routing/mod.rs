@@ -1,4 +1,4 @@
-//! Resources for routing: routes, policy rules, VRFs and IP forwarding.
+//! Sets up and checks the routing that a plugin has described: routes, policy routing rules, VRFs and IP forwarding.
 
 pub(crate) mod ip_forwarding;
 pub(crate) mod route;
