@@ -1,4 +1,4 @@
-//! Clock functions that also work with tokio's virtual time in tests.
+//! Time periods that several modules share, and clock functions that also work with tokio's virtual time in tests.
 
 use std::time::{Duration, SystemTime};
 

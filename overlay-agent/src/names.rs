@@ -1,8 +1,11 @@
-//! Container DNS across hosts: exchanges names between the DNS servers of all hosts.
+//! Exchanges container DNS names between the DNS servers of all hosts.
 //!
-//! The plugin `dnsname` writes the names of this host's containers to files of the DNS server. The agent sends them to
-//! the other hosts, and writes the names that it receives to separate files. A container that is connected without
-//! `dnsname` is not in these files, so the agent sends only its id and name, read from its link's alias (`ifalias`).
+//! The plugin `dnsname` writes the DNS names of this host's containers to files that the DNS server reads. The agent
+//! reads these files too, and sends the names to the other hosts. It writes the names that it receives to separate
+//! files of the DNS server.
+//!
+//! A container that is connected without `dnsname` is not in these files. For such a container, the agent sends only
+//! the id and the container name, which it reads from the alias (`ifalias`) of the container's link.
 
 use std::collections::{BTreeMap, HashSet};
 use std::io;
@@ -28,13 +31,13 @@ const JITTER: Duration = Duration::from_micros(500);
 pub(crate) trait NameFiles {
     /// Returns the DNS names of a network's local containers, by address.
     fn local_names(&self, network: &str) -> Result<BTreeMap<IpAddr, Vec<String>>, KernelError>;
-    /// Replaces a network's remote containers with `entries`. A host's existing entries stay if `keeps` returns true
-    /// for its tunnel address.
+    /// Replaces the DNS entries of a network's remote containers with `entries`. `keeps_old_entries` is called with
+    /// each host's tunnel address. If it returns true, that host's old entries are kept in addition to the new ones.
     fn set_remote(
         &self,
         network: &str,
         entries: &[RemoteEntry],
-        keeps: &dyn Fn(IpAddr) -> bool,
+        keeps_old_entries: &dyn Fn(IpAddr) -> bool,
     ) -> Result<(), KernelError>;
     /// Removes the remote containers `old` from a network, and adds the remote containers `new`.
     fn change_remote(&self, network: &str, old: &[RemoteEntry], new: &[RemoteEntry]) -> Result<(), KernelError>;
@@ -51,9 +54,9 @@ impl NameFiles for Directory {
         &self,
         network: &str,
         entries: &[RemoteEntry],
-        keeps: &dyn Fn(IpAddr) -> bool,
+        keeps_old_entries: &dyn Fn(IpAddr) -> bool,
     ) -> Result<(), KernelError> {
-        Self::set_remote(self, network, entries, keeps)
+        Self::set_remote(self, network, entries, keeps_old_entries)
     }
 
     fn change_remote(&self, network: &str, old: &[RemoteEntry], new: &[RemoteEntry]) -> Result<(), KernelError> {
@@ -72,7 +75,7 @@ pub(crate) struct RoundTrips(BTreeMap<IpAddr, Duration>);
 
 impl RoundTrips {
     /// Stores the measured round-trip times, ignoring small fluctuations. Returns `true` if a stored time has changed.
-    /// The caller must then rewrite the DNS files with [`write_remote`].
+    /// The DNS server's files contain these times, so the caller must then rewrite the files with [`write_remote`].
     pub(crate) fn update(&mut self, measured: BTreeMap<IpAddr, Duration>) -> bool {
         let smoothed = measured.into_iter().map(|(vtep, time)| {
             let written = self.to_host(vtep);
@@ -103,6 +106,7 @@ pub(crate) fn watch_files() -> Arc<Notify> {
 fn start_watch(changed: Arc<Notify>) -> io::Result<()> {
     let directory = Directory::unlocked();
     directory.create()?;
+    // COMPAT(0.1.0-beta): that release stores the remote names in one file per network instead of one per host.
     upgrade::migrate_dns_names(&directory)?;
 
     let inotify = Inotify::init(InitFlags::IN_CLOEXEC)?;
@@ -118,7 +122,8 @@ fn start_watch(changed: Arc<Notify>) -> io::Result<()> {
     Ok(())
 }
 
-/// Adds the names that the DNS server knows to the containers of this host.
+/// Reads the DNS names of this host's containers from the DNS server's files, and adds them to the containers'
+/// endpoints in `networks`.
 pub(crate) fn add_local(files: &dyn NameFiles, networks: &mut LocalNetworks) -> Result<(), KernelError> {
     for network in networks.values_mut() {
         let names_by_address = files.local_names(&network.definition.name)?;
@@ -133,20 +138,22 @@ pub(crate) fn add_local(files: &dyn NameFiles, networks: &mut LocalNetworks) -> 
     Ok(())
 }
 
-/// Writes the names of the containers on other hosts to the files of the DNS server.
+/// Writes the DNS names of all containers on other hosts to the DNS server's files.
 ///
-/// After a restart, `remote` is incomplete. So a host's old names stay while `keeps` is true for its tunnel address.
+/// Just after a restart of the agent, `remote` lacks containers that the other hosts have not reported yet. Their names
+/// must not be deleted. So if `keeps_old_entries` returns true for a host's tunnel address, the names that are already
+/// in the files for that host are kept.
 pub(crate) fn write_remote(
     files: &dyn NameFiles,
     networks: &LocalNetworks,
     remote: &RemoteNetworks,
     round_trips: &RoundTrips,
-    keeps: impl Fn(IpAddr) -> bool,
+    keeps_old_entries: impl Fn(IpAddr) -> bool,
 ) -> Result<(), KernelError> {
     for (vni, network) in networks {
         let endpoints = remote.get(vni).into_iter().flat_map(|network| network.endpoints.values());
         let entries: Vec<RemoteEntry> = endpoints.filter_map(|endpoint| dns_entry(endpoint, round_trips)).collect();
-        files.set_remote(&network.definition.name, &entries, &keeps)?;
+        files.set_remote(&network.definition.name, &entries, &keeps_old_entries)?;
     }
     files.remove_remote_except(&Vec::from_iter(networks.values().map(|network| network.definition.name.as_str())))
 }

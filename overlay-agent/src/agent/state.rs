@@ -80,19 +80,22 @@ enum Location {
 /// The content of a file `VNI.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct SavedClaim {
-    /// This host's claim with the network's settings, which a restarted agent advertises again.
+    /// This host's claim: its reserved host subnets, and the network's settings. A restarted agent advertises the claim
+    /// again.
     own: OwnClaim,
-    /// The host subnets and gateways that ADD uses while the agent is not running. `None` until the claim takes effect.
+    /// The host subnets and gateways that ADD uses while the agent is not running. `None` while this host still waits
+    /// to see whether another host wants the same host subnets.
     #[serde(rename = "hostParts")]
     host_subnets: Option<HostSubnets>,
-    /// The Unix time at which the claim expires, unless the agent renews it.
+    /// The Unix time until which the host subnets stay reserved for this host, unless the agent renews the reservation.
     expires: u64,
-    /// The address at which this host receives VXLAN packets, from the last request that `save_admission` has saved.
+    /// The address at which this host receives the network's VXLAN packets, as the plugin last reported it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tunnel: Option<SavedTunnel>,
 }
 
-/// The tunnel address of a network, which ADD uses when the agent does not run.
+/// The address at which this host receives a network's VXLAN packets (its tunnel address), and how that address was
+/// chosen. It is saved so that ADD can read it while the agent is not running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct SavedTunnel {
     address: IpAddr,
@@ -171,8 +174,8 @@ impl StateDirectory {
         }
     }
 
-    /// Saves the tunnel address and the host subnets after the agent has admitted a container, so that a later
-    /// ADD can use them without the agent. Writes nothing if they are unchanged.
+    /// Writes two values to the network's claim file: `host_subnets`, and the tunnel address that the plugin has sent
+    /// in `request`. A later ADD reads them if the agent is not running. Writes nothing if they are unchanged.
     pub(crate) fn save_admission(&mut self, request: &AdmitRequest, host_subnets: Option<&HostSubnets>) {
         let Some(saved) = self.claims.get_mut(&request.vni) else { return };
         let tunnel = request.local_source.map(|source| SavedTunnel { address: request.local, source }).or(saved.tunnel);
@@ -222,8 +225,8 @@ impl StateDirectory {
             if matches!(file, StateFile::Claim(vni) if self.claims.contains_key(&vni) && self.is_removed(vni)) {
                 continue;
             }
-            // If the write fails again, `save` records the error and writes a fallback copy. Once both are done, it is
-            // enough to retry the state directory.
+            // `save` tries the state directory. If that fails, it records the error and writes a fallback copy. If an
+            // error is already recorded and the file already has a fallback copy, try only the state directory.
             if location == Location::Memory || self.write_error.is_none() {
                 self.save(file);
             } else if self.write_to(&self.path, file).is_ok() {
@@ -294,7 +297,8 @@ impl StateDirectory {
     }
 
     fn mark_saved(&mut self, file: StateFile) {
-        // Delete the fallback copy. Ignore errors: usually it does not exist, or its directory still has other files.
+        // Delete the fallback copy, and then the fallback directory if it is empty. Ignore errors: usually there is no
+        // copy, or the directory is not empty.
         let _ = fs::remove_file(file.path_in(&self.fallback)).and_then(|()| fs::remove_dir(&self.fallback));
         self.unsaved.remove(&file);
         if self.unsaved.is_empty() && self.write_error.take().is_some() {
@@ -303,6 +307,7 @@ impl StateDirectory {
         }
     }
 
+    /// Writes the current content of a state file to `directory`. For a claim that was released, deletes the file.
     fn write_to(&self, directory: &Path, file: StateFile) -> anyhow::Result<()> {
         let path = file.path_in(directory);
         fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;

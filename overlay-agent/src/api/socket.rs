@@ -1,4 +1,7 @@
 //! The Unix socket on which the agent answers other programs ([`agent_protocol`]).
+//!
+//! A connection carries one request and one response, each a line of JSON. Each connection has its own task, which
+//! passes the request through a [`Client`] to the [`Server`]. The agent's main loop takes the requests from there.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -33,7 +36,7 @@ pub struct PendingRequest {
 impl PendingRequest {
     /// Sends the response.
     pub fn respond(self, response: Response) {
-        // Ignore errors: the other program does not wait any more.
+        // Ignore errors: sending fails only if the client has stopped waiting for the response.
         let _ = self.response.send(response);
     }
 

@@ -1,9 +1,12 @@
 //! Remembers the other hosts for 30 days after their last heartbeat.
 //!
-//! Gossip forgets an unreachable host quickly, but that host's claims must stay valid. A claim is a host's reservation
-//! of host subnets: the ranges of an overlay's subnet from which only that host assigns addresses. So live hosts
-//! advertise the records of unreachable ("absent") hosts on their behalf. If a host has left or was removed, the others
-//! keep a tombstone (a "removal") for it, which overrides its older records.
+//! A host reserves *host subnets*: ranges of an overlay's subnet from which only that host assigns addresses. This
+//! reservation, its *claim*, must stay valid while the host is down, but gossip forgets an unreachable host quickly. So
+//! each agent keeps a record ([`KnownHost`]) of every other host. Live hosts advertise the records of unreachable
+//! ("absent") hosts on their behalf. Of two records of the same host, the one with the later heartbeat wins.
+//!
+//! When a host leaves the cluster or is removed from it, its record becomes a *tombstone* (a "removal"). A tombstone
+//! reserves nothing, and overrides the older records of that host.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,8 +17,9 @@ use crate::clock::{CLAIM_LIFETIME_SECONDS, unix_time};
 use crate::host::HostId;
 use crate::upgrade;
 
-/// After this many seconds without a heartbeat, a live host advertises the unreachable host's record on its behalf.
-/// Until then, the gossip library still distributes the host's own record.
+/// After this many seconds without a heartbeat, a host counts as absent: another host then advertises the absent host's
+/// address and reserved subnets on its behalf. Until then, the gossip library still distributes what the host itself
+/// has advertised.
 const ABSENT_AFTER: u64 = 5;
 /// How long a host that is down stays in the status, in seconds.
 pub(super) const RECENTLY_DOWN_SECONDS: u64 = 24 * 3600;
@@ -24,8 +28,8 @@ pub(super) const RECENTLY_DOWN_SECONDS: u64 = 24 * 3600;
 /// tombstone must be newer than the last heartbeat that any host has recorded, even if their clocks differ.
 const REMOVAL_LEAD: u64 = 60;
 
-/// How many of the most recent removals of hosts are always advertised. An older removal is advertised only while the
-/// removed host sends heartbeats, or another host still lists it as a member.
+/// The number of tombstones (records of removed hosts) that are always advertised, counting from the newest. An older
+/// tombstone is advertised only while the removed host sends heartbeats, or another host still lists it as a member.
 const ADVERTISED_REMOVALS: usize = 64;
 
 /// The remembered hosts, by address and id. The address alone is no key: DHCP may give the address of a host that is
@@ -51,7 +55,7 @@ impl KnownHosts {
         self.hosts.insert((host.address, host.id), host);
     }
 
-    /// Returns the hosts that belong to the cluster.
+    /// Returns the remembered hosts, reachable or not, except the hosts that have left the cluster or were removed.
     pub(super) fn iter(&self) -> impl Iterator<Item = &KnownHost> {
         self.hosts.values().filter(|host| !host.is_removed)
     }
@@ -77,6 +81,7 @@ impl KnownHosts {
         {
             host.last_heartbeat -= host.last_heartbeat % 3600;
         }
+        // Keep the expired hosts in the file. After the next restart, they still show that this host is not new.
         if hosts.is_empty() { self.expired_at_start.clone() } else { hosts }
     }
 
@@ -86,8 +91,10 @@ impl KnownHosts {
         self.hosts.retain(|_, host| now.saturating_sub(host.last_heartbeat) < CLAIM_LIFETIME_SECONDS);
     }
 
-    /// Remembers a host that is alive, unless its tombstone still applies. A host that announces that it leaves gets a
-    /// tombstone.
+    /// Stores the record of a host that sends heartbeats. If the host announces that it leaves the cluster, marks it as
+    /// removed instead.
+    ///
+    /// Does nothing for a removed host that may not rejoin yet ([`KnownHost::still_excludes`]).
     pub(super) fn add_live(&mut self, member: &Member) {
         let Member { address, record, claims, .. } = member;
         if self.hosts.get(&(*address, record.id)).is_some_and(|host| host.still_excludes(member)) {
@@ -118,9 +125,11 @@ impl KnownHosts {
         {
             return;
         }
-        // The same machine may also be stored under another address or id, with a newer heartbeat.
+        // The same machine may also be stored under another address or id. Ignore `absent` if such a record is at least
+        // as new.
         let is_outdated = self.hosts.values().any(|host| {
-            // The removal of a host does not apply to a new installation with the same address but another id.
+            // A tombstone overrides only records with its own id. A record with the same address but another id belongs
+            // to a new installation, which was not removed.
             let is_replaced =
                 absent.is_replaced_by(host.address, &host.name) && (!host.is_removed || host.id == absent.id);
             let is_same = is_replaced || (host.id.is_some() && host.id == absent.id);
@@ -134,8 +143,11 @@ impl KnownHosts {
         }
     }
 
-    /// Returns the unreachable hosts that new members must learn about: those that went down within the last day, and
-    /// those that have an address range. A range is reserved in `claims`, or derived from a tunnel address in `vteps`.
+    /// Returns the unreachable hosts that new members must learn about:
+    ///
+    /// - hosts that went down within the last day;
+    /// - hosts that have a host subnet. Such a host has either reserved the subnet (`claims`), or derives it from its
+    ///   tunnel address (`vteps`).
     pub(super) fn absent(&self) -> impl Iterator<Item = &KnownHost> {
         let now = unix_time();
         self.iter().filter(move |host| {
@@ -145,8 +157,10 @@ impl KnownHosts {
         })
     }
 
-    /// Returns the tombstones of removed hosts that must be advertised. These are the newest tombstones, and any
-    /// tombstone that is contradicted: the removed host is in `alive`, or a live host still lists it as a member.
+    /// Returns the tombstones (records of removed hosts) that must be advertised.
+    ///
+    /// The newest [`ADVERTISED_REMOVALS`] tombstones are always included. An older one is included only while some host
+    /// has missed the removal: the removed host itself is in `alive`, or a host in `alive` still lists it as a member.
     pub(super) fn removals(&self, alive: &[&Member]) -> Vec<&KnownHost> {
         let absent = alive.iter().flat_map(|host| &host.absent).filter(|host| !host.is_removed).map(|host| host.id);
         let member_ids: BTreeSet<Option<HostId>> = absent.chain(alive.iter().map(|host| host.record.id)).collect();
@@ -172,25 +186,28 @@ impl KnownHosts {
 }
 
 impl KnownHost {
-    /// Whether this entry is a tombstone that still excludes `member`, although `member` sends heartbeats again.
+    /// Whether this record says that `member` was removed from the cluster, and `member` may not rejoin yet.
     ///
-    /// Other hosts may have claimed the removed host's subnets, and the older claim to a subnet wins. So the removed
-    /// host is accepted back only after it has dated its claims later than its removal.
+    /// After the removal, other hosts may have reserved the removed host's subnets. If two hosts reserve the same
+    /// subnet, the earlier reservation wins, so the returning host would take its subnets back. To prevent that, it
+    /// must first move the start times of its reservations forward, at least to the time of its removal.
     pub(super) fn still_excludes(&self, member: &Member) -> bool {
-        // A tombstone's `last_heartbeat` is the date of the removal.
-        // Agents before 0.2.0 do not know about removals, so they are accepted back at once.
+        // In the record of a removed host, `last_heartbeat` is the time of the removal plus `REMOVAL_LEAD`.
         let mut claim_start_times = member.claims.values().flat_map(|claim| claim.subnets.values().flatten());
         self.is_removed
             && self.id == member.record.id
+            // COMPAT(0.1.0): agents before 0.2.0 do not know about removals, so they may rejoin at once.
             && !upgrade::is_before_0_2_0(member.record.version.as_deref())
             && claim_start_times.any(|since| *since < self.last_heartbeat)
     }
 
-    /// Whether a host with this address and name replaces this entry, as after an upgrade or a reinstallation.
+    /// Whether a host with this `address` and `name` is the same machine, for example after an upgrade or a
+    /// reinstallation, and therefore replaces this record.
     ///
-    /// A matching name is not enough to replace a removed host's tombstone, which must keep overriding old records.
+    /// The record of a removed host (its tombstone) is not replaced just because the address and the name match. It is
+    /// still needed to override older records of that host.
     pub(super) fn is_replaced_by(&self, address: SocketAddr, name: &str) -> bool {
-        // An entry from 0.1.0-beta has no host id (`is_known_by_address`), so any host at its address replaces it.
+        // COMPAT(0.1.0-beta): a host with that version has no id, so any host at its address replaces its record.
         self.address == address && ((self.name == name && !self.is_removed) || upgrade::is_known_by_address(self.id))
     }
 }

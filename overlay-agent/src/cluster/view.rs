@@ -1,5 +1,9 @@
-//! Merges the endpoints (container interfaces) of all hosts into the "view", from which the agent writes the kernel's
-//! FDB and neighbour entries. A change of one endpoint is applied without merging everything again.
+//! Merges the endpoints (container interfaces) of all hosts into the *view*, from which the agent writes the kernel's
+//! FDB and neighbour entries.
+//!
+//! A change of a few endpoints is normally applied to the view directly. If the change causes a conflict, such as two
+//! endpoints with the same address, the view is marked as outdated instead. It is then rebuilt from the endpoints of
+//! all hosts.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::IpAddr;
@@ -13,29 +17,32 @@ use crate::problem::Problem;
 /// What has changed in the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Changes {
-    /// Anything may have changed, so a full update is needed.
+    /// Anything may have changed, so the kernel entries and DNS names of all remote containers must be updated.
     #[default]
     All,
-    /// Only these endpoints of other hosts have changed.
+    /// Only these endpoints (container interfaces) on other hosts have changed.
     Endpoints(EndpointChanges),
 }
 
-/// The endpoints of all hosts, merged by network. `remote` has only the other hosts' endpoints.
+/// The endpoints (container interfaces) that the hosts advertise, merged for each network of this host.
 #[derive(Default)]
 pub(super) struct View {
+    /// The endpoints on the other hosts, by network.
     pub(super) remote: RemoteNetworks,
-    /// The IP addresses of all endpoints in each network. A network is missing while two of its endpoints have the same
-    /// address; each change then needs a full merge.
+    /// The IP addresses of the local and remote endpoints in each network, for detecting duplicates.
+    ///
+    /// While two endpoints of a network have the same MAC or IP address, that network has no entry here. Every change
+    /// in that network then causes a [`View::rebuild`].
     pub(super) addresses: BTreeMap<Vni, HashSet<IpAddr>>,
     pub(super) problems: BTreeSet<Problem>,
     /// The changes that the main loop has not fetched yet.
     pub(super) changes: Changes,
-    /// Whether the view must be rebuilt from the endpoints of all hosts.
+    /// Whether a change could not be applied incrementally, so that [`View::rebuild`] must be called.
     pub(super) is_outdated: bool,
 }
 
 impl View {
-    /// Merges the endpoints of all hosts.
+    /// Discards the view's content, and computes it again from the endpoints that all hosts advertise.
     pub(super) fn rebuild(&mut self, members: &Members) {
         *self = Self::default();
         let other_hosts: Vec<&Member> = members.others().collect();
@@ -79,6 +86,7 @@ impl View {
                 }
                 None => remote.endpoints.remove(mac),
             };
+            // If an endpoint changes several times before the main loop fetches the changes, keep its oldest state.
             if let Changes::Endpoints(changes) = &mut self.changes {
                 changes.entry((vni, *mac)).or_insert(previous);
             }
@@ -86,8 +94,8 @@ impl View {
         true
     }
 
-    /// Updates `addresses` after this host's endpoints have changed from `old` to `new`. Marks the view as outdated if
-    /// a MAC or IP address is not unique.
+    /// Updates the set of IP addresses in use after this host's endpoints in a network have changed from `old` to
+    /// `new`. If two endpoints of the network have the same MAC or IP address, sets `is_outdated` to request a rebuild.
     pub(super) fn apply_local(&mut self, vni: Vni, old: &Endpoints, new: &Endpoints) {
         let changed = changed_endpoints(old, new);
         let is_unique = self.remote.get(&vni).zip(self.addresses.get_mut(&vni)).is_some_and(|(remote, addresses)| {

@@ -1,4 +1,8 @@
 //! Pings all other hosts for a status request, optionally tests their VXLAN ports, and adds the results to the status.
+//!
+//! A port test sends UDP packets to another host's VXLAN port, and that host's agent answers them. It shows whether the
+//! port is open, and measures the path MTU. A [`Plan`] lists the pings and port tests, and running it produces
+//! [`Results`].
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -21,7 +25,7 @@ use crate::upgrade;
 
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The networks that use each tested VXLAN port.
+/// The other hosts' VXLAN ports that are to be tested, each with the networks that use the port.
 type Targets = BTreeMap<PortTarget, Vec<(Vni, LinkSettings)>>;
 
 /// The hosts and ports to probe for one status request.
@@ -55,6 +59,7 @@ impl Plan {
     pub(crate) fn add_port_tests(&mut self, members: &Members, local: &LocalNetworks) {
         let Self { targets, .. } = self;
         let running = members.others().filter(|host| !members.is_unreachable(host.address));
+        // COMPAT(0.1.0): agents before 0.2.0 do not answer port tests.
         for host in running.filter(|host| !upgrade::is_before_0_2_0(host.record.version.as_deref())) {
             let count = targets.len();
             for (vni, network) in local {
@@ -77,7 +82,7 @@ impl Plan {
         let Self { gossip, hosts, targets } = self;
         let mut pings = JoinSet::new();
         for host in hosts {
-            // Skip the ping if its raw socket cannot be opened, which needs CAP_NET_RAW.
+            // A ping needs a raw socket, which requires CAP_NET_RAW. Skip the ping if the socket cannot be opened.
             if let Ok(mut pinger) = Pinger::open(&*sockets, host.into(), PING_TIMEOUT) {
                 pings.spawn(async move { Some((host, pinger.echo(ping::SMALLEST_SIZE).await?)) });
             }
@@ -104,6 +109,7 @@ impl Results {
             let Some(tested) = tested.filter(|tested| tested.open || members.is_steady(agent)) else { continue };
             let Some(host) = status.hosts.iter_mut().find(|host| host.alive && host.address == agent) else { continue };
             for (vni, definition) in &networks {
+                // Add no second problem if the status already has one for this host and network.
                 let is_known =
                     |problem: &Problem| problem.vni == Some(*vni) && problem.host.as_ref() == Some(&host.name);
                 if let Some(fault) = find_fault(definition, &tested)
@@ -118,6 +124,7 @@ impl Results {
     }
 }
 
+/// Returns the fault that a port test shows: the port is closed, or the path MTU is too small for `network`.
 fn find_fault(network: &LinkSettings, tested: &TestedPort) -> Option<Fault> {
     if !tested.open {
         return Some(Fault::VxlanIsDropped);

@@ -19,11 +19,14 @@ const UNCOMPRESSED: u8 = 2;
 /// The status byte after a key-value pair, which says whether the key is set or deleted.
 const SET: u8 = 0;
 const DELETED: u8 = 1;
-/// The maximum size of a delta. It must fit into one block, whose length field has 16 bits.
+/// The maximum size of the encoded changes (chitchat's "delta") in one message. They are sent as a single block, and a
+/// block's length field has only 16 bits.
 const MAX_DELTA_BYTES: usize = 60_000;
 
-/// Encodes this host's changes since the version `after` as a chitchat ACK. Returns `None` if they do not fit into one
-/// message.
+/// Encodes this host's changes as a chitchat ACK. Returns `None` if they do not fit into one message.
+///
+/// chitchat numbers a host's changes with increasing versions. The ACK has the changes whose version is higher than
+/// `after`.
 pub(in crate::cluster) fn encode_changes(state: &NodeState, after: u64) -> Option<Vec<u8>> {
     let mut delta = vec![NODE];
     state.chitchat_id().serialize(&mut delta);
