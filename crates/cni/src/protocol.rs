@@ -1,7 +1,8 @@
-//! Handles one call of a plugin: reads environment and configuration, calls the plugin, and prints the result or the
-//! error.
+//! Handles one call of a plugin: parses the environment variables and the configuration, calls the plugin, and formats
+//! the result or the error as a [`Reply`]. The request is validated in the same order as in libcni.
 //!
-//! The request is validated in the same order as in libcni.
+//! This module also defines cnm's own configuration keys, such as [`HOST_ONLY`]. cnm's tools add them to the
+//! configuration when they call a plugin.
 
 use std::io;
 
@@ -53,8 +54,8 @@ pub const KEEP_NEXT_ADDRESS: &str = "cnm.dev/keep-next-address";
 
 /// The key in `ipam.args` that makes `host-local` give a restarted or replaced container its earlier address.
 ///
-/// The reference plugin and earlier cnm releases do not know this key. It is in `ipam.args` because they ignore that
-/// object without a warning.
+/// The reference plugin and earlier cnm releases do not know this key. They ignore everything in `ipam.args` without a
+/// warning, so placing the key there keeps the configuration usable with them.
 pub const STABLE_ADDRESSES: &str = "stableAddresses";
 
 /// What the plugin's process prints, and its exit status.
@@ -196,6 +197,7 @@ fn parse_conf(bytes: &[u8]) -> Result<Json, Error> {
     Json::parse(bytes)
 }
 
+/// Calls the plugin's method for the request's command, and returns the text for stdout.
 fn run(plugin: &dyn Plugin, request: &Request) -> Result<String, Error> {
     match request.command {
         Command::Add => {

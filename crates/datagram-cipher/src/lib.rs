@@ -1,8 +1,9 @@
 //! XChaCha20-Poly1305 for the datagrams of `overlay-agent`, as two functions that are not generic.
 //!
-//! This is a separate crate to speed up the agent's simulation tests, which would spend most of their time in an
-//! unoptimised cipher. The cipher's library is generic, and generic code is compiled with the settings of the crate
-//! that instantiates it. So the development build can optimise this small crate instead of the whole agent.
+//! This crate exists to speed up the agent's simulation tests, which would spend most of their time in an unoptimised
+//! cipher. Optimising the library `chacha20poly1305` is not enough: its code is generic, and generic code is compiled
+//! with the settings of the crate that instantiates it. So this small crate instantiates the cipher, and is optimised
+//! even in the development build, while the agent stays unoptimised.
 
 #![forbid(unsafe_code)]
 

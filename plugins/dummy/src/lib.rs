@@ -1,10 +1,11 @@
 //! The network driver `dummy`: each container gets an interface that drops all packets. The container has an IP
 //! address, but is not connected to anything.
 //!
-//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
-//! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
-//! (`lease`). `owner` names the network, the container and the interface; the *sandbox* is the container's network
-//! namespace.
+//! This crate only describes kernel objects; the crate `lifecycle` creates, checks and deletes them. The method
+//! `endpoint` describes the container's interface. The method `join` describes the interface's addresses and routes.
+//!
+//! In these methods, `owner` names the network, the container and the interface. `sandbox` is the container's network
+//! namespace, and `lease` is the IPAM plugin's result.
 
 #![forbid(unsafe_code)]
 

@@ -1,7 +1,7 @@
 //! The CNI plugin `loopback`: brings up `lo` in the container. containerd calls it for every container.
 //!
-//! `endpoint` describes the wanted state of `lo`, and `join` describes the result of ADD. The crate `lifecycle` makes
-//! the change.
+//! This crate changes nothing itself. The method `endpoint` describes the wanted state of `lo`, and the crate
+//! `lifecycle` applies it. The method `join` describes the result of ADD.
 
 #![forbid(unsafe_code)]
 

@@ -14,9 +14,6 @@ use regex_lite::Regex;
 const ALLOWLIST: &str = "/etc/cni/tuning/allowlist.conf";
 
 /// Reads the allowlist file. `None` means that it does not exist: then all sysctls below `net.` are allowed.
-///
-/// # Errors
-/// If the file exists but cannot be read.
 pub(crate) fn read() -> Result<Option<String>, Error> {
     match fs::read(ALLOWLIST) {
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
@@ -25,7 +22,7 @@ pub(crate) fn read() -> Result<Option<String>, Error> {
     }
 }
 
-/// Checks that `list`, the content of the file, allows all sysctls in `keys`.
+/// Checks that all sysctls in `keys` are allowed. `list` is the content of the allowlist file.
 ///
 /// # Errors
 /// If a sysctl is not allowed, or a line is not a valid regular expression.

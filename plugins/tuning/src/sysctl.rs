@@ -5,7 +5,8 @@ const INTERFACE_DIRECTORIES: [&str; 2] = ["conf", "neigh"];
 /// The placeholder for the container's interface in a sysctl name. Only its first occurrence is replaced.
 const PLACEHOLDER: &str = "IFNAME";
 
-/// Returns the path of the sysctl `key` for the interface `ifname`, or `None` if it is not below `net/`.
+/// Returns the path of the sysctl `key`, relative to `/proc/sys`, with the placeholder `IFNAME` replaced by `ifname`.
+/// Returns `None` if the key is malformed, or not below `net/`.
 ///
 /// The separator may be a dot or a slash, as with the reference plugin. Interface names may contain dots: in
 /// `net.ipv4.conf.eth0.100.rp_filter` everything between `conf` and the last part is the interface.

@@ -3,6 +3,9 @@
 //! The *underlay* is the network between the hosts, and a host's *tunnel address* is where it receives VXLAN packets. A
 //! *host subnet* is a range of the overlay's subnet from which only one host assigns container addresses.
 //! `overlay-agent` *claims* host subnets: it reserves them for this host, and announces that to the other hosts.
+//!
+//! A *control plane* is a daemon that finds the other hosts and their containers: `overlay-agent` (the default), or an
+//! EVPN daemon. Without one, the configuration names the other hosts or a multicast group.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -63,8 +66,9 @@ pub struct Overlay {
     pub(crate) ipv4_only: bool,
     /// `runtimeConfig.skipIpForward`: the plugin does not set `net.ipv4.ip_forward`.
     ///
-    /// cnm passes this flag when it sets up an overlay without a container, which may happen before Docker starts. If
-    /// Docker found forwarding already enabled, it would not set the FORWARD chain's policy to DROP.
+    /// cnm passes this flag when it sets up an overlay without a container, which may happen before Docker starts.
+    /// Docker sets the FORWARD chain's policy to DROP only if it enables forwarding itself, so the plugin must not
+    /// enable forwarding first.
     pub(crate) skip_ip_forward: bool,
 }
 
@@ -117,7 +121,8 @@ impl Overlay {
         let bridge = bridge.with_mtu(Some(tunnel.mtu)).with_other_hosts(other_hosts);
 
         let pod_network = conf.flag("podNetwork")?;
-        // Divide the overlay's subnets into host subnets. With a control plane, that happens even without `hostPrefix`.
+        // Give each host its own address range in the overlay's subnets. This is done if the configuration sets
+        // `ipam.hostPrefix`, or if the network has a control plane.
         let division = Division {
             local: tunnel.vxlan.local,
             peers: &tunnel.peers.hosts(),
@@ -132,8 +137,8 @@ impl Overlay {
             check_ingress(&conf, &tunnel.peers, &bridge, subnets.as_ref())?;
         }
 
-        // So far, this host's address ranges are derived from its tunnel address. If `overlay-agent` has reserved
-        // ranges for this host, use the agent's ranges instead.
+        // The address ranges in `subnets` were computed without `overlay-agent`. If the agent has reserved ranges for
+        // this host, compute `subnets` again from the agent's ranges.
         let response = tunnel.ask_agent(request, context, subnets.as_ref())?;
         let claimed = response.as_ref().and_then(|response| response.host_subnets.as_ref());
         if claimed.is_some() {

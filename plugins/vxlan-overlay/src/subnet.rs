@@ -3,6 +3,9 @@
 //! Each host assigns container addresses only from its own ranges, its *host subnets*. Normally `overlay-agent`
 //! *claims* them: it reserves them for this host, and announces that to the other hosts. Without the agent, a host
 //! subnet is derived from the last bits of the host's VXLAN tunnel address ([`model::preferred_host_subnet`]).
+//!
+//! [`Division::apply`] rewrites the configuration of the IPAM plugin host-local accordingly. For example, with the
+//! subnet 10.94.0.0/16 and the host subnet 10.94.7.0/24, host-local gets the range from 10.94.7.1 to 10.94.7.254.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -39,8 +42,10 @@ impl HostSubnets {
 pub(crate) struct Subnets {
     /// The subnets of the network.
     pub(crate) network: Vec<IpNet>,
-    /// The address ranges from which this host assigns container addresses. With a control plane (`overlay-agent` or
-    /// EVPN), all ranges are listed. Without one, only this host's parts of the `divided` subnets are listed.
+    /// The address ranges from which this host assigns container addresses.
+    ///
+    /// This host's ranges in the `divided` subnets are always listed. A range that is used as configured, such as one
+    /// with `rangeStart`, is listed only if the network has a control plane (`overlay-agent` or EVPN).
     pub(crate) host: Vec<IpNet>,
     /// The subnets that are divided between the hosts, each with the prefix length of one host's range.
     pub(crate) divided: Vec<(IpNet, u8)>,
@@ -219,8 +224,8 @@ fn subnets_of_range(first: IpAddr, last: IpAddr) -> Vec<IpNet> {
 
 /// Returns the subnet whose usable addresses are exactly `first` to `last`, if there is one.
 ///
-/// The agent can then advertise the range as one subnet. [`subnets_of_range`] would split the usable addresses of a /64
-/// into 64 CIDR blocks.
+/// This lets the agent advertise such a range as a single subnet. [`subnets_of_range`] is unsuitable for that: the
+/// usable addresses of a /64 lack the subnet's first address, so it would split them into 64 CIDR blocks.
 fn subnet_with_addresses(first: IpAddr, last: IpAddr) -> Option<IpNet> {
     let mut subnets = (0..=128).map_while(|prefix| IpNet::new(first, prefix).ok()).map(|subnet| subnet.trunc());
     subnets.find(|subnet| first_address(*subnet) == Some(first) && last_address(*subnet) == last)
@@ -228,8 +233,9 @@ fn subnet_with_addresses(first: IpAddr, last: IpAddr) -> Option<IpNet> {
 
 /// Splits `host_subnet` into ranges (first, last) that leave out the addresses in `used`.
 ///
-/// `used` has the addresses of containers on other hosts. Such a container has moved away from this host, or its host
-/// once assigned addresses from the same range.
+/// `used` lists addresses that containers on other hosts have. Such an address can lie in this host's subnet for two
+/// reasons: the container has moved from this host and kept its address, or the other host once assigned addresses from
+/// the same range.
 fn free_ranges(host_subnet: IpNet, used: &[IpAddr]) -> Vec<(IpAddr, IpAddr)> {
     let mut used: Vec<IpAddr> = used.iter().copied().filter(|address| host_subnet.contains(address)).collect();
     used.sort_unstable();

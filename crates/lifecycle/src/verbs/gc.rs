@@ -1,5 +1,5 @@
-//! GC: removes a network's links, firewall rules and address reservations that belong to none of the attachments which
-//! the runtime lists as valid.
+//! The CNI command GC. The runtime lists the attachments of a network that are still valid. GC removes the links,
+//! firewall rules and address reservations of all other attachments.
 
 use cni::{Attachment, Error};
 use model::{Driver, EndpointLinks, LinkLifetime, LockableKernel, Mac, Owner};
@@ -28,9 +28,11 @@ impl<D: Driver> Verbs<'_, D> {
             failures.add(ipam.gc(valid));
         }
 
-        // Describe a placeholder endpoint, only to learn which kind of link the driver uses: a link that exists only in
-        // the sandbox (ipvlan), a host link that ADD has moved into the sandbox (host-device), or a link on the host,
-        // such as one end of a veth pair.
+        // The cleanup depends on where the driver puts a container's link. To find that out, ask the driver to describe
+        // the link of a placeholder container. There are three cases:
+        // - The link exists only in the container's network namespace, the sandbox (ipvlan).
+        // - ADD has moved a link of the host into the sandbox (host-device).
+        // - The link is on the host, such as one end of a veth pair.
         match (&network.endpoint_links, driver.endpoint(&Owner::new(name, "", ""), Mac::PLACEHOLDER).link) {
             (EndpointLinks::InSandboxes { kind }, _) => {
                 failures.add(in_sandbox::remove_invalid(kernel, name, kind, &network, &owners));

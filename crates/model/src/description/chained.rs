@@ -3,6 +3,7 @@
 //!
 //! A chained plugin changes nothing itself. It returns a list of the kernel objects that it wants, and the crate
 //! `lifecycle` creates them. An *attachment* is one interface of a container in one network; an `Owner` identifies it.
+//! The *sandbox* is the container's network namespace.
 
 use cni::{AddResult, Error, Request};
 
@@ -36,7 +37,8 @@ pub enum Cleanup {
     Dns,
     /// The sandbox's policy routing rules that match the link's addresses as source.
     SourceRouting,
-    /// The sandbox's NAT rules that accept connections to *ingress* ports, which all hosts of an overlay publish.
+    /// The sandbox's NAT rules for an overlay's routing mesh (`ingress`), in which every host publishes the container's
+    /// ports. The rules accept the connections that other hosts forward to the container.
     IngressTarget,
     /// The membership of the container's link in the VRF with this name.
     VrfPort(String),
@@ -64,7 +66,7 @@ pub trait Chained: Sized {
     /// plugin may read the state of the host, but changes nothing.
     ///
     /// # Errors
-    /// When `previous` lacks something that the plugin needs, with the JSON path.
+    /// If `previous` lacks a value that the plugin needs. The error names the JSON path of that value.
     fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error>;
 
     /// Returns what DEL and GC remove: the kinds of objects that the plugin may have created for the attachment

@@ -7,7 +7,8 @@ use crate::LinkKind;
 /// A part of the kernel. It is built in, in a module that the kernel loads on demand, or missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum KernelFeature {
-    /// The ifb device. Packets that arrive at a link are redirected to it, because only outgoing packets can be queued.
+    /// The ifb device, for limiting the rate of incoming traffic. The kernel can queue only outgoing packets, so a
+    /// link's incoming packets are redirected to an ifb device, and queued there.
     Ifb,
     /// The queueing discipline tbf (token bucket filter): one rate for all packets.
     Tbf,

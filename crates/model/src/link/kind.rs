@@ -64,7 +64,8 @@ impl Default for LinkKind {
 }
 
 impl LinkKind {
-    /// Returns the kernel's name for this kind of link (`IFLA_INFO_KIND`).
+    /// Returns the kernel's name for this kind of link (`IFLA_INFO_KIND`). [`LinkKind::Moved`] can be any kind of link,
+    /// so its name is just `interface`.
     #[must_use]
     pub fn name(&self) -> &str {
         match self {

@@ -1,5 +1,10 @@
-//! The *tag*: a pair of hashes in a link's alias or a firewall comment. It says to which network, and to which
-//! container interface (*endpoint*), the link or rule belongs.
+//! The *tag* with which cnm marks its links and firewall rules. It is a pair of hashes, which identify the network and
+//! the container interface (*endpoint*) that the link or rule belongs to.
+//!
+//! A link has the tag in its alias, and a firewall rule or set element has it in its comment:
+//!
+//! - alias: `cnm TAG [ADDRESSES] net: NETWORK, if: INTERFACE, id: CONTAINER`
+//! - comment: `TAG, net: NETWORK…`, or with an extra hash, `TAG HASH, net: NETWORK…`
 
 use std::fmt;
 
@@ -13,14 +18,14 @@ pub(crate) const MAX_ALIAS: usize = 255;
 /// The longest comment of an nftables rule or set element in bytes (`NFT_COMMENT_MAXLEN`).
 pub(crate) const MAX_COMMENT: usize = 128;
 
-/// The number of hexadecimal digits of each hash in a comment or alias.
+/// The length, in hexadecimal digits, of the hashes that cnm writes into firewall comments and link aliases.
 pub(super) const HASH_DIGITS: usize = 16;
 
 /// The length of a printed [`OwnerTag`]: two hashes and a hyphen.
 pub(crate) const TAG_LENGTH: usize = 2 * HASH_DIGITS + 1;
 
-/// The prefix in a veth's alias for a link that the network uses, but cnm has not created. For example, `foreign:br0`
-/// names an administrator's bridge.
+/// A veth's alias lists the links that its network uses but cnm has not created, each with this prefix. For example,
+/// `foreign:br0` says that the bridge `br0` was created by an administrator or another program.
 pub(super) const FOREIGN_PREFIX: &str = "foreign:";
 
 /// Identifies an attachment at the beginning of firewall comments and link aliases:
@@ -29,7 +34,8 @@ pub(super) const FOREIGN_PREFIX: &str = "foreign:";
 pub struct OwnerTag {
     /// Hash of the network's name.
     pub network: String,
-    /// Hash of the interface name and the container id. All zeros for objects that the endpoints share.
+    /// Hash of the interface name and the container id. All zeros if the link or rule belongs to the whole network
+    /// instead of one container.
     pub endpoint: String,
 }
 
@@ -45,15 +51,16 @@ impl OwnerTag {
         (is_hash(network) && is_hash(endpoint)).then(|| Self { network: network.into(), endpoint: endpoint.into() })
     }
 
-    /// Reads the hash of the container id from a comment made by `Owner::container_comment`. `None` for other
-    /// comments.
+    /// Reads the hash of the container id from a firewall comment made by `Owner::container_comment`. `None` if no hash
+    /// follows the comment's tag.
     #[must_use]
     pub fn read_container_hash(comment: &str) -> Option<&str> {
         Self::read_hash(comment)
     }
 
-    /// Reads the third hash, which follows the network's and the endpoint's, from a comment made by
-    /// [`OwnerTag::shared_comment_with_hash`] or `Owner::container_comment`. `None` if there is no third hash.
+    /// Reads `HASH` from a firewall comment of the form `TAG HASH, net: …`. `None` if no hash follows the tag.
+    ///
+    /// [`OwnerTag::shared_comment_with_hash`] and `Owner::container_comment` make such comments.
     #[must_use]
     pub fn read_hash(comment: &str) -> Option<&str> {
         let after_tag = comment.get(TAG_LENGTH..)?.strip_prefix(' ')?;
@@ -73,7 +80,8 @@ impl OwnerTag {
         truncate(format!("{}, net: {network}", Self::shared(network)).replace('"', ""), MAX_COMMENT)
     }
 
-    /// Returns the firewall comment for an object of the whole `network`, including a hash of `hashed_text`.
+    /// Returns the comment `TAG HASH, net: NETWORK` for a firewall rule or set element that all endpoints of `network`
+    /// share. `HASH` is the hash of `hashed_text`.
     ///
     /// An overlay uses the hash to record which hosts may send VXLAN packets:
     ///
@@ -99,8 +107,8 @@ impl OwnerTag {
         hex_of_sha512(network, HASH_DIGITS)
     }
 
-    /// Returns the names of the network's links that another program has created, as listed in an alias made by
-    /// `Owner::full_alias`.
+    /// Reads the names of the foreign links from an alias made by `Owner::full_alias`. A link is foreign if the network
+    /// uses it but cnm has not created it, such as an administrator's bridge.
     pub fn foreign_links(alias: &str) -> impl Iterator<Item = &str> {
         // The alias has the form `cnm TAG foreign:br0 foreign:br1 [ADDRESSES] …`.
         alias.split(' ').skip(2).map_while(|word| word.strip_prefix(FOREIGN_PREFIX))
