@@ -1,4 +1,8 @@
-//! The types that `kernel` and `cluster` exchange: networks and their endpoints (containers and hosts' gateways).
+//! The types in which the modules `kernel` and `cluster` pass overlay networks and their endpoints to each other.
+//! `kernel` reads this host's networks from the kernel, and `cluster` learns the other hosts' endpoints by gossip.
+//!
+//! An *endpoint* is a container's interface, or a *gateway*: a host's own interface in the network. A host's *tunnel
+//! address* (VTEP) is the address at which it sends and receives VXLAN packets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,8 +17,11 @@ pub type LocalNetworks = BTreeMap<Vni, LocalNetwork>;
 pub type RemoteNetworks = BTreeMap<Vni, RemoteNetwork>;
 /// The endpoints of other hosts that have changed, with their previous values. `None`: the endpoint is new.
 pub type EndpointChanges = BTreeMap<(Vni, Mac), Option<RemoteEndpoint>>;
-/// This host's *ingress range* in each network with `ingress`. Its addresses are DNAT targets that stand in for remote
-/// containers. The range derives from the host subnet, and is `None` without one.
+/// This host's *ingress range* in each network that uses the routing mesh (`ingress`).
+///
+/// When this host forwards a connection to a container on another host, it uses an address from this range as the DNAT
+/// target, instead of the container's real address. The range is computed from this host's share of the overlay's
+/// subnet (its host subnet). It is `None` if this host has no host subnet.
 pub(crate) type IngressNetworks = BTreeMap<Vni, Option<Ipv4Net>>;
 
 /// A network of this host, as the kernel shows it.
@@ -26,7 +33,7 @@ pub struct LocalNetwork {
     pub is_internal: bool,
     /// This host's tunnel address: the source address of its VXLAN packets.
     pub vtep: IpAddr,
-    /// The endpoints on this host, including the host's own gateway.
+    /// The endpoints on this host: its containers, and the host's own interface in the network (the gateway).
     pub endpoints: BTreeMap<Mac, Endpoint>,
 }
 
@@ -45,7 +52,8 @@ pub struct RemoteNetwork {
     pub vteps: BTreeSet<IpAddr>,
     /// The endpoints of the other hosts.
     pub endpoints: BTreeMap<Mac, RemoteEndpoint>,
-    /// Each host's ingress range (see `IngressNetworks`), by the host's tunnel address.
+    /// Maps each host's tunnel address to its ingress range: the addresses that the host uses as DNAT targets when it
+    /// forwards connections for the routing mesh (see `IngressNetworks`).
     pub ingress: BTreeMap<IpAddr, Ipv4Net>,
 }
 

@@ -1,7 +1,8 @@
 //! Reads `/etc/cni/cnm-firewall.json`, in which the administrator limits what cnm may do in other programs' firewalls.
 //!
 //! If such a firewall drops forwarded packets by default, cnm adds rules to it that accept the containers' packets. The
-//! file says whether these rules open published ports, and which nftables tables may get the rules:
+//! file says whether these rules also accept incoming connections to published ports, and to which nftables tables cnm
+//! may add them:
 //!
 //! ```json
 //! {"acceptPublishedPorts": false, "allowedTables": ["inet filter"], "forbiddenTables": ["inet vpn"]}
@@ -20,8 +21,8 @@ use system::text;
 
 /// The path of the host's firewall settings.
 pub const FILE: &str = "/etc/cni/cnm-firewall.json";
-/// An empty file that `cnm upgrade` creates after it has chosen the firewall settings for a host that was set up before
-/// 0.4.0.
+/// COMPAT(0.3.0): the path of an empty marker file. On a host that was set up before 0.4.0, `cnm upgrade` chooses the
+/// firewall settings, and then creates this file to record that it has done so.
 pub const UPGRADE_STAMP: &str = "/var/lib/cnm/firewall-settings-upgraded";
 
 const ALLOWED_TABLES: &str = "allowedTables";
@@ -31,7 +32,8 @@ const KEYS: [&str; 3] = [ACCEPT_PUBLISHED_PORTS, ALLOWED_TABLES, FORBIDDEN_TABLE
 /// The content of [`FILE`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FirewallSettings {
-    /// Whether cnm opens published ports in firewalls that drop by default. A network's own `acceptPublishedPorts`
+    /// The key `acceptPublishedPorts`: whether cnm makes published ports reachable even if another program's firewall
+    /// drops forwarded packets by default. `None` if the file lacks the key. The same key in a network's configuration
     /// overrides this value.
     pub accepts_published: Option<bool>,
     allowed_tables: Vec<String>,
@@ -47,7 +49,8 @@ impl FirewallSettings {
         let what = || format!("read {FILE}");
         match text::read(FILE) {
             Ok(text) => {
-                // If parsing fails, `parse_typed` retries with ASCII in place of typographic characters.
+                // The file is edited by hand, so it may contain pasted curly quotes or no-break spaces. If parsing
+                // fails, `parse_typed` converts such characters to ASCII and tries again.
                 text::parse_typed(&text, Self::parse).map_err(|error| KernelError::other(what(), error.to_string()))
             }
             Err(error) if error.kind() == ErrorKind::NotFound && Path::new(FILE).is_symlink() => {
@@ -89,8 +92,8 @@ impl FirewallSettings {
         Ok(Self { accepts_published: root.optional_flag(ACCEPT_PUBLISHED_PORTS)?, allowed_tables, forbidden_tables })
     }
 
-    /// Whether cnm may add rules to a table. `table` must print like `table inet filter`. Returns `None` if the table
-    /// is in neither `allowedTables` nor `forbiddenTables`.
+    /// Returns whether cnm may add rules to an nftables table, or `None` if the table is in neither `allowedTables` nor
+    /// `forbiddenTables`. `table.to_string()` must have the form `table inet filter`.
     #[must_use]
     pub fn allows_rules_in(&self, table: &impl ToString) -> Option<bool> {
         let table = table.to_string();

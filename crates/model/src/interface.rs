@@ -63,8 +63,8 @@ pub fn main_address(ips: &[Ip]) -> Option<IpAddr> {
     ips.iter().map(|ip| ip.address.addr()).min_by_key(IpAddr::is_ipv6)
 }
 
-/// Returns the first host address of a subnet: 10.1.2.1 for 10.1.2.0/24. It is the gateway if neither the configuration
-/// nor the lease names another.
+/// Returns the first host address of a subnet: 10.1.2.1 for 10.1.2.0/24. This address is the gateway, unless the
+/// configuration or the IPAM plugin's result names a different gateway.
 #[must_use]
 pub fn first_address(subnet: IpNet) -> Option<IpAddr> {
     match subnet.network() {
@@ -90,7 +90,8 @@ pub fn announced_link_resources(link: &str, lease: &AddResult) -> Vec<Resource> 
     resources(link, lease, Dad::Disabled, Announce::OnLinkUp)
 }
 
-/// Describes addresses, state and routes of a link in a sandbox.
+/// Returns the steps (resources) that configure a container's link for the IPAM result `lease`, in this order: set the
+/// sysctls, add the addresses, bring the link up, add the routes.
 fn resources(link: &str, lease: &AddResult, dad: Dad, announce: Announce) -> Vec<Resource> {
     let netns = Netns::Sandbox;
     let mut resources = Vec::new();
@@ -129,8 +130,10 @@ pub fn sandbox_sysctl(key: &str, value: &str) -> Resource {
 /// `RT_SCOPE_LINK`. Destinations with this scope or a higher one are on the link, not behind a gateway.
 const SCOPE_LINK: u8 = 253;
 
-/// Returns the next hop of a route: the one that it names, or the first gateway of its address family. `None` if the
-/// destination is on the link.
+/// Returns the next hop of a route, or `None` if the destination is directly on the link.
+///
+/// The next hop is the route's `gw`. A route without `gw` uses the first gateway in `ips` that has the route's address
+/// family, unless the route's scope says that the destination is on the link.
 fn next_hop(route: &cni::Route, ips: &[Ip]) -> Option<IpAddr> {
     if route.gw.is_none() && route.scope.is_some_and(|scope| scope >= SCOPE_LINK) {
         return None;

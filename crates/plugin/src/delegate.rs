@@ -20,13 +20,14 @@ use model::plugin_kind::PluginKind;
 use system::file::copy_identity;
 use system::process::{Call, Limits, own_path, run};
 
-/// Finds the executable of a plugin: the first file `plugin_type` in the directories of `path` (separated by `:`, like
-/// `CNI_PATH`).
+/// Finds a plugin's executable: searches the directories in `path` for a file named `plugin_type`, and returns the
+/// first match. The directories are separated by `:`, as in `CNI_PATH`.
 ///
 /// Like the reference plugins, it does not check whether the file is executable.
 ///
 /// # Errors
-/// `Code::Internal` with the text of the reference plugins, if `plugin_type` is not a valid name or was not found.
+/// `Code::Internal` if `plugin_type` is not a valid name or was not found. The messages are the same as in the
+/// reference plugins.
 pub fn find(path: &str, plugin_type: &str) -> Result<PathBuf, Error> {
     find_with_metadata(path, plugin_type).map(|(program, _)| program)
 }
@@ -89,7 +90,8 @@ pub fn execute(program: &Path, variables: &[(&str, &str)], stdin: &[u8]) -> Resu
     }
 }
 
-/// Timeout for `PLUGIN --keys`. A third-party plugin that does not know the option may block instead of exiting.
+/// How long to wait for a plugin that was started with `--keys`, the option that makes cnm's plugins list their
+/// configuration keys. A third-party plugin does not know this option, and may block instead of exiting.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs `program --keys`, and returns the configuration keys that the plugin supports. Returns `None` for third-party
@@ -232,8 +234,10 @@ impl Ipam for Delegate<'_> {
             Some(plugin) => plugin.repair(&self.request),
             None => self.execute(REPAIR).map(drop),
         };
-        // An IPAM plugin that lacks cnm's command REPAIR fails with "unknown … REPAIR". Return `None` then.
-        // COMPAT(0.1.0): that release's DHCP daemon does not support REPAIR either, and sends such a message.
+        // REPAIR is cnm's own addition to the CNI commands. An IPAM plugin that does not support it fails with a
+        // message like "unknown CNI_COMMAND: REPAIR". Return `None` in that case.
+        // COMPAT(0.1.0): the DHCP daemon of cnm 0.1.0 does not support REPAIR either. Its error message also begins
+        // with "unknown" and ends with "REPAIR".
         match outcome {
             Err(error) if error.msg.starts_with("unknown") && error.msg.ends_with(REPAIR) => None,
             outcome => Some(outcome),
@@ -255,11 +259,13 @@ impl Ipam for Delegate<'_> {
     }
 }
 
-/// Returns whether a file is the executable of this process, or a copy that was installed with it. `false` if that is
-/// not known: then the file is executed, which also works.
+/// Returns whether `program` is the executable of this process, or a copy of it from the same `cnm install`.
+///
+/// Returns `false` if that cannot be determined. This is harmless: the plugin then runs as a child process instead of
+/// being called as a function.
 fn is_own_executable(program: &Metadata) -> bool {
     let Some(executable) = own_path() else { return false };
-    // `copy_identity` is a file's size and modification time.
+    // Compare size and modification time, which are the same for all copies that one `cnm install` has written.
     fs::metadata(executable).is_ok_and(|metadata| copy_identity(&metadata) == copy_identity(program))
 }
 

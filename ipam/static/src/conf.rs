@@ -1,4 +1,7 @@
-//! Parses and validates the configuration of the plugin `static`.
+//! Parses and validates the configuration of the IPAM plugin `static`, which assigns fixed addresses to a container.
+//!
+//! The addresses normally come from `ipam.addresses` and from `CNI_ARGS`. If the runtime requests addresses in
+//! `runtimeConfig.ips` or `args.cni.ips`, only the requested addresses are used.
 
 use cni::address::{parse_cidr, parse_ip};
 use cni::json::Node;
@@ -57,8 +60,8 @@ fn requested(request: &Request) -> Result<Option<Vec<Ip>>, Error> {
     Ok(None)
 }
 
-/// Returns the addresses from the key `IP` of `CNI_ARGS`. Each gets the gateway from the key `GATEWAY` that is in its
-/// subnet.
+/// Returns the addresses in `CNI_ARGS`, for example `IP=10.1.2.3/24,fd00::3/64;GATEWAY=10.1.2.1`. `GATEWAY` can be a
+/// list, too. Each gateway is assigned to the addresses whose subnet contains it.
 fn addresses_from_cni_args(request: &Request) -> Result<Vec<Ip>, Error> {
     let arguments = request.cni_args(&["IP", "GATEWAY"])?;
     let list =

@@ -1,8 +1,10 @@
-//! Takes a host out of the cluster, which frees its reserved address ranges (host subnets) at once.
+//! Takes a host out of the cluster. This immediately frees its *host subnets*: the address ranges that the host has
+//! reserved for its containers.
 //!
-//! The removed host's record becomes a tombstone: it reserves nothing, and is dated after the host's last heartbeat.
-//! Every agent keeps the newest record of a host, so the tombstone replaces the old record everywhere. This even works
-//! with agent versions that do not know about removals.
+//! Every agent keeps a *record* of each other host, with that host's subnets and the time of its last heartbeat. Agents
+//! exchange these records, and the record with the later time wins. To remove a host, an agent replaces the host's
+//! record with a *tombstone*: a record that has no subnets, and a time later than the host's last heartbeat. So the
+//! tombstone replaces the old record on all agents, even on versions that do not know about removals.
 
 use std::collections::BTreeSet;
 
@@ -49,8 +51,9 @@ impl Cluster {
         }
 
         let subnets = down.iter().flat_map(KnownHost::subnets).collect();
-        // When a network is removed, hosts that still have it or are unreachable get an exemption: the right to undo
-        // the network's removal. A host loses its exemptions when it is taken out of the cluster.
+        // The catalog (the cluster's list of networks) notes which hosts may bring a removed network back: the hosts
+        // that still had the network, or were unreachable, when it was removed. Revoke this right from the hosts that
+        // are being taken out of the cluster.
         down.iter().filter_map(|host| host.id).for_each(|id| members.catalog.end_exemptions(id));
         down.into_iter().for_each(|host| members.known.remove(host));
         // Recompute the advertised tombstones at the next update, without waiting for the timer.
@@ -68,16 +71,22 @@ impl Cluster {
         subnets
     }
 
-    /// Handles the news that this host was removed while down. Other hosts may have reserved its subnets since. The
-    /// earlier reservation wins, so this host gives its own reservations a later date to let those hosts win.
+    /// Checks whether this host was removed from the cluster while it was down. If so, lowers the priority of its
+    /// subnet reservations.
+    ///
+    /// The removal freed this host's subnets, so other hosts may have reserved them since, and should keep them. When
+    /// two hosts reserve the same subnet, the older reservation wins. So this host gives its own reservations a new
+    /// timestamp.
     pub(super) fn accept_own_removal(&mut self) {
-        // `absent` has the records that a host advertises on behalf of other hosts. In the record of a removed host
-        // (its tombstone), `last_heartbeat` is the time of the removal plus a margin, so it can be in the future.
+        // Look for a record of this host's removal (a tombstone) in `absent`, the list of unreachable and removed hosts
+        // that another host advertises. A tombstone's `last_heartbeat` is set to about a minute after the removal, to
+        // allow for clock differences. So `removed_at` can be in the future.
         let advertised = self.members.others().flat_map(|host| &host.absent);
         let removals = advertised.filter(|host| host.is_removed && host.id == Some(self.members.id));
         let Some(removed_at) = removals.map(|host| host.last_heartbeat).max() else { return };
 
-        // Date this host's subnet reservations after any that other hosts have made since its removal.
+        // Once per removal, move the timestamps of this host's reservations forward. The reservations that other hosts
+        // have made in the meantime are then older, and win.
         let is_new_removal = self.handled_removal_time != Some(removed_at);
         self.handled_removal_time = Some(removed_at);
         if is_new_removal && self.claims.demote(removed_at.max(unix_time())) {

@@ -1,4 +1,5 @@
-//! The kernel operations that overlays need, as a trait that the simulation can replace.
+//! The trait `HostTables`, through which the agent reads and changes the kernel's state for overlays: links, FDB and
+//! neighbour entries, and the firewall. `KernelTables` implements it for the real kernel. Tests use a simulated kernel.
 
 use std::fmt::Debug;
 use std::net::IpAddr;
@@ -24,8 +25,9 @@ pub(crate) struct AllowedSenders {
     pub(crate) network: String,
     pub(crate) vxlan: Vxlan,
     pub(crate) hosts: Vec<IpAddr>,
-    /// Whether the network is known to use this agent, not EVPN. If so, the agent may restore deleted firewall
-    /// rules that check the senders of VXLAN packets.
+    /// Whether it is certain that this agent manages the network, rather than an EVPN daemon. If the firewall rules
+    /// that check the senders of VXLAN packets were deleted, the agent restores them only for a network that it
+    /// manages.
     pub(crate) uses_agent: bool,
 }
 
@@ -37,7 +39,7 @@ pub(crate) trait HostTables: Debug + Send + Sync {
     fn rules(&mut self) -> Result<Vec<RoutingRule>, KernelError>;
     /// Lists all forwarding (FDB) and neighbour entries.
     fn entries(&mut self) -> Result<Vec<ListedEntry>, KernelError>;
-    /// Changes entries, and returns one error message for each change that is refused.
+    /// Applies changes to FDB and neighbour entries. Returns an error message for each change that the kernel refuses.
     fn apply(&mut self, changes: &[Change]) -> Result<Vec<String>, KernelError>;
     /// Sets the source address of the VXLAN device with the index `device`.
     fn set_tunnel_address(&mut self, device: u32, address: IpAddr) -> Result<(), KernelError>;
@@ -45,7 +47,7 @@ pub(crate) trait HostTables: Debug + Send + Sync {
     fn foreign_overlays(&mut self) -> Result<Vec<Vni>, KernelError>;
     /// Returns the nftables generation, which changes with each transaction.
     fn firewall_generation(&mut self) -> Option<u32>;
-    /// Replaces the hosts from which the firewall accepts the VXLAN packets of a network.
+    /// Makes the firewall accept a network's VXLAN packets from `senders.hosts`. These hosts replace the previous list.
     fn set_senders(&mut self, senders: &AllowedSenders) -> Result<(), KernelError>;
 }
 

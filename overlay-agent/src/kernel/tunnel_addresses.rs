@@ -1,4 +1,8 @@
-//! Replaces a VXLAN device's source address (*tunnel address*) while the host lacks it, as after a new DHCP lease.
+//! Keeps overlays working when the host's IP address changes, for example with a new DHCP lease.
+//!
+//! A VXLAN device sends its packets from one of the host's addresses, the *tunnel address*. If the host loses that
+//! address, the agent switches the device to an address that the host has. If the original address returns, the agent
+//! switches the device back.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,10 +25,12 @@ pub(crate) struct TunnelAddresses {
 }
 
 impl TunnelAddresses {
-    /// Replaces each automatically chosen VXLAN source address that the host has lost. `source` tells how a network's
-    /// address was chosen.
+    /// Gives a VXLAN device a new source address if the host has lost the current one, and restores the original
+    /// address when the host has it again.
     ///
     /// A device that is bound to an interface gets another address of that interface. Other devices get `host_address`.
+    /// A device is left unchanged if its network's configuration sets the address, that is, if `source` returns
+    /// `LocalSource::Fixed` for its VNI.
     pub(crate) fn update(
         &mut self,
         kernel: &mut OverlayTables,
@@ -34,6 +40,7 @@ impl TunnelAddresses {
         let links = kernel.host.links()?;
         let mut overlays: Vec<(&Link, Vxlan)> = links.iter().filter_map(control_plane_overlay).collect();
         overlays.retain(|(_, vxlan)| source(vxlan.vni) != Some(LocalSource::Fixed));
+        // Forget the original address of a device that is gone, or that uses its original address again.
         self.originals.retain(|index, original| {
             overlays.iter().any(|(device, vxlan)| device.index == *index && vxlan.local != *original)
         });
@@ -57,8 +64,12 @@ impl TunnelAddresses {
     }
 }
 
-/// Chooses a tunnel address that the host has: the `original` address, else the current address, else a replacement.
-/// Returns `None` if no address is usable.
+/// Chooses the source address for a VXLAN device from the host's `addresses`. Returns `None` if none is usable.
+///
+/// The order of preference is:
+/// 1. `original`, the address that the device had before the agent replaced it.
+/// 2. The device's current address.
+/// 3. An address of the interface to which the device is bound, or `host_address` if the device is not bound.
 fn choose(vxlan: &Vxlan, original: Option<IpAddr>, host_address: IpAddr, addresses: &[(u32, IpNet)]) -> Option<IpAddr> {
     let is_present = |address: &IpAddr| addresses.iter().any(|(_, net)| net.addr() == *address);
     if let Some(address) = original.into_iter().chain([vxlan.local]).find(is_present) {

@@ -1,4 +1,4 @@
-//! Pings other hosts: whether they answer, how fast, and how large packets to them may be.
+//! Pings other hosts, to find out whether they are up, and to measure the round-trip time and the path MTU.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -16,11 +16,13 @@ use super::{IPV4_HEADER, IPV6_HEADER};
 const INTERVAL: Duration = Duration::from_millis(150);
 /// How long a nearby host may take to answer. Five echo requests are sent in this time.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(750);
-/// The size that selects an echo request without data, in either IP family.
+/// Pass this as the packet size to send an echo request without payload. It works for IPv4 and IPv6, because a size
+/// that is too small is rounded up to the length of the headers.
 pub(super) const SMALLEST_SIZE: usize = 0;
 
-/// Extends a timeout for a distant host by three times its round-trip time, because queues on the way can multiply that
-/// time.
+/// Adds three times a host's round-trip time to `timeout`, so that a distant host gets more time to answer. One
+/// round-trip time would not be enough, because a packet can take several times as long when queues on the path fill
+/// up.
 pub(crate) fn extend_timeout(timeout: Duration, round_trip: Duration) -> Duration {
     timeout + round_trip * 3
 }
@@ -91,10 +93,10 @@ pub(crate) struct Pinger {
 }
 
 impl Pinger {
-    /// Opens a raw socket.
+    /// Opens a raw ICMP socket that does not fragment its packets.
     ///
     /// # Errors
-    /// Without the capability `CAP_NET_RAW`.
+    /// If the process lacks the capability `CAP_NET_RAW`.
     pub(crate) fn open(sockets: &dyn ProbeSockets, destination: Destination, timeout: Duration) -> io::Result<Self> {
         let socket = sockets.open_icmp(destination)?;
         let address = destination.address;
@@ -102,10 +104,13 @@ impl Pinger {
         Ok(Self { socket, address, timeout, number: u32::from(rand::random::<u16>()) << 16 })
     }
 
-    /// Returns the round-trip time of echo requests of `size` bytes with the IP header, or `None` without a reply.
+    /// Pings the host, and returns the round-trip time, or `None` if no reply arrives. `size` is the length of each
+    /// echo request in bytes, including the IP header.
     pub(crate) async fn echo(&mut self, size: usize) -> Option<Duration> {
         let address = self.address;
         let first = self.number;
+        // Requests are numbered consecutively, so a reply's number minus `first` is the index of the request it
+        // answers.
         self.exchange(size, |packet| Some(echo::reply_number(packet, address)?.wrapping_sub(first) as usize)).await
     }
 
@@ -116,6 +121,7 @@ impl Pinger {
             if self.echo(size).await.is_some() {
                 return Some(size);
             }
+            // Give up if the host does not even answer the smallest request.
             self.echo(SMALLEST_SIZE).await?;
 
             let mut largest = self.ip_header_length() + echo::HEADER_LENGTH;
@@ -142,7 +148,8 @@ impl Pinger {
         while !remaining.is_zero() {
             let request = self.next_request(size);
             sent.push(Instant::now());
-            // Treat a send error as a lost ping. The packet may be too large, or a router has refused an earlier one.
+            // Treat a send error as a lost ping. Sending fails if the packet is too large, or if the socket reports the
+            // ICMP error that a router sent for an earlier request.
             let _ = self.socket.send(&request).await;
 
             let reply = async {

@@ -1,4 +1,8 @@
 //! Simulates the network between the hosts in memory, for tests. It can lose, delay and duplicate packets.
+//!
+//! All agents of a test share one `Lan`, and each agent uses an `Interface` in place of its UDP sockets. The `Lan` puts
+//! each packet into the receiver's `Inbox`, together with an arrival time. The receiver can read the packet once that
+//! time has come.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
@@ -88,8 +92,8 @@ impl Lan {
         self.interface_with_tunnel(address, None)
     }
 
-    /// Like `interface`, but also receives at the WireGuard address `tunnel`. To simulate NAT, pass the router's
-    /// address as `address`.
+    /// Creates an interface that receives the packets sent to `address` and, if given, to the WireGuard address
+    /// `tunnel`. To simulate a host behind NAT, pass the NAT router's address as `address`.
     pub(crate) fn interface_with_tunnel(&self, address: SocketAddr, tunnel: Option<SocketAddr>) -> Interface {
         let inbox = Arc::<Inbox>::default();
         for address in tunnel.into_iter().chain([address]) {
@@ -119,7 +123,8 @@ impl Lan {
         self.state().stalled.insert(host, until);
     }
 
-    /// Returns `time`, or the end of the stall if the agent on `host` is stalled at that time.
+    /// Returns the earliest moment, at or after `time`, at which the agent on `host` runs. That is `time` itself,
+    /// unless [`Self::stall`] has paused the agent until later.
     pub(crate) fn when_running(&self, host: IpAddr, time: Instant) -> Instant {
         self.state().stalled.get(&host).map_or(time, |until| time.max(*until))
     }
@@ -147,6 +152,7 @@ impl Lan {
         }
     }
 
+    /// Starts to record all datagrams that are sent.
     pub(crate) fn record(&self) {
         self.state().recorded = Some(Vec::new());
     }

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use crate::host::is_wireguard_address;
 
-/// How long to retry binding a port that is in use. When the main loop restarts, its previous sockets are closed a
-/// moment later.
+/// How long to retry binding a port that is in use. After a restart of the agent's main loop, the sockets of the
+/// previous run can hold the port for another moment.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 
@@ -52,8 +52,8 @@ async fn bind(address: SocketAddr) -> anyhow::Result<UdpSocket> {
         }
     };
 
-    // Enlarge the receive buffer, because a host that joins receives the states of many hosts at once. The call fails
-    // without CAP_NET_ADMIN. Ignore that: gossip resends any data that the smaller buffer drops.
+    // Enlarge the receive buffer: when this host joins a cluster, it receives the gossip data of many hosts at once.
+    // The call fails without CAP_NET_ADMIN. Ignore that: gossip resends any data that the smaller buffer drops.
     let _ = nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES);
     Ok(socket)
 }

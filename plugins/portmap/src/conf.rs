@@ -76,6 +76,7 @@ impl Portmap {
         }
 
         let mut requested = parsed.requested_backend(&conf)?;
+        // The routing mesh (`ingress`) works only with nftables.
         if requested.is_none() && parsed.ingress {
             requested = Some(Backend::Nftables);
         }
@@ -86,7 +87,9 @@ impl Portmap {
                 None => Some(default_backend(context)?),
             };
         }
-        // Show nerdctl which of its automatic host ports are taken (see `NERDCTL_PORTS`).
+        // If the user names no host port, nerdctl picks a free one from `NERDCTL_PORTS`. Before 2.1.6, it looks for
+        // used ports only in iptables rules. So publish ports of that range in iptables, too, or nerdctl could pick
+        // them again.
         parsed.copies_to_iptables = requested.is_none()
             && parsed.backend == Some(Backend::Nftables)
             && is_nerdctl(request)
@@ -184,8 +187,10 @@ fn check_ingress_limit(request: &Request, mappings: &[Mapping]) -> Result<(), Er
 
 /// Refuses the keys that cannot be combined with `ingress`, which publishes the ports on all hosts of an overlay.
 ///
-/// The other hosts do not get this configuration, so they could not apply its conditions. The keys for masquerading
-/// conflict because `ingress` keeps the client's source address.
+/// - `conditionsV4` and `conditionsV6` restrict which packets reach a port. The other hosts do not get this
+///   configuration, so they could not apply the restrictions.
+/// - `masqAll`, `markMasqBit` and `externalSetMarkChain` control masquerading, but `ingress` always keeps the client's
+///   source address.
 fn check_ingress(conf: &Node<'_>) -> Result<(), Error> {
     const CONFLICTING_KEYS: [&str; 5] =
         ["masqAll", "conditionsV4", "conditionsV6", "externalSetMarkChain", "markMasqBit"];

@@ -3,6 +3,12 @@
 //!
 //! Each host has a Linux bridge for its containers, like a network of the plugin `bridge`. A VXLAN device is one more
 //! port of this bridge. It sends frames for containers on other hosts through any IP network (the underlay).
+//!
+//! The kernel must know on which host each remote container runs. There are three ways to provide that information:
+//!
+//! - A *control plane*, `overlay-agent` or an EVPN daemon, writes FDB and neighbour entries for the remote containers.
+//! - With the key `peers` or `group`, frames are flooded to all hosts, and the kernel learns from the traffic.
+//! - The keys `fdb` and `neighbours` list all containers.
 
 #![forbid(unsafe_code)]
 
@@ -97,8 +103,9 @@ the VXLAN device are deleted with the last container.";
         let mut network = self.bridge.network();
         for resource in &mut network.resources {
             if let SharedResource::Link(bridge) = resource {
-                // Another network of this host may have the same subnet. Without arp_ignore the host would answer ARP
-                // requests on this bridge for its address on the other network's bridge.
+                // Answer ARP requests on this bridge only for the bridge's own addresses. By default, Linux answers for
+                // every address of the host. That includes the address of another network's bridge, which may be in the
+                // same subnet.
                 bridge.initial_sysctls.push((format!("net/ipv4/conf/{}/arp_ignore", bridge.name), "1".to_owned()));
                 // Bridged frames between pods must pass netfilter, so that replies from a Kubernetes service get their
                 // DNAT reversed.
@@ -117,8 +124,9 @@ the VXLAN device are deleted with the last container.";
             initial_sysctls: vec![(format!("net/ipv6/conf/{vxlan_name}/disable_ipv6"), "1".to_owned())],
             ..LinkSpec::new(&vxlan_name, LinkKind::Vxlan(self.vxlan))
         };
-        // With the key `peers` or `group`, the kernel learns the remote containers from their traffic. Otherwise the
-        // bridge gets entries for all remote containers, and answers ARP and ND requests for them (`suppress`).
+        // Set the flags of the VXLAN device's bridge port. If the configuration has `peers` or `group`, the bridge
+        // learns the remote containers from their traffic. In all other modes, the bridge is given FDB and neighbour
+        // entries for them. It then needs no learning, and can answer ARP and ND requests itself (`suppress`).
         let flags = PortFlags {
             isolated: self.bridge.isolates_ports(),
             suppress: !self.peers.learns(),
@@ -130,13 +138,15 @@ the VXLAN device are deleted with the last container.";
             .resources
             .extend([SharedResource::Link(vxlan), SharedResource::Port { link: vxlan_name.clone(), flags }]);
 
-        // Remote containers need FDB and neighbour entries. If there is a control plane (`overlay-agent` or EVPN), it
-        // adds them, and finds the local containers in the bridge's static entries. Otherwise this plugin adds the
-        // entries from its configuration.
+        // If there is a control plane (`overlay-agent` or EVPN), it adds the FDB and neighbour entries for remote
+        // containers. This plugin then only adds static entries for the local containers to the bridge, where the
+        // control plane reads them. Without a control plane, this plugin adds the remote entries from its
+        // configuration.
         if self.peers.control_plane().is_some() {
             network.bridge_entries = Some(self.bridge.device().to_owned());
         } else {
-            // Without a multicast group, also delete the entries that flood frames to hosts which are not configured.
+            // Unless a multicast group is used, only the configured hosts should get flooded frames. This flag makes
+            // ADD delete the VXLAN device's flood entries for any other hosts.
             let floods_only_to_listed = self.peers.group().is_none();
             network.resources.extend([
                 SharedResource::Fdb { link: vxlan_name.clone(), entries: self.fdb(), floods_only_to_listed },
@@ -144,7 +154,8 @@ the VXLAN device are deleted with the last container.";
             ]);
         }
 
-        // If the underlay is a VPN, `unreachable` routes keep VXLAN packets off the default route when the VPN is down.
+        // If the underlay is a VPN and the VPN goes down, VXLAN packets would leak out through the default route.
+        // `unreachable` routes to the VPN's subnets prevent that.
         network.resources.extend(self.vpn_unreachable_routes.iter().cloned().map(SharedResource::Unreachable));
         // Bring the VXLAN device up last. A concurrent ADD that finds the device up can then rely on it being
         // configured.
@@ -182,8 +193,9 @@ the VXLAN device are deleted with the last container.";
 
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
         let mut join = self.join_bridge(owner, sandbox, lease)?;
-        // cnm passes `skipIpForward` when it sets up an overlay without a container, perhaps before Docker starts. If
-        // Docker found `ip_forward` already enabled, it would not set the FORWARD chain's policy to DROP.
+        // With `skipIpForward`, do not enable `net.ipv4.ip_forward`. cnm passes this flag when it sets up an overlay
+        // that has no container yet, which can happen before Docker starts. Docker sets the FORWARD chain's policy to
+        // DROP only if it finds `ip_forward` disabled, so enabling it first would leave that chain open.
         if self.skip_ip_forward {
             join.network.retain(|resource| !matches!(resource, SharedResource::IpForwarding { family: Family::V4 }));
         }
@@ -226,25 +238,28 @@ the VXLAN device are deleted with the last container.";
 
 impl Overlay {
     /// Returns the addresses, routes and rules that the host and the container need for `lease`, the IPAM plugin's
-    /// result. With `ipv4Only`, the container gets no IPv6 addresses and routes.
+    /// result.
     ///
-    /// The bridge gets its IPv6 gateway address even then, because the bridges of all hosts must have the same subnets.
+    /// With `ipv4Only`, the container gets no IPv6 addresses and routes. The bridge still gets its IPv6 gateway
+    /// address, because the bridges of all hosts must have the same subnets.
     fn join_bridge(&self, owner: &Owner, sandbox: &str, mut lease: AddResult) -> Result<Join, Error> {
         if !self.ipv4_only {
             return self.bridge.join(owner, sandbox, lease);
         }
 
+        // Compute the network's shared resources from the whole lease, and everything else from its IPv4 part.
         let network = self.bridge.join(owner, sandbox, lease.clone())?.network;
         lease.ips.retain(|ip| ip.address.addr().is_ipv4());
         lease.routes.retain(|route| route.dst.addr().is_ipv4());
         Ok(Join { network, ..self.bridge.join(owner, sandbox, lease)? })
     }
 
-    /// Returns the forwarding database of the VXLAN device.
+    /// Returns the static FDB entries of the VXLAN device.
     ///
-    /// If all hosts share one gateway address and MAC, all of them answer a container's ARP request for the gateway,
-    /// but only the local answer should arrive. So a static entry maps the gateway's MAC to this host. The kernel then
-    /// drops the answers from other hosts, because they contradict that entry.
+    /// If all hosts share one gateway address and MAC, every host answers a container's ARP request for the gateway.
+    /// Only the local host's answer should reach the container. So one entry maps the gateway's MAC to this host's own
+    /// tunnel address. That filters the other answers, because a VXLAN device with learning enabled drops a frame if a
+    /// static entry maps the frame's source MAC to a host other than the sender.
     fn fdb(&self) -> Vec<FdbEntry> {
         let mut entries = self.peers.fdb();
         if self.bridge.is_gateway() && self.vxlan.learning && !self.has_gateway_per_host() {
@@ -255,8 +270,11 @@ impl Overlay {
 }
 
 /// Disables MAC learning on an endpoint's bridge port. ADD creates a static FDB entry for the port, so learning is not
-/// needed. With learning, a container could send a frame with another container's MAC address, and the control plane
-/// would redirect the victim's traffic on all hosts.
+/// needed.
+///
+/// With learning, a container could steal another container's traffic by sending a frame with the victim's MAC address.
+/// The bridge would learn that address on the attacker's port, and the control plane would advertise the wrong location
+/// to all hosts.
 fn disable_learning(resources: &mut Vec<Resource>, port: &str) {
     for resource in &mut *resources {
         if let Resource::Port { flags, .. } = resource {

@@ -37,15 +37,16 @@ pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan
         }
     }
 
-    // Look for another program's socket on the port only for `cnm status`, not for a runtime's STATUS. The socket of a
-    // deleted VXLAN device lingers for a moment, and this false alarm would mark the runtime's node as not ready.
+    // Check whether another program has bound the port, but only for `cnm status`, which asks for all problems. This
+    // check can raise a false alarm, because the socket of a deleted VXLAN device stays open for a moment. If a
+    // runtime's STATUS call got that error, the runtime would report the node as not ready.
     if devices.is_empty() && request.asks_for_all_problems() && is_bound(context, vxlan) {
         return refuse("another program".into(), &format!("stop that program (see `ss -lunp sport = :{port}`)"));
     }
     Ok(())
 }
 
-/// Returns whether any UDP socket on the host is bound to `vxlan.port`.
+/// Returns whether a UDP socket on the host is bound to `vxlan.port`, in the address family of `vxlan.local`.
 fn is_bound(context: &Context<'_>, vxlan: &Vxlan) -> bool {
     let table = if vxlan.local.is_ipv4() { "/proc/net/udp" } else { "/proc/net/udp6" };
     let sockets = (context.read_file)(Path::new(table)).unwrap_or_default();

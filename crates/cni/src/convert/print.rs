@@ -1,7 +1,7 @@
-//! Prints results in the format of any CNI version.
+//! Prints the result of ADD as JSON, in the format of any CNI version.
 //!
-//! Keys are printed in the same order as by the reference plugins: the order of Go's struct fields up to 0.4.0,
-//! alphabetical from 1.0.0 on.
+//! The keys have the same order as in the output of the reference plugins. Up to CNI 0.4.0, that is the order of the
+//! fields in their Go structs. From CNI 1.0.0 on, it is alphabetical.
 
 use std::net::IpAddr;
 
@@ -113,9 +113,10 @@ fn ip_json(ip: &Ip, version: Version) -> Json {
 
 /// Converts a route to JSON in the format of `version`.
 ///
-/// The specification has `mtu`, `advmss`, `priority`, `table` and `scope` only since 1.1.0. Like the reference plugins,
-/// cnm prints these keys for CNI 0.3.0 and newer. CHECK and `cnm repair` get the result back as `prevResult`, and
-/// without the keys would look for the route in the wrong table.
+/// The keys `mtu`, `advmss`, `priority`, `table` and `scope` were added to the specification in 1.1.0. Like the
+/// reference plugins, cnm nevertheless prints them for every version from 0.3.0 on. CHECK and `cnm repair` need these
+/// keys when they get the result back as `prevResult`: without `table`, for example, they would look for the route in
+/// the wrong routing table.
 fn route_json(route: &Route, version: Version) -> Json {
     let mut object = Members::new();
     let Route { dst, gw, mtu, advmss, priority, table, scope } = *route;

@@ -1,4 +1,5 @@
-//! Reads JSON values as strings, numbers, booleans and addresses.
+//! Reads JSON values as strings, numbers, booleans and addresses. A `Node` is a JSON value together with its path in
+//! the document, so that errors can name the path.
 //!
 //! A value of the wrong type is a CNI error with `Code::Decoding`. An invalid value of the right type has
 //! `Code::InvalidConfig`.

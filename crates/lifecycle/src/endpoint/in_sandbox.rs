@@ -1,11 +1,14 @@
-//! Endpoints whose only link is in the sandbox (the container's network namespace), such as a macvlan. On the host they
-//! have at most routes.
+//! Labels, checks and deletes endpoints that consist of a single link in the sandbox (the container's network
+//! namespace), such as a macvlan. Unlike a veth pair, such an endpoint has no link on the host, although the host can
+//! have routes to it.
 //!
-//! DEL and GC must find such a link even without the sandbox's path. So they search all namespaces that have a netns ID
-//! on the host, and recognise the link by two labels:
+//! DEL and GC must find the link even if they do not get the sandbox's path. So they search all namespaces that have an
+//! id (nsid) on the host, and recognise the link by two labels:
 //!
 //! - The link group (`IFLA_GROUP`) identifies the network. It is set when the link is created.
-//! - The alias identifies the endpoint (`Owner`) by a pair of hashes, the *tag*. A second netlink message sets it.
+//! - The link's alias (`IFLA_IFALIAS`) identifies the endpoint, which the code calls the link's `Owner`. The alias
+//!   contains the endpoint's *tag*: a hash of the network name, and a hash of the container id and interface name. ADD
+//!   sets the alias after it has created the link, so an ADD that is killed can leave a link without an alias.
 
 use std::collections::HashSet;
 
@@ -22,15 +25,16 @@ use crate::errors::{Failures, after_cleanup, apply_all, drift, missing};
 use crate::network::delete_if_unused;
 use crate::session::Session;
 
-/// Sets a new link's alias, so that the alias names the attachment (`owner`). Deletes the link if that fails.
+/// Sets the alias of a new link, to record that the link belongs to the endpoint `owner`. Deletes the link if that
+/// fails.
 pub(super) fn set_alias(session: &mut Session<'_>, owner: &Owner, spec: &LinkSpec, index: u32) -> Result<(), Error> {
-    // `&[]`: this alias lists no IP addresses.
+    // cnm's link aliases can also store the endpoint's IP addresses. This alias stores none, so the list is empty.
     let set = session.apply(Netns::Sandbox, Change::Alias(LinkName::Index(index), owner.alias(&[])));
     set.map_err(|cause| after_cleanup(cause.into(), delete_in_sandbox(session.kernel, owner, spec).map(drop)))
 }
 
-/// Deletes an endpoint's link and its routes on the host. With the last endpoint, also deletes the network's shared
-/// objects.
+/// Deletes an endpoint's link from the container, and the host's routes to the endpoint. If it was the network's last
+/// endpoint, also deletes the objects that the endpoints shared.
 pub(crate) fn delete(
     kernel: &mut dyn LockableKernel,
     owner: &Owner,
@@ -44,6 +48,7 @@ pub(crate) fn delete(
         Ok(false) => failures.add(delete_in_other_netns(kernel, owner, spec)),
         Err(error) => failures.add(Err(error)),
     }
+    // Recognise the host's routes to this endpoint by their metric, a hash of the container id and interface name.
     let metric = owner.route_metric();
     failures.add(delete_routes(kernel, network, &|route_metric| route_metric == metric));
     if failures.or_default(may_have_links(kernel, network)) {
@@ -160,8 +165,8 @@ pub(crate) fn remove_invalid(
     failures.into_result()
 }
 
-/// Checks that the container's link matches `spec`, and has the MAC address of `recorded`, its entry in prevResult. A
-/// missing alias is accepted, because the reference plugins set none.
+/// Checks that the container's link matches `spec`. `recorded` is the link's entry in `prevResult`: the link must still
+/// have the MAC address from that entry. A link without an alias is accepted, because the reference plugins set none.
 pub(crate) fn check(
     session: &mut Session<'_>,
     owner: &Owner,
@@ -177,6 +182,7 @@ pub(crate) fn check(
         return Ok(());
     }
 
+    // Find the index of the parent interface that the link should have, or 0 if there is none.
     let parent = match spec.attached_to() {
         Some(name) => session.link(spec.requested_in(), name)?,
         None => None,

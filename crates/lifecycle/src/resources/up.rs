@@ -6,14 +6,14 @@ use model::{Change, LinkName, Netns};
 use crate::errors::{drift, missing};
 use crate::session::Session;
 
-/// Queues the change that sets a link up.
+/// Brings a link up. The change is only queued, and reaches the kernel with the session's next netlink batch.
 pub(super) fn set(session: &mut Session<'_>, netns: Netns, link: &str) -> Result<(), Error> {
     let index = session.index(netns, link)?;
     session.queue(netns, Change::Up(LinkName::Index(index), true));
     Ok(())
 }
 
-/// Sets a host link up at once, unless it is up already.
+/// Brings a host link up if it is down. Unlike [`set`], this sends the change to the kernel before it returns.
 pub(super) fn ensure(session: &mut Session<'_>, link: &str) -> Result<(), Error> {
     if session.link(Netns::Host, link)?.is_some_and(|link| link.up) {
         return Ok(());

@@ -1,16 +1,16 @@
-//! The firewall backends.
+//! The firewall backends in which cnm can create its rules: nftables and iptables.
 
 /// The firewall that has the rules for masquerading and published ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Backend {
-    /// nf_tables, by netlink.
+    /// nftables, which cnm configures directly through netlink.
     Nftables,
     /// iptables and ip6tables.
     Iptables,
 }
 
 impl Backend {
-    /// Returns the backend with this name in a configuration.
+    /// Parses a backend's name as a configuration spells it: `nftables` or `iptables`.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         [Self::Nftables, Self::Iptables].into_iter().find(|backend| backend.name() == name)

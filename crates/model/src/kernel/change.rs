@@ -1,5 +1,5 @@
-//! Single netlink operations: changes to existing links, and adding or deleting addresses, routes, rules and table
-//! entries.
+//! The type [`Change`], which describes one netlink operation: changing or deleting a link, or adding or deleting an
+//! address, a route, a routing rule, or an FDB or neighbour entry.
 
 use std::fmt;
 
@@ -28,7 +28,7 @@ pub enum Change {
     Mtu(LinkName, u32),
     /// Sets a link's alias (`IFLA_IFALIAS`).
     Alias(LinkName, String),
-    /// The sysctl `arp_notify` of a link, set by `IPV4_DEVCONF_ARP_NOTIFY` in `IFLA_AF_SPEC`.
+    /// Switches a link's sysctl `arp_notify` on or off, through netlink (`IPV4_DEVCONF_ARP_NOTIFY` in `IFLA_AF_SPEC`).
     ArpNotify(LinkName, bool),
     /// Renames a link (`IFLA_IFNAME`). The link must be down.
     Rename(LinkName, String),

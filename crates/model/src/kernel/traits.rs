@@ -43,10 +43,11 @@ pub struct DefaultRoute {
     pub priority: u32,
 }
 
-/// A link in a third network namespace: neither the host's nor the sandbox of this call.
+/// A link in a network namespace other than the two that a [`Kernel`] works in (the host's namespace, and the namespace
+/// of the container for which the plugin was called).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkInOtherNetns {
-    /// The id that the host's kernel has for the namespace (`RTM_GETNSID`).
+    /// The id (nsid) by which the host refers to the link's namespace, as in `ip netns list-id` (`RTM_GETNSID`).
     pub netns_id: i32,
     /// The link. Its [`Link::parent_netns`] is `None` if its parent is a link of the host.
     pub link: Link,
@@ -69,12 +70,14 @@ pub enum SearchResult {
 ///
 /// Methods that list objects (*dumps* in netlink) take longer the more objects there are, so ADD avoids them.
 pub trait Kernel {
-    /// Returns whether the call has a sandbox. DEL may be called after the namespace was deleted.
+    /// Returns whether the container's network namespace (the sandbox) is available. It may be missing in DEL, which a
+    /// runtime can call after it has deleted the namespace.
     fn has_sandbox(&self) -> bool;
 
-    /// Returns the id that the host's kernel has for the sandbox's namespace (`RTM_GETNSID`), to compare with
-    /// [`Link::parent_netns`] of the host's links. `None` if it has no id: then no link of the host has its other end
-    /// in the sandbox.
+    /// Returns the id (nsid) by which the host refers to the container's network namespace (`RTM_GETNSID`). A host link
+    /// whose veth peer is in that namespace has this id in [`Link::parent_netns`].
+    ///
+    /// Returns `None` if the namespace has no id. In that case, no host link has its peer there.
     ///
     /// # Errors
     /// When the sandbox does not exist any more.
@@ -123,7 +126,7 @@ pub trait Kernel {
     /// Searches other network namespaces for a link for which `wanted` returns true. `kind` limits the search to one
     /// link type, such as `macvlan`.
     ///
-    /// It searches all namespaces for which the host's kernel has an id. [`Kernel::create`] gives a namespace its id
+    /// The search covers all namespaces that have an id (nsid) on the host. [`Kernel::create`] gives a namespace its id
     /// when it creates a link there.
     ///
     /// # Errors
@@ -139,7 +142,8 @@ pub trait Kernel {
     /// listed once for each.
     fn default_routes(&mut self, netns: Netns) -> Result<Vec<DefaultRoute>, KernelError>;
 
-    /// Returns the link of the first of [`Kernel::default_routes`]; `None` if there is no default route.
+    /// Returns the link that the default route uses, or `None` if there is no default route. If there are several, the
+    /// first route in [`Kernel::default_routes`] counts.
     fn default_link(&mut self, netns: Netns) -> Result<Option<Link>, KernelError> {
         match self.default_routes(netns)?.first() {
             Some(route) => self.link(netns, &LinkName::Index(route.link)),
@@ -151,7 +155,8 @@ pub trait Kernel {
     /// other programs are left out.
     fn rules(&mut self) -> Result<Vec<RoutingRule>, KernelError>;
 
-    /// Lists the sandbox's policy routing rules for packets from one address, IPv4 and IPv6.
+    /// Lists the container's IPv4 and IPv6 policy routing rules that match a single source address, like
+    /// `from 10.1.2.3 lookup 100`.
     fn source_rules(&mut self) -> Result<Vec<SourceRule>, KernelError>;
 
     /// Lists the IPv4 and IPv6 addresses of the link with this index.
@@ -181,8 +186,8 @@ pub trait Kernel {
     /// Returns the route by which packets to the address `to` leave the namespace; `None` if there is no route.
     fn route_to(&mut self, netns: Netns, to: IpAddr) -> Result<Option<RouteLookup>, KernelError>;
 
-    /// Waits until the operational state of a link of the host is up, for at most two seconds. Returns the link, also
-    /// if it is still not up.
+    /// Waits at most two seconds for a host link to reach the operational state UP. Returns the link, even if it has
+    /// not reached that state.
     ///
     /// # Errors
     /// When the link does not exist any more.
@@ -218,7 +223,8 @@ pub trait Kernel {
     /// to the container's real address. If `target` has no addresses, the rules are deleted.
     fn set_ingress_target(&mut self, target: &IngressTarget) -> Result<(), KernelError>;
 
-    /// Returns whether the sandbox has all the routing mesh's NAT rules that [`Kernel::set_ingress_target`] creates.
+    /// Returns whether all the NAT rules that [`Kernel::set_ingress_target`] would create for `target` exist in the
+    /// container's network namespace.
     fn has_ingress_target(&mut self, target: &IngressTarget) -> Result<bool, KernelError>;
 
     /// Files for state that cannot be stored in the kernel.

@@ -7,17 +7,19 @@ use std::fmt;
 pub struct PortFlags {
     /// Hairpin mode (`IFLA_BRPORT_MODE`): whether the bridge may send a frame back out of the port on which it arrived.
     pub hairpin: bool,
-    /// `IFLA_BRPORT_ISOLATED`: no frames to other isolated ports.
+    /// Whether the port is isolated (`IFLA_BRPORT_ISOLATED`). The bridge forwards no frames between two isolated ports.
     pub isolated: bool,
     /// `IFLA_BRPORT_NEIGH_SUPPRESS`: the bridge answers ARP and ND requests for neighbours that it knows.
     pub suppress: bool,
-    /// `IFLA_BRPORT_LEARNING` is off: only static entries say which MAC address is behind the port.
+    /// Whether MAC learning (`IFLA_BRPORT_LEARNING`) is disabled. The bridge then knows the MAC addresses behind the
+    /// port only from static FDB entries.
     pub no_learning: bool,
     /// Which frames without a known destination the bridge floods to this port.
     pub flood: Flood,
 }
 
-/// `IFLA_BRPORT_UNICAST_FLOOD`, `IFLA_BRPORT_MCAST_FLOOD` and `IFLA_BRPORT_BCAST_FLOOD` of a bridge port.
+/// Which frames a bridge floods to a port. Corresponds to the port's flags `IFLA_BRPORT_UNICAST_FLOOD`,
+/// `IFLA_BRPORT_MCAST_FLOOD` and `IFLA_BRPORT_BCAST_FLOOD`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Flood {
     /// Floods broadcasts, multicasts and frames for unknown unicast addresses to the port.

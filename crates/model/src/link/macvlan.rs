@@ -2,10 +2,10 @@
 
 use std::str::FromStr;
 
-/// `IFLA_MACVLAN_MODE`, with the numbers `MACVLAN_MODE_*`.
+/// The mode of a macvlan link (`IFLA_MACVLAN_MODE`). The discriminants are the kernel's `MACVLAN_MODE_*` values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MacvlanMode {
-    /// No traffic with other macvlans on the same parent.
+    /// The macvlan cannot communicate with other macvlans on the same parent.
     Private = 1,
     /// All traffic leaves by the parent. Other macvlans on it are reached only if the switch sends frames back.
     Vepa = 2,

@@ -8,7 +8,8 @@ use ipnet::IpNet;
 
 use crate::{Address, Route};
 
-/// Source-based routing: packets from the addresses of a link in the sandbox leave by this link.
+/// The settings for source-based routing on one of a container's links. A packet leaves through this link if its source
+/// address is one of the link's addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceRouting {
     /// Name of the link.
@@ -17,8 +18,8 @@ pub struct SourceRouting {
     pub sources: Vec<Source>,
     /// The routing table for packets from the link's addresses.
     ///
-    /// If a table is given, cnm leaves its routes unchanged. With `None`, cnm picks an unused table for each address,
-    /// and copies the link's routes into that table.
+    /// If a table is given, cnm only adds rules that point to the table, and changes no routes. With `None`, cnm picks
+    /// an unused table for each address, and copies the link's routes into that table.
     pub table: Option<u32>,
     /// Which of the link's routes stay in the table `main` after they are copied to the link's own table.
     pub kept: KeptRoutes,
@@ -44,8 +45,8 @@ pub struct Source {
     pub gateway: Option<IpAddr>,
 }
 
-/// A policy routing rule of the sandbox: packets from one address are routed by a table, `ip rule add from 10.1.2.3
-/// lookup 100`.
+/// A policy routing rule in a container that selects the routing table for one source address, like
+/// `ip rule add from 10.1.2.3 lookup 100`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SourceRule {
     /// The source address that the rule matches.
@@ -60,7 +61,7 @@ impl fmt::Display for SourceRule {
     }
 }
 
-/// A link of the sandbox that belongs to a VRF: a master with a routing table of its own.
+/// A container's link that is a port of a VRF. A VRF is a master device whose ports use a separate routing table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VrfPort {
     /// Name of the VRF. It is created if it does not exist.
@@ -69,8 +70,10 @@ pub struct VrfPort {
     pub table: Option<u32>,
     /// Name of the link.
     pub link: String,
-    /// The addresses of the link. The kernel may delete the IPv6 addresses when the link joins the VRF.
+    /// The addresses of the link. They are listed so that cnm can restore them: the kernel may delete the IPv6
+    /// addresses when the link joins the VRF.
     pub addresses: Vec<Address>,
-    /// The routes through the link. The kernel deletes them when the link joins the VRF.
+    /// The routes through the link. They are listed so that cnm can add them to the VRF's table: the kernel deletes
+    /// them when the link joins the VRF.
     pub routes: Vec<Route>,
 }

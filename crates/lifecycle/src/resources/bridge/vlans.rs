@@ -38,10 +38,11 @@ pub(crate) fn ensure(
 
 /// Checks that a bridge port has the given VLANs.
 ///
-/// An additional VLAN breaks the separation of networks, so it is an error, except in two cases:
-/// - `keep_default` is set.
-/// - The reference plugin created the port. Its older versions (1.1.1) always keep the default VLAN. Such a port lacks
-///   the link alias that cnm sets.
+/// If the port is also in a VLAN that `vlans` does not list, networks are not separated as configured. The check then
+/// fails, except in two cases:
+/// - `keep_default` is set, so the port is meant to stay in the bridge's default VLAN.
+/// - The port has no link alias, which means that the reference plugin created it, not cnm. Older versions of that
+///   plugin, such as 1.1.1, always leave the port in the default VLAN.
 pub(crate) fn check(
     session: &mut Session<'_>,
     link: &str,
@@ -71,7 +72,8 @@ pub(crate) fn check(
     }
 }
 
-/// Expands VLAN ranges into single VLANs, by ID. A later range replaces an earlier one, as in the kernel.
+/// Expands VLAN ranges into a map from each VLAN id to its settings. If an id is in several ranges, the last of these
+/// ranges decides its settings, as in the kernel.
 fn expand(ranges: &[VlanRange]) -> BTreeMap<u16, PortVlan> {
     let each = |range: &VlanRange| {
         let native = range.native;
