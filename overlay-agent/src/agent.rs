@@ -1,4 +1,7 @@
-//! Runs the agent: waits until this host has an address, and starts the main loop again whenever the address changes.
+//! Runs `overlay-agent`, the daemon that connects this host's overlay networks to the other hosts of the cluster.
+//!
+//! The agent needs an IP address at which the other hosts can reach this host. This module waits for such an address,
+//! runs the main loop with it, and restarts the main loop whenever the address changes.
 
 mod dataplane;
 mod encryption;
@@ -33,10 +36,11 @@ use state::StateDirectory;
 /// Pause between two attempts to find the address of this host.
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs the agent until SIGTERM. Its FDB and neighbour entries stay in the kernel, so the containers remain connected.
+/// Runs the agent until SIGTERM. When the agent exits, the FDB and neighbour entries that it has created stay in the
+/// kernel, so the containers remain connected.
 ///
-/// The agent reads the configuration file `config`, and listens on `socket` for the plugin and `cnm overlay`. `state`
-/// is the directory for what must survive a restart.
+/// The agent reads the configuration file `config`, and listens on the Unix socket `socket` for requests from the
+/// plugin `vxlan-overlay` and from `cnm`. In the directory `state`, it saves the data that must survive a restart.
 ///
 /// # Errors
 /// If the configuration is not valid, another agent runs on this host, or the agent may not change the network.
@@ -45,8 +49,8 @@ pub async fn run(config: &Path, socket: &Path, state: &Path, signals: Signals) -
     run_process(process, state, &socket.with_extension("state")).await
 }
 
-/// Runs the main loop, and restarts it after each change of address, until SIGTERM. Files that cannot be saved in the
-/// directory `state` go to `fallback`.
+/// Runs the main loop until SIGTERM, and restarts the loop whenever this host's address changes. State files that
+/// cannot be saved in the directory `state` are saved in the directory `fallback`.
 async fn run_process(mut process: Process, state: &Path, fallback: &Path) -> anyhow::Result<()> {
     let Some(mut address) = wait_for_address(&mut process).await else { return Ok(()) };
     let mut state = StateDirectory::open(state, fallback, &process.config.name, address.ip());
@@ -55,11 +59,12 @@ async fn run_process(mut process: Process, state: &Path, fallback: &Path) -> any
     loop {
         match Agent::start(&mut process, &mut state, address, is_behind_nat).await?.run().await? {
             Exit::Terminated => return Ok(()),
-            // Other hosts cannot reach `address` through the NAT, so restart and advertise the WireGuard address.
+            // This host has turned out to be behind NAT, so other hosts cannot reach it at `address`. Restart the main
+            // loop, which then advertises the host's WireGuard address instead.
             Exit::BehindNat => is_behind_nat = true,
             Exit::AddressChanged => {
-                // Remember the old address, so that `cnm overlay` can warn about the change. No warning is needed if
-                // the host has only returned to the address that it had before.
+                // Remember the outdated `address`, so that `cnm overlay` can warn about the change. But if this change
+                // only undoes the previous one (from A to B, and back to A), no warning is needed.
                 let has_returned =
                     process.previous_address.is_some_and(|(previous, _)| process.machine.has_address(previous));
                 process.previous_address = if has_returned { None } else { Some((address.ip(), Instant::now())) };
@@ -101,8 +106,8 @@ async fn wait_for_address(process: &mut Process) -> Option<SocketAddr> {
 
 /// Waits for [`ADDRESS_INTERVAL`], or for a signal, while this host has no address. Requests are handled as follows:
 ///
-/// - A status request gets `reason` as a problem.
-/// - Any other request gets no response, which makes ADD fall back to the agent's state files.
+/// - A status request is answered with a single problem, `reason`, which says why the host has no address.
+/// - Any other request gets no response. The plugin's ADD then reads the agent's state files instead.
 async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Signal> {
     let end = Instant::now() + ADDRESS_INTERVAL;
     loop {
@@ -113,8 +118,9 @@ async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Si
                 let problem = Problem::error(reason, "the agent waits for the address, and needs no restart");
                 pending.respond(Response::Status(status::without_cluster(vec![problem])));
             } else {
-                // A network with `ingress` needs a host subnet, which the agent can claim only later. Keep the plugin's
-                // request until then, because the kernel does not show which networks have `ingress`.
+                // If the request is for a network with a routing mesh (`ingress`), keep it. The mesh works only after
+                // the agent has reserved this host's address range in that network, which it cannot do yet. Later, the
+                // kept request is the only sign that the network has `ingress`: the kernel does not show it.
                 process.remember_ingress_request(&pending.request);
             },
         }

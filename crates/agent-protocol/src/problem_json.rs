@@ -1,4 +1,5 @@
-//! The JSON form of a [`Problem`] on the agent's socket, which `cnm overlay --json` prints, too.
+//! The JSON form of a [`Problem`]. `overlay-agent` sends problems in this form over its Unix socket, and
+//! `cnm overlay --json` prints the same form.
 
 use problem::{Problem, Severity};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -12,7 +13,7 @@ pub struct ProblemJson {
     host: Option<String>,
     msg: String,
     details: String,
-    // COMPAT(0.2.0): versions before 0.3.0 omit the field.
+    // COMPAT(0.2.0): agents of that release and earlier ones do not send `warning`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     warning: bool,
 }

@@ -1,6 +1,9 @@
-//! The token of `cnm cluster join`: `cnm1,PORT,SEED…,KEY…`. It needs no quotes in a shell.
+//! The token that `cnm cluster join` takes to add a host to a cluster: `cnm1,PORT,SEED…,KEY…`. It needs no quotes in a
+//! shell.
 //!
-//! Each SEED is the address of a cluster member that the new host contacts first.
+//! PORT is the UDP port of the `overlay-agent` daemons. Each SEED is the address of a cluster member that the new host
+//! contacts first. Each KEY is a secret key of the cluster, so this module also has functions that detect keys and hide
+//! them in messages.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -72,6 +75,7 @@ impl FromStr for Token {
 /// input.
 #[must_use]
 pub fn hide_keys(message: &str) -> String {
+    // Each `part` is a run of base64 characters, followed by at most one other character (`end`).
     let hide = |part: &str| {
         let end = part.trim_start_matches(is_base64);
         if part.len() - end.len() < KEY_PART_LENGTH { part.to_owned() } else { format!("…{end}") }

@@ -114,12 +114,12 @@ pub const COMMON_KEYS: &[&str] = &[
     "Documentation",
 ];
 
-/// A CNI plugin of any kind: interface, chained or IPAM.
+/// A CNI plugin of any kind: one that creates an interface, a chained plugin, or an IPAM plugin.
 pub trait Plugin {
     /// Returns the plugin's name, which is the `type` in configurations, for example `bridge`.
     fn name(&self) -> &'static str;
 
-    /// Returns what the plugin does, and its keys. Printed by `--help`.
+    /// Returns the text that `--help` prints: what the plugin does, and which configuration keys it has.
     fn help(&self) -> &'static str;
 
     /// Returns the plugin's configuration keys, without [`COMMON_KEYS`]. `--keys` prints them.

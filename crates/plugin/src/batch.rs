@@ -1,19 +1,24 @@
-//! `PLUGIN --batch`: one process answers many calls, for commands of `cnm` that visit every container of the host.
+//! Batch mode (`PLUGIN --batch`), in which one plugin process answers many CNI calls. `cnm` uses it for commands that
+//! visit every container of the host.
 //!
-//! A request is two lines: the `CNI_*` variables as a JSON object, and the configuration. The reply is one line: the
-//! exit status, a space, and what the plugin would print. The process caches netlink dumps while they do not change, so
-//! a call takes the same time with any number of containers.
+//! A request is two lines on stdin: the `CNI_*` variables as a JSON object, and the configuration. The reply is one
+//! line on stdout: the exit status, a space, and what the plugin would print.
+//!
+//! The process reuses the results of netlink dumps until the kernel's state changes. So the time for a call does not
+//! grow with the number of containers.
 
 use std::io::{self, BufRead, Write};
 
 use cni::json::{Json, Node};
 use cni::{Plugin, respond};
 
-/// The command-line argument that selects batch mode.
+/// The command-line argument that makes a plugin process answer many CNI calls from stdin, instead of a single call.
 pub const BATCH_ARGUMENT: &str = "--batch";
 
-/// Answers requests until stdin ends. `inherited` looks up a variable in this process's environment if a request does
-/// not set it.
+/// Answers requests until stdin ends.
+///
+/// If a request omits a `CNI_*` variable, the value comes from the function `inherited`, which reads this process's
+/// environment.
 pub(crate) fn serve_batch(plugin: &dyn Plugin, inherited: fn(&str) -> Option<String>) -> io::Result<()> {
     linux::cache_lists();
     let mut lines = io::stdin().lock().split(b'\n');

@@ -1,6 +1,10 @@
-//! Reads the modules of a crate, and resolves their paths to the files that define the items.
+//! Finds out which source files of a crate import which other files, for the check against import cycles.
 //!
-//! It works on tokens, so it also sees the paths in the arguments of macros. Items with `#[cfg(test)]` are skipped.
+//! In this file, a *path* is a Rust path such as `crate::a::B`. [`Crate::read`] collects the paths that each module
+//! mentions. [`Crate::imports`] then follows each path, through any re-exports, to the file that defines the item.
+//!
+//! The source is read as tokens, not as a syntax tree, so paths in the arguments of macros are found, too. Items with
+//! `#[cfg(test)]` are skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -12,17 +16,19 @@ use crate::cycles::Imports;
 
 /// The keywords that are followed by the name of a new item.
 const ITEM_KEYWORDS: [&str; 8] = ["const", "enum", "fn", "static", "struct", "trait", "type", "union"];
-/// How many re-exports a path may pass. It ends the search among modules that import each other with `*`.
+/// The longest chain of re-exports that is followed to resolve a name. Without a limit, the search would never end if
+/// two modules import each other with `use …::*`.
 const MAX_REEXPORTS: usize = 8;
 
-/// The segments of a path.
+/// A Rust path, split at `::`. For example, `a::b::C` is `["a", "b", "C"]`.
 type Segments = Vec<String>;
-/// Names, each with the index of the module that defines or re-exports it.
+/// The names that were visited while Rust paths were resolved. Each name comes with the index of the module that
+/// defines or re-exports it.
 type Trail<'a> = Vec<(usize, &'a str)>;
 
-/// What a path leads to.
+/// What a Rust path such as `a::b` refers to.
 enum Target {
-    /// The module with this index.
+    /// The module with this index in `Crate::modules`.
     Module(usize),
     Item,
 }
@@ -33,13 +39,13 @@ struct Module {
     /// Index of the parent. The root is its own parent.
     parent: usize,
     children: BTreeMap<String, usize>,
-    /// The names of the items that it defines.
+    /// The names of the items that this module defines.
     items: BTreeSet<String>,
-    /// What `use` has brought into scope, by name.
+    /// The names that this module imports with `use`, each with the path that it stands for.
     uses: BTreeMap<String, Segments>,
-    /// The modules from which `use` takes all names.
+    /// The paths of this module's glob imports: `a::b` for `use a::b::*`.
     globs: Vec<Segments>,
-    /// The paths in its code and in its `use` declarations.
+    /// The Rust paths that this module mentions in its code and in its `use` declarations.
     paths: Vec<Segments>,
 }
 
@@ -57,9 +63,10 @@ impl<'a> Crate<'a> {
         Ok(this)
     }
 
-    /// Which file imports which. A re-export is an import of both the file that has it and the file of the item.
+    /// Returns, for each file, the files that it imports. Using a re-exported item counts as importing two files: the
+    /// file with the re-export, and the file that defines the item.
     ///
-    /// A submodule is a part of its ancestors, so it does not import their files.
+    /// A submodule counts as part of its ancestors, so using their items is not an import.
     pub(crate) fn imports(&self) -> Imports<'_> {
         let mut imports = Imports::new();
         for (index, module) in self.modules.iter().enumerate() {
@@ -92,7 +99,8 @@ impl<'a> Crate<'a> {
         tokens.map_err(|error| io::Error::other(format!("{}: {error}", file.display())))
     }
 
-    /// Records what some tokens of a module declare and use. `directory` has the files of its children.
+    /// Scans `tokens`, which are all or part of the source of `module`, and records the items, imports, paths and
+    /// submodules in them. `directory` is where the files of the submodules are.
     fn scan(&mut self, module: usize, directory: &Path, tokens: TokenStream) -> io::Result<()> {
         let tokens: Vec<TokenTree> = tokens.into_iter().collect();
         let mut rest = &tokens[..];
@@ -109,7 +117,7 @@ impl<'a> Crate<'a> {
                     self.add_child(module, directory, name.to_string(), body)?;
                     tail
                 }
-                // `use<…>` is a bound of `impl Trait`.
+                // A `use` declaration. The guard excludes the `use<…>` in `impl Trait + use<…>`, which imports nothing.
                 (TokenTree::Ident(word), [next, ..]) if word == "use" && !is_punct(next, '<') => {
                     let end = tail.iter().position(|token| is_punct(token, ';')).unwrap_or(tail.len());
                     self.modules[module].add_use(Vec::new(), &tail[..end]);
@@ -123,7 +131,8 @@ impl<'a> Crate<'a> {
                 }
                 (TokenTree::Ident(_), _) => {
                     let (path, tail) = split_path(rest);
-                    // Any other single word is a variable, or is imported by name.
+                    // Record a path without `::` only if it is capitalized or is called as a function. Other single
+                    // words are variables, or were already recorded with the `use` that imports them.
                     let is_function =
                         starts_with_arguments(tail) && !self.modules[module].children.contains_key(&path[0]);
                     if path.len() > 1 || path[0].starts_with(char::is_uppercase) || is_function {
@@ -131,7 +140,8 @@ impl<'a> Crate<'a> {
                     }
                     tail
                 }
-                // The name of a field or a method, unless it is the end of a range.
+                // Skip a name after a dot, because it is a field or a method. But if `::` follows the name, the dot
+                // belongs to a range such as `0..limits::MAX`, and the name begins a path.
                 (_, [TokenTree::Ident(_), after @ ..]) if is_punct(token, '.') && !starts_with_colons(after) => after,
                 _ => tail,
             };
@@ -157,7 +167,8 @@ impl<'a> Crate<'a> {
         self.scan(child, &directory, tokens)
     }
 
-    /// Follows a path, and adds the items and re-exports that it passes to `trail`.
+    /// Resolves the Rust path `path`, as written in the module `index`. Each item and re-export on the way is added to
+    /// `trail`. `hops` limits how many re-exports are followed.
     fn resolve<'s>(
         &'s self,
         mut index: usize,
@@ -171,7 +182,8 @@ impl<'a> Crate<'a> {
                 "self" => index,
                 "super" => self.modules[index].parent,
                 name => match self.modules[index].children.get(name) {
-                    // At the end of a path, the name may belong to a function which the module re-exports.
+                    // A submodule and an imported function can have the same name: `mod add; pub use add::add;`. Take
+                    // the name to mean the submodule, unless it is also imported and is the path's last segment.
                     Some(child) if position + 1 < path.len() || !self.modules[index].uses.contains_key(name) => *child,
                     _ => match self.look_up(index, name, hops, trail)? {
                         Target::Module(module) => module,
@@ -183,7 +195,8 @@ impl<'a> Crate<'a> {
         Some(Target::Module(index))
     }
 
-    /// What a name means in a module. `None` if it is not in this crate, or behind more re-exports than `hops`.
+    /// Returns what `name` refers to in the module `index`. Returns `None` if the name is not defined in this crate, or
+    /// if finding the definition takes more than `hops` lookups. Each re-export on the way takes one.
     fn look_up<'s>(&'s self, index: usize, name: &'s str, hops: usize, trail: &mut Trail<'s>) -> Option<Target> {
         let module = &self.modules[index];
         let hops = hops.checked_sub(1)?;
@@ -206,7 +219,8 @@ impl<'a> Crate<'a> {
 }
 
 impl Module {
-    /// Records a tree of a `use` declaration. `path` has the segments before its braces.
+    /// Records the imports in `tree`, which is all or part of a `use` declaration. `path` is the prefix outside the
+    /// enclosing braces. For `use a::{b::C, D}`, one recursive call gets `a` as `path`, and `b::C` as `tree`.
     fn add_use(&mut self, mut path: Segments, tree: &[TokenTree]) {
         let (segments, rest) = split_path(tree);
         path.extend(segments.into_iter().filter(|segment| segment != "self"));
@@ -240,7 +254,7 @@ fn split_path(mut tokens: &[TokenTree]) -> (Segments, &[TokenTree]) {
     (path, tokens)
 }
 
-/// The tokens after the item with which they begin.
+/// Skips the item at the start of `tokens`, up to the first `;` or `{ … }`, and returns the remaining tokens.
 fn skip_item(tokens: &[TokenTree]) -> &[TokenTree] {
     let end = tokens.iter().position(|token| {
         is_punct(token, ';') || matches!(token, TokenTree::Group(group) if group.delimiter() == Delimiter::Brace)

@@ -46,7 +46,7 @@ const WGALLOWEDIP_A_CIDR_MASK: u16 = 3;
 /// The attribute type of each entry in a list of peers or allowed IPs.
 const LIST_ENTRY: u16 = 0;
 
-/// Address families, as 16 bits.
+/// The kernel's number for IPv4. It is a `u16`, like the address family in `struct sockaddr` and in an allowed IP.
 const AF_INET: u16 = 2;
 const AF_INET6: u16 = 10;
 

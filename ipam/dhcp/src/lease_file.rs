@@ -32,7 +32,7 @@ struct LeaseFile {
     link: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     mac: Option<String>,
-    /// The metric of the routes.
+    /// The metric for the routes that the DHCP lease provides.
     #[serde(default)]
     priority: u32,
     /// The DHCP options that the client sends.
@@ -66,6 +66,7 @@ struct SavedFormer {
     address: Ipv4Addr,
     #[serde(with = "hex_options")]
     received: Options,
+    /// The interface's IPv4 routes, saved because the kernel deletes them together with the address.
     #[serde(skip_serializing_if = "Option::is_none")]
     routes: Option<Vec<SavedRoute>>,
 }
@@ -130,6 +131,7 @@ impl Lease {
         let file: LeaseFile = serde_json::from_str(&String::from_utf8_lossy(content))?;
         let parse_mac = |mac: &str| mac.parse::<Mac>().map_err(serde_json::Error::custom);
         let signed = |seconds: u64| i64::try_from(seconds).unwrap_or(i64::MAX);
+        // Compute the start of the lease in seconds since the boot, from the wall-clock time if necessary.
         let since = file.since_boot.map_or_else(|| signed(file.since).saturating_sub(boot_time()), signed);
         let mac = file.mac.as_deref().map(parse_mac).transpose()?;
 

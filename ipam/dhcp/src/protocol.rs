@@ -1,5 +1,5 @@
-//! The plugin's requests to `dhcp daemon`. A request is one line of JSON on the daemon's Unix socket, and so is the
-//! response.
+//! The requests that the IPAM plugin `dhcp` sends to `dhcp daemon`, which acquires and renews the leases. A request is
+//! one line of JSON on the daemon's Unix socket, and so is the response.
 //!
 //! The response to a request that has failed is a CNI error object: `code`, `msg`, `details`.
 
@@ -29,7 +29,8 @@ pub(crate) enum DaemonRequest {
     Del(LeaseOwner),
     /// Releases the network's leases that are not in `valid`. The response is `{}`.
     Gc { network: String, valid: Vec<ValidAttachment> },
-    /// Checks the leases of `network`. Without a network, only checks that the daemon responds. The response is `{}`.
+    /// Fails if a container of `network` has no usable lease. If `network` is `None`, the request only tests that the
+    /// daemon responds. The response is `{}`.
     Status {
         #[serde(skip_serializing_if = "Option::is_none")]
         network: Option<String>,
@@ -67,7 +68,7 @@ pub(crate) struct RepairRequest {
     pub(crate) wait: bool,
 }
 
-/// An attachment whose lease GC keeps.
+/// A container's interface that is still in use, so GC must not release its lease.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ValidAttachment {
     pub(crate) container: String,
@@ -91,8 +92,8 @@ impl DaemonRequest {
 
 /// Returns the error for a [`DaemonRequest::Unknown`].
 ///
-/// The message must begin with `unknown` and end with the command. By this pattern, the calling plugin, such as
-/// `macvlan`, detects that REPAIR is not supported.
+/// The message must have the form `unknown … COMMAND`. The plugin that calls `dhcp`, such as `macvlan`, looks for
+/// `unknown … REPAIR` to detect that the daemon does not support REPAIR.
 pub(crate) fn unknown_command(line: &str) -> Error {
     let json = Json::parse(line.as_bytes()).unwrap_or(Json::Null);
     Error::internal(format!("unknown command {}", Node::root(&json).required_text("command").unwrap_or_default()))

@@ -1,7 +1,8 @@
-//! Decodes recorded datagrams of the released version 0.1.0-beta, which every later version must understand.
+//! Test support: decodes gossip datagrams that were recorded from an agent of release 0.1.0-beta. Tests use them to
+//! check that the current agent still understands that release.
 //!
-//! `released-0.1.0-beta.txt` has the datagrams that the host 192.0.2.1 sent to another host, while both connected their
-//! first container.
+//! `released-0.1.0-beta.txt` has the datagrams that the host 192.0.2.1 sent to another host, while each of the two
+//! hosts connected its first container.
 
 use std::collections::HashMap;
 
@@ -11,14 +12,17 @@ use zstd::bulk::Decompressor;
 use super::session::Session;
 use super::{Keys, MAX_MESSAGE_BYTES};
 
-/// Returns the values of the recorded gossip entries, each with the id of its gossip instance: 0 for the cluster's
-/// membership, or a network's VNI.
+/// Decodes the datagrams in `released-0.1.0-beta.txt`, and returns the values of the key-value pairs that they gossip.
+///
+/// Agents run one instance of the gossip protocol for the cluster's membership, and one for each network. Each value is
+/// returned with the id of its instance: 0 for the membership, otherwise the network's VNI.
 pub(crate) fn values() -> Vec<(u32, String)> {
-    // The recording's cluster key consists of the bytes 0 to 31. Each line is one datagram in hexadecimal.
+    // The recorded datagrams were encrypted with a key that consists of the bytes 0, 1, …, 31.
     let keys = Keys::new(&[std::array::from_fn(|byte| u8::try_from(byte).unwrap())]);
     let mut sessions: HashMap<u64, Session> = HashMap::new();
     let mut decompressor = Decompressor::new().unwrap();
     let mut values = vec![];
+    // Each line of the file is one datagram in hexadecimal.
     for line in include_str!("released-0.1.0-beta.txt").lines() {
         let byte = |at| u8::from_str_radix(&line[at..at + 2], 16).unwrap();
         let datagram: Vec<u8> = (0..line.len()).step_by(2).map(byte).collect();

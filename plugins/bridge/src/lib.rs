@@ -2,10 +2,15 @@
 //!
 //! One end of the veth pair is a port of the bridge, and the other end is the container's interface.
 //!
-//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
-//! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
-//! (`lease`). `owner` names the network, the container and the interface; the *sandbox* is the container's network
-//! namespace.
+//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. Three methods of
+//! the trait [`Driver`] return the descriptions:
+//!
+//! - `network` describes the bridge.
+//! - `endpoint` describes a container's veth pair.
+//! - `join` describes the addresses, routes and firewall rules for the IPAM plugin's result (the *lease*).
+//!
+//! An [`Owner`] identifies a container's interface by network name, container id and interface name. The *sandbox* is
+//! the container's network namespace.
 
 #![forbid(unsafe_code)]
 
@@ -143,7 +148,8 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
             interfaces: vec![host_interface(self.bridge.clone()), host_interface(owner.host_link()), in_sandbox],
             ..lease
         };
-        // ADD waits until `port` forwards frames, unless the interface stays down (`disableContainerInterface`).
+        // Setting `Join::port` makes ADD wait until the container's bridge port forwards frames. Do not wait if the
+        // container's interface stays down (`disableContainerInterface`).
         let mut join = Join { port: (!self.stay_down).then(|| owner.host_link()), ..Join::default() };
         if let Some(dns) = &self.dns {
             result.dns.clone_from(dns);
@@ -159,9 +165,10 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
             join.endpoint = self.endpoint_resources(owner, &result);
             join.mac = self.mac_from_address(&result);
             if join.mac.is_some() {
-                // Send no gratuitous ARP: this IP address always gets the same MAC address, so the neighbours' ARP
-                // entries are still valid. Enable `arp_notify` only for later changes of the MAC address. Do so after
-                // the link is up, because with `arp_notify`, setting the link up would send gratuitous ARP.
+                // The MAC address is derived from the IP address, so the neighbours' ARP entries are still valid, and
+                // no gratuitous ARP is needed now. It is needed if the MAC address changes later, so enable
+                // `arp_notify`. This step must come after the link is up, or else setting the link up would send
+                // gratuitous ARP.
                 join.endpoint.push(Resource::ArpNotify { link: owner.ifname.clone() });
             } else {
                 join.announce = Some(owner.ifname.clone());
@@ -171,8 +178,9 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
         }
 
         if self.internal {
-            // Policy routing rules keep an internal network isolated even if its firewall rules are deleted. They let
-            // the host route between the network's own containers only if the host is the gateway and `icc` is on.
+            // Policy routing rules keep an internal network isolated even if its firewall rules are deleted: they
+            // forbid the host to forward the network's packets. If the host is the gateway and containers may reach
+            // each other (`icc`), packets to the network's own `subnets` are exempt.
             let routed = self.is_gateway && self.icc;
             let subnets: Vec<IpNet> =
                 if routed { result.ips.iter().map(|ip| ip.address).collect() } else { Vec::new() };
@@ -222,8 +230,8 @@ impl Bridge {
 
     /// Enables hairpin mode, so that containers reach their own published ports.
     ///
-    /// With `bridge-nf-call-iptables`, DNAT happens inside the bridge, so such a frame must enter and leave through the
-    /// same bridge port. Only hairpin mode allows that.
+    /// With `bridge-nf-call-iptables`, DNAT happens inside the bridge. When a container connects to its own published
+    /// port, the frame must therefore leave through the bridge port by which it entered. Only hairpin mode allows that.
     #[must_use]
     pub const fn with_hairpin(mut self) -> Self {
         self.hairpin = true;
@@ -261,8 +269,10 @@ impl Bridge {
     ///
     /// Returns `None` if a MAC address is configured, or where a derived address could do harm, for example:
     ///
-    /// - A bridge without gateway may be connected to a LAN, whose switches remember where a MAC address was.
-    /// - A DHCP server knows the container by the MAC address with which it requested its IP address.
+    /// - A bridge on which the host is not the gateway may be connected to a LAN. If the MAC address was last used on
+    ///   another host, the LAN's switches would keep sending its frames there.
+    /// - A DHCP server identifies the container by the MAC address in its DHCP request, so that address must not
+    ///   change.
     fn mac_from_address(&self, lease: &AddResult) -> Option<Mac> {
         let ipam = self.ipam.as_deref().map(PluginKind::from_name);
         match (self.other_hosts, &lease.ips[..]) {
@@ -304,8 +314,8 @@ impl Bridge {
     ///
     /// One end is a port of the bridge in that VLAN. The other end, `device`, gets the address.
     fn vlan_gateway_resources(&self, device: &str) -> Vec<SharedResource> {
-        // `Owner` normally identifies a container's interface. Here it is made up, only to get a hashed veth name that
-        // is the same for every ADD.
+        // Name the bridge port like a container's port, with a hash that is the same for every ADD. The hash is
+        // computed from an `Owner`, and there is no container here, so use "gateway" as the container id.
         let port = Owner::new(&self.bridge, "gateway", device).host_link();
         let peer = Peer { name: device.to_owned(), netns: Netns::Host, mac: None };
         let pair = LinkSpec {

@@ -1,11 +1,11 @@
-//! The CNI plugin `dnsname`: containers of a network find each other by name. They query the daemon `cnm-resolver` at
-//! 127.0.0.11.
+//! The CNI plugin `dnsname`: containers of a network find each other by name. They query the daemon `cnm-resolver` (the
+//! *resolver*) at 127.0.0.11. It forwards queries for other names to *upstream* servers.
 //!
-//! This crate parses the configuration. The crate `dns` writes the files that the resolver reads, and starts the
-//! resolver.
+//! This crate only parses the configuration and describes a container's DNS entry. The crate `dns` writes the entry to
+//! the files that the resolver reads, and starts the resolver.
 //!
-//! `adjust` changes nothing itself: it describes what ADD must set up for `owner`, the container's interface in this
-//! network. `cleanups` lists what DEL and GC remove.
+//! The plugin implements the trait [`Chained`]. The method `adjust` gets the previous plugin's result (prevResult), and
+//! returns the DNS entry that ADD must create. The method `cleanups` lists what DEL and GC must remove.
 
 #![forbid(unsafe_code)]
 
@@ -50,12 +50,13 @@ in runtimeConfig: then cnm-resolver answers at 169.254.53.53 instead, and at the
         };
 
         let mut result = previous;
-        // The resolver also listens at this host's gateway addresses. List them as name servers, too: a container in a
-        // VM (Kata Containers) has its own loopback device and cannot reach the resolver at 127.0.0.11.
+        // `cnm-resolver` listens at 127.0.0.11 in the container, and at the network's gateway addresses on this host.
+        // List both as name servers: a container in a VM (Kata Containers) has its own loopback device, so it can reach
+        // only the gateway addresses.
         let nameservers: Vec<String> = std::iter::once(&RESOLVER).chain(&gateways).map(IpAddr::to_string).collect();
         let previous_nameservers = std::mem::replace(&mut result.dns.nameservers, nameservers);
-        // The name servers in prevResult are the upstream servers only in the first ADD. Later calls get a result in
-        // which this plugin has already replaced them with 127.0.0.11 and the gateways.
+        // In the container's first ADD, prevResult lists the upstream name servers. A later call, such as CHECK, gets
+        // the final result of that ADD, in which this plugin has replaced them with 127.0.0.11 and the gateways.
         let knows_upstream = self.is_add && !previous_nameservers.contains(&RESOLVER.to_string());
         let upstream = previous_nameservers.iter().filter_map(|server| server.parse().ok());
 
@@ -95,9 +96,9 @@ in runtimeConfig: then cnm-resolver answers at 169.254.53.53 instead, and at the
 
 /// Returns whether the network is internal, which means that containers cannot connect to the outside.
 ///
-/// This is the default for `dnsname`'s key `internal`. The main plugin, such as `bridge`, has a key of the same name,
-/// but `dnsname` cannot read another plugin's keys, so it infers the value from the routes and routing rules.
-/// `gateways` are the gateway addresses that this host has.
+/// The result is used if `dnsname`'s key `internal` is not set. The main plugin, such as `bridge`, has a key of the
+/// same name, but `dnsname` cannot read another plugin's keys. So this function infers the value from the routes and
+/// routing rules. `gateways` are the gateway addresses that this host has.
 fn is_internal(previous: &AddResult, owner: &Owner, gateways: &[IpAddr], host: &dyn Host) -> Result<bool, Error> {
     if previous.routes.iter().any(|route| leaves_network(route, &previous.ips)) {
         return Ok(false);
@@ -109,7 +110,8 @@ fn is_internal(previous: &AddResult, owner: &Owner, gateways: &[IpAddr], host: &
         return Ok(host.rules()?.iter().any(|rule| rule.belongs_to(&owner.network)));
     }
     // The container has no route out of the network, and the host is not its gateway, so treat the network as internal.
-    // COMPAT(0.1.0): that release creates such internal networks without `dnsname`'s key `internal`.
+    // COMPAT(0.1.0): internal networks that this old release has created depend on this case, because their
+    // configuration does not set `internal` for `dnsname`.
     Ok(true)
 }
 

@@ -1,4 +1,5 @@
-//! Parses the configuration of `firewall`.
+//! Parses the configuration of the plugin `firewall`, which lets a container's traffic pass on a host that drops
+//! forwarded packets by default.
 
 use cni::json::Node;
 use cni::{Error, Request};

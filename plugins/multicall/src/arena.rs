@@ -1,8 +1,8 @@
-//! A bump allocator for short-lived processes. It hands out consecutive pieces of a fixed block, and can free only the
-//! most recent piece. If the block is full, it falls back to the system allocator.
+//! A bump allocator for short-lived processes. It places allocations one after the other in a fixed block of memory,
+//! and can reclaim only the most recent allocation. If the block is full, it falls back to the system allocator.
 //!
-//! Measured on an ADD of the bridge plugin (musl): instructions drop from 451,000 to 271,000, and system calls from 153
-//! to 125.
+//! In one ADD of the plugin `bridge`, built with musl, this allocator reduces the executed instructions from 451,000 to
+//! 271,000, and the system calls from 153 to 125.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::UnsafeCell;
@@ -10,8 +10,8 @@ use std::mem::MaybeUninit;
 use std::ptr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The start and the size of each piece are multiples of this alignment, as with malloc(3). The crate nix relies on
-/// that when it casts vectors of bytes to the headers of control messages.
+/// The address and the size of each allocation are rounded up to a multiple of this, as with malloc(3). The crate `nix`
+/// relies on that alignment when it casts byte vectors to the headers of socket control messages.
 const ALIGNMENT: usize = 16;
 
 /// A bump allocator with a block of `SIZE` bytes. In a `static`, unused parts of the block cost no memory, because the
@@ -42,8 +42,10 @@ impl<const SIZE: usize> Arena<SIZE> {
         (self.base().addr()..self.base().addr() + SIZE).contains(&pointer.addr())
     }
 
-    /// Reserves a piece of the block, or returns `None` if there is no room. Returns two offsets: the start of the
-    /// piece, and the start of the bytes that were never used before this call.
+    /// Reserves room in the block for an allocation, or returns `None` if there is not enough.
+    ///
+    /// Returns two offsets in the block. The first is the start of the allocation. The second is the value of `highest`
+    /// before this call: from that offset on, the allocation's bytes have never been used, and are still zero.
     fn reserve(&self, layout: Layout) -> Option<(usize, usize)> {
         let base = self.base().addr();
         let mut used = self.used.load(Ordering::Relaxed);
@@ -63,31 +65,32 @@ impl<const SIZE: usize> Arena<SIZE> {
     }
 }
 
-// SAFETY: threads never get overlapping pieces, because `used` changes only by compare-and-swap. `used` grows before a
-// piece is handed out, and only the owner of the last piece lowers it. `highest` also grows before a piece is handed
-// out, and never shrinks. So all bytes that were ever used are below `highest`.
+// SAFETY: threads never get overlapping allocations, because the offset `used` changes only by compare-and-swap. It is
+// raised before memory is handed out, and is lowered only when the most recent allocation is freed or shrunk.
+// `alloc_zeroed` assumes that no byte from the offset `highest` on was ever used. That holds across threads, because
+// `highest` is also raised before memory is handed out, and is never lowered.
 unsafe impl<const SIZE: usize> Sync for Arena<SIZE> {}
 
-// SAFETY: `alloc` returns a piece of the block that is aligned, large enough and not used by others, or memory of the
-// system's allocator. `dealloc` and `realloc` distinguish them by their address.
+// SAFETY: `alloc` returns either memory from the system allocator, or a range of the block that is aligned, large
+// enough and not otherwise in use. `dealloc` and `realloc` tell the two kinds of memory apart by the pointer's address.
 unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         match self.reserve(layout) {
-            // SAFETY: the piece is in the block.
+            // SAFETY: `reserve` returns an offset within the block.
             Some((start, _)) => unsafe { self.base().add(start) },
             // SAFETY: the caller guarantees that `layout` is valid.
             None => unsafe { System.alloc(layout) },
         }
     }
 
-    /// Allocates zeroed memory, but writes only to bytes that were used before: the rest of the block is still zero.
-    /// This saves the page faults for the untouched part of a large buffer.
+    /// Allocates zeroed memory. The block starts as all zeros, so only bytes that an earlier allocation has used need
+    /// to be cleared. Leaving the other bytes untouched saves page faults for a large buffer.
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         let Some((start, unused_from)) = self.reserve(layout) else {
             // SAFETY: the caller guarantees that `layout` is valid.
             return unsafe { System.alloc_zeroed(layout) };
         };
-        // SAFETY: the piece is in the block and not used by others; at most its size is written.
+        // SAFETY: `reserve` has reserved `layout.size()` bytes at `start` for this call, and no more are written.
         unsafe {
             let piece = self.base().add(start);
             piece.write_bytes(0, unused_from.saturating_sub(start).min(layout.size()));
@@ -95,7 +98,8 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
         }
     }
 
-    /// Frees a piece. Not inlined: the plugins drop values in 7,000 places, and each inlined copy would add 50 bytes.
+    /// Frees an allocation. Not inlined: the plugins drop values in 7,000 places, and inlining would add 50 bytes of
+    /// code to each.
     #[inline(never)]
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         if !self.contains(pointer) {
@@ -105,7 +109,7 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
         // Only the most recent allocation can be reclaimed. Earlier allocations stay reserved until the process exits.
         let start = pointer.addr() - self.base().addr();
         let end = self.end(pointer, layout.size());
-        // The exchange fails unless this piece is the most recent one.
+        // If this allocation is the most recent one, move `used` back to its start. Otherwise the exchange fails.
         let _ = self.used.compare_exchange(end, start, Ordering::AcqRel, Ordering::Relaxed);
     }
 
@@ -124,8 +128,8 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
         if resized_in_place || size <= layout.size() {
             return pointer;
         }
-        // SAFETY: the caller guarantees that `size` and this alignment are a valid layout. The old piece stays valid
-        // while it is copied, and the new one does not overlap it.
+        // SAFETY: the caller guarantees that `size` and this alignment are a valid layout. The old allocation stays
+        // valid while it is copied, and the new one does not overlap it.
         unsafe {
             let new = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
             if !new.is_null() {

@@ -19,13 +19,13 @@ pub(crate) struct Mapping {
 /// How to handle a port mapping that cannot be published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnUnusablePort {
-    /// ADD fails if the port cannot be published. `cnm connect` and cnm's Docker and podman drivers ask for this with
-    /// the key `cnm.dev/strict-ports`, because their user has chosen this very network for the port.
+    /// ADD fails. The key `cnm.dev/strict-ports` selects this behaviour. `cnm connect` and cnm's Docker and podman
+    /// drivers set the key, because their user has explicitly asked to publish the port in this network.
     Refuse,
     /// ADD skips the mapping with a warning. The reference plugin also skips it, because runtimes pass all ports of a
     /// container to each of its networks, and another network may be able to publish the port.
     Warn,
-    /// Commands other than ADD skip the mapping silently.
+    /// The port mapping is skipped without a message. All commands other than ADD do this.
     Ignore,
 }
 
@@ -51,7 +51,8 @@ impl OnUnusablePort {
 
 /// Parses and validates `runtimeConfig.portMappings`. Duplicates are removed.
 pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
-    // Treat 0.0.0.0 as unset: it is Docker's default, with which Docker publishes ports at all IPv4 and IPv6 addresses.
+    // `defaultHostIP` is the host address for mappings that have no `hostIP`. Treat 0.0.0.0 as unset, because in Docker
+    // this value is the default, and means all IPv4 and IPv6 addresses.
     let default_host_ip =
         parse_host_ip(&request.conf(), "defaultHostIP")?.filter(|host| *host != Ipv4Addr::UNSPECIFIED);
     let Some(runtime) = request.runtime_config()? else { return Ok(Vec::new()) };
@@ -132,7 +133,8 @@ fn parse_host_ip(node: &Node<'_>, key: &str) -> Result<Option<IpAddr>, Error> {
     }
 }
 
-/// Parses a port number. `side` is `host` or `container`, for the reference plugin's error text.
+/// Parses a port number. `side` is `host` or `container`; it appears in the error message, which is worded like the
+/// reference plugin's.
 fn parse_port(node: &Node<'_>, key: &str, side: &str) -> Result<u16, Error> {
     let number = node.integer(key)?.unwrap_or(0);
     match u16::try_from(number) {
@@ -145,8 +147,9 @@ fn parse_port(node: &Node<'_>, key: &str, side: &str) -> Result<u16, Error> {
 
 /// Returns the ports that can be published for a container with the addresses `targets`.
 ///
-/// nerdctl sends the `hostIP` `0.0.0.0` if the user gives none. So for a container without IPv4, that value means all
-/// addresses of the host.
+/// A mapping is unusable if its `hostIP` is of an address family that the container lacks. The exception is 0.0.0.0,
+/// which nerdctl sends if the user gives no address. For an IPv6-only container, 0.0.0.0 therefore means all addresses
+/// of the host.
 ///
 /// # Errors
 /// With [`OnUnusablePort::Refuse`], if a `hostIP` is an address of a family that the container does not have.
@@ -161,8 +164,9 @@ pub(crate) fn select(
     let mut ports: Vec<PublishedPort> = of_container_family.into_iter().map(|mapping| mapping.port.clone()).collect();
 
     for Mapping { index, port } in of_other_family {
-        // Skip a wildcard mapping of a family that the container lacks if another mapping already publishes the port:
-        // `[::]:80` next to `192.0.2.1:80`, for a container without IPv6.
+        // The container has no address of this mapping's family. If the `hostIP` is a wildcard and another mapping
+        // publishes the same port, skip this one silently. For example, an IPv4-only container may have both
+        // `192.0.2.1:80` and `[::]:80`.
         let is_published = ports.iter().any(|other| (other.protocol, other.port) == (port.protocol, port.port));
         match port.host {
             Some(host) if host.is_unspecified() && is_published => {}
@@ -175,7 +179,8 @@ pub(crate) fn select(
                 .with_details(format!(
                     "use an {container_family} address of the host, or give the network an {host_family} subnet"
                 ));
-                // Earlier releases accept the `hostIP` `::` for a container without IPv6, so at most warn about it.
+                // COMPAT(0.2.0): that release accepts `::` as `hostIP` even if the container has no IPv6 address. So
+                // only warn about such a mapping, and do not fail.
                 let handling = match on_unusable_port {
                     OnUnusablePort::Refuse if host.is_unspecified() => OnUnusablePort::Warn,
                     handling => handling,

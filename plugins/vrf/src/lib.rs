@@ -1,8 +1,8 @@
-//! The CNI plugin `vrf`: puts the interface of a container into a VRF, which has a routing table of its own. So the
-//! subnets of several networks of a container may overlap.
+//! The CNI plugin `vrf`: puts a container's interface into a VRF. Each VRF has its own routing table, so a container
+//! can be in several networks whose subnets overlap.
 //!
-//! `adjust` changes nothing itself: it describes what ADD must set up for `owner`, the container's interface in this
-//! network. `cleanups` lists what DEL and GC remove.
+//! The plugin implements the trait [`Chained`], and changes nothing in the kernel itself. The method `adjust` describes
+//! what ADD must set up for the container's interface. The method `cleanups` lists what DEL and GC must remove.
 
 #![forbid(unsafe_code)]
 

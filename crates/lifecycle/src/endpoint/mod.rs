@@ -3,6 +3,10 @@
 //!
 //! There are three kinds: a veth pair with one end on the host ([`on_host`]), a link that is only in the sandbox
 //! ([`in_sandbox`]), and a host link that is moved into the sandbox ([`moved`]).
+//!
+//! An endpoint's *owner* consists of the network name, the container id and the interface name. ADD writes the owner
+//! into the link's alias (`IFLA_IFALIAS`), so that later calls recognize the link. The *host lock* is a file lock that
+//! all of cnm's plugins share.
 
 pub(crate) mod in_sandbox;
 pub(crate) mod moved;
@@ -26,7 +30,8 @@ pub(crate) const fn is_moved(link: &LinkSpec) -> bool {
     matches!(link.kind, LinkKind::Moved { .. })
 }
 
-/// How often ADD tries to create the endpoint's link. A concurrent GC may delete the bridge before it has a port.
+/// How many times ADD tries to create the endpoint's link. An attempt can fail because a concurrent GC has deleted the
+/// bridge, which looks unused until it has a port.
 const MAX_ATTEMPTS: usize = 3;
 
 /// Creates the network's missing shared objects, such as the bridge, and then the container's `link`. Returns the index
@@ -44,9 +49,11 @@ pub(crate) fn create(
         return moved::move_into_sandbox(kernel, owner, from).map(|()| None);
     }
 
-    // In two cases, a concurrent DEL or GC could delete what this ADD has just created, so take the host lock:
-    // - `UntilLastEndpoint`: a shared link, such as a VLAN parent, looks unused until the container's link exists.
-    // - `InSandboxes`: the container's link looks stale until ADD has written the owner into the link's alias.
+    // Take the host lock in the two cases in which a concurrent DEL or GC could delete what this ADD has just created:
+    // - `UntilLastEndpoint`: the network's shared links, such as a VLAN parent, are deleted when no container uses
+    //   them. They look unused until this container's link exists.
+    // - `InSandboxes`: ADD first creates the container's link, and then sets the alias that identifies the container.
+    //   Between these steps, the link looks stale.
     let needs_lock = network.lifetime == LinkLifetime::UntilLastEndpoint
         || matches!(network.endpoint_links, EndpointLinks::InSandboxes { .. });
     if !needs_lock {
@@ -116,8 +123,8 @@ fn cache_created_link(session: &mut Session<'_>, spec: &LinkSpec, created: Creat
         return session.add_created(spec.netns, Link { index, name: spec.name.clone(), mac, mtu, ..Link::default() });
     };
 
-    // Cache both ends of the veth pair. If no MTU is configured, 0 stands for "unknown": ADD reads the real MTU later,
-    // when the host's end has come up.
+    // Cache both ends of the veth pair. If no MTU is configured, cache the MTU 0, which means "unknown". ADD fills in
+    // the real MTU later (`Session::set_unknown_mtu`).
     let mtu = spec.mtu.unwrap_or_default();
     session.add_created(spec.netns, Link { index, name: spec.name.clone(), mac: spec.mac, mtu, ..Link::default() });
     let link = Link { index: peer_index, name: peer.name.clone(), mac: peer.mac, mtu, ..Link::default() };
@@ -153,7 +160,7 @@ fn vlan_taken(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) ->
     let in_other_netns = session.kernel.find_in_other_netns(Some(spec.kind.name()), &mut |other| has_vlan(&other.link));
     let existing_vlan = match (local_vlan, in_other_netns) {
         (Some(link), _) => link.name,
-        // cnm's alias names the container that has the interface.
+        // If cnm has created the interface, its alias contains the container's id, so show the alias.
         (None, Ok(SearchResult::Found(other))) if !other.link.alias.is_empty() => other.link.alias,
         _ => "an interface in another network namespace".into(),
     };

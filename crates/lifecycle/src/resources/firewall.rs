@@ -1,11 +1,11 @@
-//! Installs, checks and repairs the firewall rules of an attachment.
+//! Installs, checks and repairs the firewall rules of an *endpoint*, which is a container's interface in one network.
 //!
 //! An *intent* is a goal such as "masquerade this subnet", from which the firewall derives rules. Rules are *stale* if
 //! their endpoint or network does not exist any more.
 //!
-//! cnm finds the existing endpoints by their link aliases. The reference plugins set no such alias, so the rules of
-//! their running containers can look stale, too. `DeleteUnproven` selects the networks in which such doubtful rules are
-//! deleted.
+//! cnm recognizes an existing endpoint by the alias (`IFLA_IFALIAS`) that ADD has set on its link. The reference
+//! plugins set no such alias, so their containers' rules can look stale although the containers still run. Each
+//! deletion of stale rules takes a [`DeleteUnproven`], which says in which networks such uncertain rules are deleted.
 
 use cni::Error;
 use model::errno::{EADDRINUSE, EEXIST};
@@ -15,13 +15,16 @@ use crate::errors::{DRIFT, is_different};
 use crate::session::Session;
 use crate::stale_rules::{self, DeleteUnproven};
 
-/// Returns the descriptions of the wanted firewall rules among `resources`.
+/// Returns the firewall intents among `resources`. An intent is a goal such as "masquerade this subnet", from which the
+/// firewall derives rules.
 pub(crate) fn intents<'a>(resources: impl IntoIterator<Item = &'a Resource>) -> Vec<Intent> {
     resources.into_iter().filter_map(Resource::intent).cloned().collect()
 }
 
-/// Replaces the interface names in `intents` with the names that netfilter matches: the primary name instead of an
-/// altname, and for masquerading the name of the interface's VRF.
+/// Replaces the interface names in `intents` with the names that netfilter sees:
+///
+/// - An altname is replaced with the interface's primary name.
+/// - In a masquerading intent, an interface that belongs to a VRF is replaced with that VRF.
 pub(crate) fn use_kernel_names(session: &mut Session<'_>, intents: &mut [Intent]) -> Result<(), Error> {
     for intent in intents {
         let is_masquerade = matches!(intent, Intent::Masquerade { .. });
@@ -39,15 +42,19 @@ pub(crate) fn use_kernel_names(session: &mut Session<'_>, intents: &mut [Intent]
     Ok(())
 }
 
-/// Installs the firewall rules for `intents`. If an existing rule conflicts, or was loaded from a saved ruleset, also
-/// deletes the rules of containers and networks that are gone.
+/// Installs the firewall rules for `intents`.
+///
+/// In two cases, it also deletes the rules of containers and networks that are gone:
+///
+/// - An existing rule conflicts with the new rules.
+/// - Existing rules may have been restored from a saved ruleset (`nft -f`), which can have rules of deleted containers.
 pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
     if intents.is_empty() {
         return Ok(());
     }
-    // Try without `may_wait` first, so that an occupied host port causes a conflict, and stale rules get deleted. With
-    // `may_wait`, this container would queue for the port until the DEL of the container that occupies it. If that
-    // container is already gone, the DEL never comes.
+    // `may_wait` lets this container queue for a host port that another container occupies, and take the port over at
+    // that container's DEL. But if the other container is already gone, its DEL never comes. So try without `may_wait`
+    // first: an occupied port then causes a conflict, which makes the code below delete stale rules.
     let mut without_waiting = intents.to_vec();
     for intent in &mut without_waiting {
         if let Intent::Publish(publication) = intent {
@@ -86,8 +93,10 @@ pub(crate) fn refuse_conflicts(kernel: &mut dyn Kernel, owner: &Owner, intents: 
     lasting.map_or(Ok(()), |conflict| Err(conflict.error.into()))
 }
 
-/// Installs the rules under the host lock. Without the lock, this call could skip a shared rule because it exists, just
-/// before the DEL of the network's last endpoint deletes that rule.
+/// Installs the rules while holding the host-wide lock.
+///
+/// The lock prevents a race over the rules that a network's endpoints share. This call could find that such a rule
+/// exists, and skip it. A concurrent DEL of the network's last endpoint could then delete the rule.
 fn install_under_lock(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
     let mode = if kernel.firewall().needs_exclusive_lock(intents) { LockMode::Exclusive } else { LockMode::Shared };
     HostLock::take(kernel, mode)?.kernel().firewall().install(owner, intents)
@@ -105,8 +114,8 @@ pub(crate) fn check(kernel: &mut dyn Kernel, owner: &Owner, intents: &[Intent]) 
 
 /// Installs an endpoint's firewall rules again if any is missing, different or outdated.
 pub(crate) fn repair(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
-    // COMPAT(0.1.0-beta): that release and 0.1.0-alpha created fewer rules. `check` does not report the missing rules
-    // in their networks, so detect such a network here, and install the complete rules.
+    // COMPAT(0.1.0-beta): that release and 0.1.0-alpha created fewer rules. If one of them has set up the network,
+    // `check` does not report the rules that are missing. So detect that case separately, and install all rules.
     let is_outdated = !intents.is_empty() && kernel.firewall().has_outdated_rules(&owner.network)?;
     if is_outdated || is_different(check(kernel, owner, intents))? { install(kernel, owner, intents) } else { Ok(()) }
 }

@@ -1,4 +1,5 @@
-//! Links of the host that the administrator has created, and that a network only uses.
+//! Checks *unmanaged* links: host links, such as a bridge or a VRF, that a network uses but cnm does not create. The
+//! administrator must have created them.
 
 use cni::Error;
 use model::Netns;

@@ -5,8 +5,8 @@ use ipnet::IpNet;
 
 use crate::Backend;
 
-/// The configuration key for [`Forwarding::accepts_published`]. The plugin `firewall` and the host's firewall settings
-/// use the same key.
+/// The configuration key for [`Forwarding::accepts_published`]. The key has this name both in the configuration of the
+/// plugin `firewall` and in the host-wide file `/etc/cni/cnm-firewall.json`.
 pub const ACCEPT_PUBLISHED_PORTS: &str = "acceptPublishedPorts";
 
 /// The settings for the rules of the plugin `firewall`. These rules let a container's packets pass a host firewall that
@@ -19,13 +19,13 @@ pub struct Forwarding {
     pub device: Option<String>,
     /// Whether the accept rules cover the network's whole subnets, instead of only this container's addresses.
     ///
-    /// This is possible only if the main plugin, such as `bridge`, is cnm's. That plugin deletes the shared rules when
-    /// the last container leaves.
+    /// All containers of the network then share these rules. This is possible only if one of cnm's own plugins, such as
+    /// its `bridge`, has attached the container, because that plugin deletes the rules when the last container leaves.
     pub shared: bool,
     /// Which packets from other bridges of the host are accepted.
     pub ingress: Ingress,
     /// Whether the network's published ports are accepted even if another firewall drops forwarded packets by default.
-    /// `None` leaves the choice to the host's firewall settings.
+    /// With `None`, the host-wide setting in `/etc/cni/cnm-firewall.json` applies, or its default.
     pub accepts_published: Option<bool>,
     /// The firewall backend in which the rules are created.
     pub forwarding_backend: ForwardingBackend,
@@ -40,7 +40,7 @@ pub struct Forwarding {
 pub enum Ingress {
     /// Accepts packets from all bridges.
     Open,
-    /// Drops packets from other bridges whose networks also have an ingress policy.
+    /// Drops packets from other bridges whose own `ingressPolicy` is `same-bridge` or `isolated`.
     SameBridge,
     /// Like [`Ingress::SameBridge`], and also drops packets from other endpoints on the same bridge.
     Isolated,
@@ -58,12 +58,12 @@ impl Ingress {
     }
 }
 
-/// Which firewall accepts the forwarded packets of [`Forwarding`].
+/// How the plugin `firewall` writes the rules that accept a container's forwarded packets (its key `backend`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ForwardingBackend {
     /// cnm chooses nftables or iptables, depending on the host.
     Auto,
-    /// nf_tables, by netlink. It also adds accept rules to chains that iptables has created.
+    /// Writes nf_tables rules over netlink. Accept rules also go into the nf_tables chains that iptables has created.
     Nftables,
     /// iptables and ip6tables, with the chains of the reference plugin.
     Iptables,

@@ -1,8 +1,8 @@
-//! Modes of ipvlan links.
+//! The modes and flags of ipvlan links, with their numbers in the kernel and their names in configurations.
 
 use std::str::FromStr;
 
-/// `IFLA_IPVLAN_MODE`, with the numbers `IPVLAN_MODE_*`.
+/// The mode of an ipvlan link (`IFLA_IPVLAN_MODE`). The discriminants are the kernel's `IPVLAN_MODE_*` values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IpvlanMode {
     /// Switches by MAC address: ARP and broadcasts reach every ipvlan on the parent.
@@ -22,7 +22,7 @@ impl IpvlanMode {
         self as u16
     }
 
-    /// Returns the mode for `IPVLAN_MODE_*`.
+    /// Converts one of the kernel's `IPVLAN_MODE_*` values to a mode.
     #[must_use]
     pub fn of_number(number: u16) -> Option<Self> {
         Self::ALL.into_iter().find(|mode| mode.number() == number)
@@ -67,7 +67,7 @@ impl IpvlanFlag {
         self as u16
     }
 
-    /// Returns the flag for `IPVLAN_F_*`.
+    /// Converts one of the kernel's `IPVLAN_F_*` values to a flag; 0 becomes `Bridge`.
     #[must_use]
     pub fn of_number(number: u16) -> Option<Self> {
         Self::ALL.into_iter().find(|flag| flag.number() == number)

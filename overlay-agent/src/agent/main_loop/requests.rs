@@ -1,7 +1,10 @@
 //! Answers the requests that the plugin `vxlan-overlay` and the command `cnm` send to the agent's Unix socket.
 //!
-//! A claim is a host's reservation of host subnets: the ranges of an overlay's subnet from which only that host assigns
-//! addresses.
+//! A *host subnet* is a range of an overlay's subnet from which only one host assigns addresses. A host reserves such a
+//! range by announcing a *claim* to the cluster.
+//!
+//! In an overlay with `ingress`, every host publishes the containers' ports and load-balances the connections (the
+//! *routing mesh*). *Draining* a container stops the mesh from sending new connections to it.
 
 use std::time::Duration;
 
@@ -17,12 +20,14 @@ use crate::cluster::Admission;
 use crate::probe::{examine, ping};
 use crate::problem::Problem;
 
-/// How long the other hosts get to learn that this host leaves. Gossip repeats a lost message twice in this time.
+/// How long the agent delays its response to a request to leave the cluster, so that the other hosts learn of the
+/// departure first. In this time, gossip repeats a lost message twice.
 const LEAVE_TIME: Duration = Duration::from_millis(1500);
-/// How long nearby hosts need to stop sending connections to a drained container, and to finish the TCP handshakes that
-/// have begun.
+/// How long the agent delays its response to `cnm drain` if all hosts are nearby. In this time, the hosts stop sending
+/// new connections to the container, and TCP handshakes that have already begun can finish.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
-/// The longest delay of the response to `cnm drain`, which gives up after five seconds.
+/// The longest time for which the agent delays its response to `cnm drain`. That command times out after five
+/// seconds, so the delay must be shorter.
 const MAX_DRAIN_TIME: Duration = Duration::from_secs(4);
 
 impl Agent<'_> {
@@ -57,8 +62,8 @@ impl Agent<'_> {
                 self.cluster.define_network(network.clone());
                 if let Some(request) = self.last_status_request.take_if(|request| request.vni == network.vni) {
                     self.cluster.claim_in_advance(&request);
-                    // Save the reserved host subnets at once. `cnm network rm` releases them by deleting their state
-                    // file, which only works if the file already exists.
+                    // Write the state file for the reserved host subnets at once. `cnm network rm` releases the subnets
+                    // by deleting that file, so it could not release them before the file exists.
                     self.state.save_claims(&self.cluster);
                     self.state.save_admission(&request, self.cluster.host_subnets(request.vni).as_ref());
                 }
@@ -87,12 +92,14 @@ impl Agent<'_> {
         pending.respond(response);
     }
 
-    /// Returns an overlay's settings, and whether `cnm network create` on this host must use them (`binding`).
+    /// Returns the cluster's settings for the overlay `name`. In the response, `binding` is true if
+    /// `cnm network create` on this host must use these settings, and may not replace them.
     fn describe_network(&self, name: &str) -> Response {
         Response::Network { network: self.cluster.find_network(name), binding: self.cluster.is_binding(name) }
     }
 
-    /// Probes the other hosts for a status request, in another task so that the main loop is not blocked.
+    /// Starts to probe the other hosts, in order to answer a status request. The probes run in a separate task, so that
+    /// they do not block the main loop. When they have finished, [`Self::report`] sends the response.
     fn examine(&mut self, pending: PendingRequest) {
         let mut plan = examine::Plan::new(self.cluster.members());
         if matches!(pending.request, Request::Examine {}) {
@@ -135,9 +142,10 @@ impl Agent<'_> {
 
         let admission = self.cluster.admit(request, arrived_at.elapsed()).await;
         if let Admission::Accepted(host_subnets) = &admission {
-            // Keep a STATUS request for `Request::Define`, which `network create` sends next. The agent uses the kept
-            // request to claim host subnets in advance, so that the first ADD need not wait. This does not apply to
-            // host subnets that the configuration sets (`fixed_subnets`).
+            // `cnm network create` first calls the plugin's STATUS, which causes a request with `claim` set to false.
+            // Next, the command sends `Request::Define`. Keep the STATUS request until then: at `Define`, the agent
+            // uses it to claim host subnets, so that the first ADD need not wait for the claim. Host subnets that the
+            // configuration sets (`fixed_subnets`) are not claimed in advance.
             let can_claim_later = !request.claim && request.fixed_subnets().is_empty();
             self.last_status_request = if can_claim_later { Some(request.clone()) } else { None };
 
@@ -146,9 +154,11 @@ impl Agent<'_> {
         admission
     }
 
-    /// Claims host subnets for containers that were connected before the agent's first start, when ADD had no agent to
-    /// ask. Only networks with `ingress` are handled, because their routing mesh needs the claim. Returns whether any
-    /// network needed a claim.
+    /// Reserves (*claims*) this host's address ranges in networks whose containers were connected before the agent's
+    /// first start. ADD normally asks the agent for the claim, but could not do so for these containers.
+    ///
+    /// Only networks with `ingress` are handled, because their routing mesh does not work without the claim. Returns
+    /// whether any network needed a claim.
     pub(super) fn claim_existing_ingress_networks(&mut self) -> bool {
         // Wait until the agent has read this host's containers from the kernel.
         if !self.cluster.is_published() {
@@ -170,7 +180,8 @@ impl Agent<'_> {
         self.state.save_claims(&self.cluster);
         self.state.save_admission(request, host_subnets);
 
-        // Subscribe to port changes now, because `portmap` publishes the container's ports next.
+        // The routing mesh must learn of the container's published ports, which `portmap` is about to add. So subscribe
+        // to changes of this host's published ports now.
         if request.ingress
             && let Err(error) = self.dataplane.ingress.watch()
         {

@@ -1,16 +1,19 @@
-//! Builds a sample of the IPAM result (the *lease*) that ADD would get. STATUS needs the sample, because CNI has no
-//! command that returns addresses without reserving them.
+//! Builds a sample of the IPAM result (the *lease*) that ADD would get, from the configuration alone. STATUS uses the
+//! sample in place of a real result, because CNI has no command that returns addresses without reserving them.
 
 use cni::json::{Json, Node};
 use cni::{AddResult, Ip, Request};
 use model::interface::first_address;
 use model::plugin_kind::PluginKind;
 
-/// Returns an IPAM result with each configured subnet of `host-local` and its gateway. The result is empty for other
-/// IPAM plugins.
+/// Returns a made-up IPAM result for STATUS. For each subnet in the configuration of `host-local`, the result has one
+/// entry, with the subnet's gateway. For other IPAM plugins, the result is empty.
 ///
-/// The subnet's network address stands for the container's address. Invalid ranges are skipped: the IPAM plugin reports
-/// them. `ipam_conf` is set if the driver passes its own `ipam` object to the IPAM plugin instead of the request's.
+/// Each entry has the subnet's network address in place of a container's address. Invalid ranges are skipped, because
+/// the IPAM plugin reports them.
+///
+/// Some drivers pass a modified `ipam` object to the IPAM plugin. `ipam_conf` is that object. If it is `None`, the
+/// `ipam` object of `request` is used.
 pub(super) fn sample_lease(request: Option<&Request>, ipam_conf: Option<&Json>) -> AddResult {
     let mut lease = AddResult::default();
     let Some(ipam) = ipam_conf.map(Node::root).or_else(|| request?.ipam().ok()?) else { return lease };
