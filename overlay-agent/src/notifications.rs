@@ -1,4 +1,4 @@
-//! Receives notifications of the kernel by netlink.
+//! Receives the kernel's netlink notifications, discards the irrelevant ones, and returns the rest in batches.
 
 use std::io;
 use std::mem::take;
@@ -59,7 +59,8 @@ impl Notifications {
         Self { socket: Box::new(socket), is_relevant, is_urgent: |_| false, received: Received::default() }
     }
 
-    /// Makes [`Notifications::changed`] return at once after a datagram for which `is_urgent` is true.
+    /// Sets the test for urgent datagrams. [`Notifications::changed`] normally waits a millisecond for further
+    /// notifications. It skips that wait if `is_urgent` returns `true` for a received datagram.
     pub(crate) fn with_urgent(self, is_urgent: fn(&[u8]) -> bool) -> Self {
         Self { is_urgent, ..self }
     }
@@ -78,14 +79,15 @@ impl Notifications {
                 () = sleep_until(deadline) => break,
                 // After an error, return what has arrived. If the error lasts, the next call reports it.
                 received = self.receive() => if received.is_err() { break },
-                // This branch is polled last, so an urgent batch still includes the datagrams that are already queued.
+                // Stop waiting if an urgent datagram has arrived. This branch is polled last, so the datagrams that are
+                // already queued in the socket are still read first.
                 () = std::future::ready(()), if is_urgent => break,
             }
         }
         Ok(self.take())
     }
 
-    /// Returns the notifications that are being collected, without waiting for more.
+    /// Returns the notifications that have been read from the socket but not returned yet. Does not wait for more.
     pub(crate) fn take(&mut self) -> Received {
         take(&mut self.received)
     }

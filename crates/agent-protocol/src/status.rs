@@ -1,4 +1,4 @@
-//! The state of the cluster, as `cnm overlay` and the metrics show it.
+//! The status of the cluster, which this host's `overlay-agent` reports for `cnm overlay` and for the metrics.
 //!
 //! A host subnet is the range of an overlay's subnet from which one host assigns addresses.
 
@@ -53,8 +53,10 @@ pub struct Host {
     pub name: String,
     /// The UDP address of the host's agent.
     pub address: SocketAddr,
-    /// Whether a heartbeat of the host's agent has arrived in the last five seconds. A host that is neither `alive` nor
-    /// `down` still answers pings: probably only its agent has stopped, so its containers stay connected.
+    /// Whether a heartbeat of the host's agent has arrived in the last five seconds.
+    ///
+    /// If `alive` and `down` are both false, the host sends no heartbeats but still answers pings. Probably only its
+    /// agent has stopped, so its containers stay connected.
     pub alive: bool,
     /// Whether the host is down: no heartbeats arrive, and the host either answers no pings or has no valid cluster
     /// key.
@@ -77,7 +79,7 @@ pub struct Host {
     // COMPAT(0.1.0-beta): that version omits the field.
     #[serde(default)]
     pub encryption: Option<Encryption>,
-    /// The host's tunnel address in each network.
+    /// The address at which the host receives VXLAN packets (its VTEP), for each network.
     #[serde(default)]
     pub tunnel_addresses: BTreeMap<Vni, IpAddr>,
     /// The networks in which the host had no container when its last heartbeat arrived.
@@ -95,11 +97,12 @@ pub struct Host {
     pub ports: Vec<TestedPort>,
 }
 
-/// The result of sending UDP packets to a VXLAN port of another host, and back to the same port of this host.
+/// The result of testing whether UDP packets pass in both directions between the VXLAN ports of this host and another
+/// host.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TestedPort {
-    /// The tunnel address of the other host, and the port.
+    /// The address and the UDP port at which the other host receives VXLAN packets.
     pub address: SocketAddr,
     /// Whether packets arrive in both directions.
     pub open: bool,

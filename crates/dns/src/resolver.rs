@@ -1,4 +1,7 @@
-//! Starts `cnm-resolver`, and notifies it of changed files.
+//! Starts `cnm-resolver`, the DNS server for containers, and notifies it when its input files have changed.
+//!
+//! Plugins write these files to `/run/cnm-dns`. They list the containers' names, and the network namespaces (sandboxes)
+//! in which the resolver must open DNS sockets. The notifications are requests on the resolver's control socket.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,15 +28,18 @@ pub(crate) fn find_program() -> Result<PathBuf, KernelError> {
     })
 }
 
-/// Makes the resolver reread its files if they have changed, in case a plugin was killed before it could report a
-/// change. Returns whether the resolver is running.
+/// Makes the resolver reread the files in `/run/cnm-dns` if they have changed. Returns whether the resolver is running.
+///
+/// A plugin normally notifies the resolver after changing a file, but it may have been killed before it could do so.
 pub(crate) fn catch_up(directory: &Directory) -> Result<bool, KernelError> {
-    // The resolver of cnm 0.1.0 does not know `catch-up`. `update_outdated` falls back to the request `update`.
+    // COMPAT(0.1.0): that version's resolver rejects the request `catch-up`, so `update_outdated` sends it `update`.
     Ok(ask_unless_outdated(directory, "catch-up")?.is_some() || upgrade::update_outdated(directory)?)
 }
 
-/// Makes the resolver open its DNS sockets in the sandbox of the attachment whose hash is `tag`. Starts the resolver
-/// first if none is running, or if the running resolver is from 0.1.0.
+/// Makes the resolver open its DNS sockets in a container's network namespace. `tag` identifies the container's
+/// attachment: it consists of hashes of the network name, the container id and the interface name.
+///
+/// Starts the resolver first if none is running, or if the running resolver is from cnm 0.1.0.
 pub(crate) fn update(directory: &Directory, tag: &str) -> Result<(), KernelError> {
     let request = format!("add {tag}");
     let mut response = ask_unless_outdated(directory, &request)?;

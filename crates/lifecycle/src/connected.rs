@@ -9,8 +9,11 @@ use std::collections::HashSet;
 use cni::{Code, Error};
 use model::{Kernel, Link, LinkKind, Owner, SearchResult, network_group};
 
-/// Returns the endpoints whose interface is in an existing network namespace, for one network or (`None`) for all. An
-/// endpoint is recognised by its link's alias, which ADD has set by the time it assigns the addresses.
+/// Returns the container interfaces (endpoints) that are connected to `network`, or to any network if it is `None`.
+/// Omits an endpoint whose network namespace has been deleted.
+///
+/// Endpoints are recognised by the aliases of their links. ADD sets the alias no later than the addresses, so every
+/// endpoint that has an address is found.
 pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Result<Vec<Owner>, Error> {
     // ADD puts each endpoint's link into a link group whose number is derived from the network's name.
     let group = network.map(network_group);
@@ -21,11 +24,12 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
     let mut in_sandboxes = Vec::new();
     // The closure always returns `false`, so that the search visits every link.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
-        // A namespace that has links still exists. A host-side veth is no such proof: the kernel keeps listing the veth
-        // while the peer's namespace is being deleted.
+        // Record which namespaces still exist: those in which the search finds a link. The host's veths cannot show
+        // that, because the kernel keeps listing a veth while its peer's namespace is being deleted.
         existing_netns_ids.insert(other.netns_id);
-        // Skip links that cnm creates only on a host: host-side veths and `bandwidth`'s ifb devices. A namespace with
-        // such links is not a sandbox but a nested host, such as a cluster node that runs in a container.
+        // Collect the containers' interfaces. The namespace may also be a nested host, such as a cluster node that runs
+        // in a container. So exclude the links that cnm creates on a host: host-side veths, and the ifb devices of the
+        // plugin `bandwidth`.
         if is_selected(&other.link)
             && other.link.kind != LinkKind::Ifb
             && Owner::of_alias(&other.link.alias).is_some_and(|owner| owner.host_link() != other.link.name)

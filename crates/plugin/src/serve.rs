@@ -81,7 +81,7 @@ fn print_information(plugin: &dyn Plugin, argument: &OsString) -> ExitCode {
     }
 }
 
-/// Reads an environment variable. Bytes that are not UTF-8 become U+FFFD, which is not allowed in any value.
+/// Reads an environment variable. Bytes that are not valid UTF-8 are replaced with U+FFFD.
 fn variable(name: &str) -> Option<String> {
     std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
 }

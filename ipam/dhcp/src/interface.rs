@@ -1,5 +1,8 @@
-//! The container's interface: opens its DHCP client, and changes its address and routes when the lease changes. A
-//! *binding* is a leased address with its DHCP options.
+//! Opens a DHCP client on a container's interface, and changes the interface's address and routes when the lease
+//! changes.
+//!
+//! A *binding* is a leased address with its DHCP options. When a lease changes, `from` is the old binding, and `to` is
+//! the new one.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -25,8 +28,10 @@ pub(crate) struct Interface {
 }
 
 impl Interface {
-    /// Opens a container's interface. With `known`, from an earlier [`Interface::identity`], finds it by index, because
-    /// it may have been renamed. Otherwise finds it by `ifname`.
+    /// Opens a container's interface.
+    ///
+    /// `known` is the result of [`Interface::identity`] if the interface was opened before. The interface is then found
+    /// by its index, because it may have been renamed since. Without `known`, it is found by `ifname`.
     pub(crate) fn open(netns: &File, ifname: &str, known: Option<LinkIdentity>) -> Result<Self, Error> {
         let path = format!("/proc/thread-self/fd/{}", netns.as_raw_fd());
         let sandbox = Sandbox::open(&path).map_err(|error| Error::new(Code::InvalidNetns, error.to_string()))?;
@@ -43,8 +48,8 @@ impl Interface {
                  restart the container",
             )
         })?;
-        // Keep the saved MAC address for a renamed interface: KubeVirt renames it, and moves its MAC address to the
-        // virtual machine.
+        // KubeVirt renames the interface, and moves its MAC address to the virtual machine. The DHCP server knows the
+        // client by that original MAC address, so keep using it if the interface was renamed.
         let mac = match known {
             Some(known) if link.name != ifname => known.mac,
             _ => link.mac.unwrap_or(Mac([0; 6])),
@@ -83,8 +88,10 @@ impl Interface {
         self.apply(Change::DeleteAddress(self.name(), Address::with_dad(binding.net())), &[EADDRNOTAVAIL])
     }
 
-    /// Replaces the `former` address and routes with the address and routes of the binding `to`. Safe to repeat after a
-    /// failure. `priority` is the configured route metric.
+    /// Replaces the interface's address and routes after its lease has changed. Safe to repeat after a failure.
+    ///
+    /// `former` has the old address and routes, `to` has the new address and DHCP options, and `priority` is the
+    /// configured route metric.
     pub(crate) fn configure(&mut self, former: &FormerConfig, to: &Binding, priority: u32) -> Result<(), Error> {
         // `routes` is `None` if the old address was not on the interface, for example because KubeVirt has moved the
         // address to a virtual machine. Leave such an interface unchanged.
@@ -132,9 +139,9 @@ impl Interface {
         }
 
         // Delete two kinds of unwanted routes:
-        // - Routes that the interface had before the lease changed.
-        // - The subnet route that the kernel has added to the main table with the new address, if the plugin `sbr`
-        //   (source-based routing) had moved the old subnet route to another table.
+        // - `is_replaced`: routes that the interface had before the lease changed.
+        // - `is_moved`: the subnet route in the main table, if that route belongs in another table. The plugin `sbr`
+        //   (source-based routing) moves it there, but the kernel adds it to the main table again with a new address.
         let has_subnet_route = wanted.iter().any(|route| is_subnet_route(route, transition.to));
         for route in existing.into_iter().filter(|route| !wanted.iter().any(|other| is_same_route(route, other))) {
             let is_moved =

@@ -4,6 +4,9 @@
 //! broadcasts the request to all servers. If the lease expires or the server sends DHCPNAK, the daemon removes the
 //! address from the interface, and sends DHCPDISCOVER until a server replies. Then it applies the new lease to the
 //! interface and to the container's DNS names.
+//!
+//! The work has two steps, each with its own schedule and back-off. The *request* step contacts a server. The *apply*
+//! step updates the interface, the DNS names and the lease file, from which a restarted daemon reads the lease.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -45,10 +48,11 @@ pub(crate) struct Renewal {
 impl Renewal {
     pub(crate) fn new(lease: Lease, netns: Option<File>) -> Self {
         let request_at = if lease.state == State::Bound { lease.renews_at() } else { now() };
-        // Schedule `apply`, which updates the interface and the lease file, in these cases:
-        // - The lease has ended, or is unconfirmed: its file was lost, and no server has replied since.
-        // - `former` still holds the interface's old address and routes, so a change is unfinished.
-        // - `link`, the interface's index and MAC address, is missing, as in old lease files. `apply` fills it in.
+        // Update the interface and the lease file at once (`apply`) in any of these cases:
+        // - The lease has ended.
+        // - The lease is unconfirmed: its file was lost, and no server has replied since.
+        // - A change of the interface is unfinished: `former` still holds the old address and routes.
+        // - COMPAT(0.1.0): the lease file lacks `link`, the interface's index and MAC address. `apply` adds it.
         let is_applied = lease.state == State::Bound && lease.former.is_none() && lease.link.is_some();
         let apply_at = if is_applied { None } else { Some(now()) };
         Self {
@@ -166,8 +170,8 @@ impl Renewal {
             Reply::TimedOut => {
                 let reason =
                     format!("no server has renewed the lease of {address}, which ends in {} s", expires_at - now());
-                // Call `fail` only to record and log the failure, not for its back-off. RFC 2131 says when to retry a
-                // renewal: after half of the time until `deadline`.
+                // Record and log the failure, but ignore the retry time that `fail` returns. RFC 2131 has its own rule
+                // for renewals: wait for half of the time that remains until `deadline`.
                 self.request_backoff.fail(&self.subject(), reason, 0);
                 let pause = ((deadline - now()) / 2).max(MIN_RENEWAL_PAUSE);
                 self.request_at = (now() + pause).min(deadline);
@@ -183,7 +187,8 @@ impl Renewal {
         self.accept(ack.map_err(|error| explain(&error, &self.lease.attachment.ifname, timeouts))?, settings)
     }
 
-    /// Marks the lease as ended. DHCPDISCOVER follows a second later, after the address was removed from the interface.
+    /// Marks the lease as ended, and schedules a DHCPDISCOVER in one second. In the meantime, `apply` removes the
+    /// address from the interface.
     fn mark_ended(&mut self, how: &str) {
         log::warn(format!("{}: the lease of {} {how}; asking again", self.subject(), self.lease.binding.address));
         self.lease.state = State::Ended;

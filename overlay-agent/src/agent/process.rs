@@ -1,4 +1,7 @@
-//! The state that lasts as long as the process, also when the main loop restarts with a new address.
+//! The state that the agent keeps for the whole life of its process.
+//!
+//! When the host's IP address changes, the agent restarts its main loop. The state in this module survives that
+//! restart.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -28,13 +31,15 @@ pub(super) struct Process {
     pub(super) config: Config,
     pub(super) signals: Signals,
     pub(super) server: Server,
-    /// The requests that wait for other hosts, each with its time of arrival.
+    /// The `Admit` requests whose response must wait for gossip from other hosts, each with its time of arrival. The
+    /// overlay plugin sends such a request before it connects a container.
     pub(super) waiting_requests: Vec<(PendingRequest, Instant)>,
-    /// The plugin's latest `Admit` request for each network with the option `ingress`.
+    /// The overlay plugin's latest `Admit` request for each network with the option `ingress` (the routing mesh).
     ///
-    /// Ingress works only if this host has claimed its containers' address range. If ADD ran before the agent's first
-    /// start, the claim is missing. The agent makes the claim once it has read the containers from the kernel. It needs
-    /// these requests then, because the kernel does not show which networks have `ingress`.
+    /// The routing mesh works only if this host has reserved (claimed) its containers' address range in the cluster.
+    /// That claim is missing if the containers were connected before the agent's first start. The agent then makes the
+    /// claim after it has read the containers from the kernel. It needs these requests for that, because the kernel
+    /// does not show which networks have `ingress`.
     pub(super) ingress_requests: BTreeMap<Vni, AdmitRequest>,
     /// The status requests whose pings and port tests are still running.
     pub(super) examinations: JoinSet<(PendingRequest, examine::Results)>,

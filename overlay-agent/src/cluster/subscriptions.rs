@@ -1,9 +1,15 @@
-//! The networks whose endpoints this host receives and advertises.
+//! Exchanges the endpoints of each overlay network with the network's other hosts.
 //!
 //! An endpoint is the MAC and IP addresses of a container or gateway. Each network has its own gossip instance (a
-//! replicated key-value store), so only the network's hosts receive its endpoints. At first, a host only receives
-//! endpoints, so that the ADD of its first container can avoid the used addresses. The host has "joined" once the other
-//! hosts' endpoints have arrived, and may then advertise its own.
+//! replicated key-value store), so only the network's hosts receive its endpoints. This host is *subscribed* to a
+//! network while it runs that instance.
+//!
+//! Before ADD connects a container, the plugin asks the agent to *admit* the ADD. For this host's first container in a
+//! network, the agent subscribes at that point, so that the ADD can avoid the addresses that other hosts use. At first,
+//! this host only receives endpoints. It has *joined* the network once the other hosts' endpoints have arrived, and may
+//! then advertise its own.
+//!
+//! The received endpoints are stored by host in `Members::replicas`, and merged by network in the `View`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -25,12 +31,15 @@ use super::subnets::usage::{ClusterAddresses, Usage};
 use super::view::View;
 use crate::networks::{LocalNetwork, LocalNetworks, Vni};
 
-/// How long this host waits for the endpoint records that other hosts store, before it advertises its own endpoints.
+/// The longest time that this host waits to receive a network's endpoints before it advertises its own.
 ///
-/// [`number_endpoints`] needs the sequence numbers in these records. A container that has moved here must get a higher
-/// number than on its old host. The other containers must keep their numbers across a restart of the agent.
+/// Each advertised endpoint has a sequence number. If two endpoints have the same address, the one with the higher
+/// number gets the packets. [`number_endpoints`] chooses this host's numbers from the received ones: a container that
+/// has moved here needs a higher number than on its old host, and the other containers must keep their numbers across a
+/// restart of the agent.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a host that joins a network may take to send its endpoints, before the other hosts ask for them.
+/// How long this host waits for the endpoints of a host that is new in a network, before it requests them. The new host
+/// normally sends them unasked.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long this host stays subscribed to a network while it waits for its first container.
 const FIRST_CONTAINER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,8 +59,8 @@ pub(super) enum ReadScope {
 
 pub(super) struct Subscriptions {
     pub(super) networks: BTreeMap<Vni, Subscription>,
-    /// Whether `publish` has been called with this host's networks. A starting agent waits up to [`JOIN_TIMEOUT`] for
-    /// this flag before it advertises this host.
+    /// Whether this host's networks have been read from the kernel and passed to [`Subscriptions::publish`]. After its
+    /// start, the agent waits for that, at most for [`JOIN_TIMEOUT`], before it advertises this host to the cluster.
     pub(super) is_published: bool,
     /// Notified when another host has changed its endpoints.
     wake: Arc<Notify>,
@@ -61,13 +70,15 @@ pub(super) struct Subscriptions {
 pub(super) struct Subscription {
     pub(super) gossip: Instance,
     pub(super) local: LocalNetwork,
-    /// Whether this host only receives endpoints, because its first container is about to be connected.
+    /// Whether the network does not exist on this host yet, so that there are no endpoints to advertise. The agent
+    /// subscribes that early because the ADD of the first container must know which addresses other hosts use.
     pub(super) is_receive_only: bool,
     /// Whether the other hosts' endpoints have arrived. This host advertises its own endpoints only after that.
     pub(super) has_joined: bool,
     /// The last time at which this host had the endpoints of all live hosts.
     last_complete: Instant,
-    /// The times at which the agent admitted the ADDs whose containers are not in `local` yet, the earliest first.
+    /// The start times of the ADDs in progress, the earliest first. An ADD is in progress from the agent's approval
+    /// until its container appears in `local`, at most for [`CONNECT_TIMEOUT`].
     admitted: VecDeque<Instant>,
 }
 
@@ -103,7 +114,8 @@ impl Subscriptions {
         Ok(())
     }
 
-    /// Unsubscribes from each network that `keeps` rejects, unless the network's first container is being connected.
+    /// Unsubscribes from each network for which `keeps` returns `false`. A network that still waits for its first
+    /// container on this host is kept for up to [`FIRST_CONTAINER_TIMEOUT`].
     pub(super) fn retain(&mut self, members: &mut Members, keeps: impl Fn(Vni, &Subscription) -> bool) {
         self.networks.retain(|vni, network| {
             let stays =
@@ -115,7 +127,9 @@ impl Subscriptions {
         });
     }
 
-    /// Stores this host's networks and endpoints for advertising. Returns whether an endpoint has a new address.
+    /// Stores this host's current networks and endpoints, which [`Subscriptions::write`] later sends to the other
+    /// hosts. Subscribes to new networks, and unsubscribes from removed ones. Returns whether an endpoint has gained an
+    /// address.
     pub(super) async fn publish(&mut self, networks: &LocalNetworks, members: &mut Members) -> anyhow::Result<bool> {
         self.retain(members, |vni, _| networks.contains_key(&vni));
 
@@ -184,7 +198,8 @@ impl Subscriptions {
                     Some(host) if *address != members.this.address => {
                         view.apply_remote(vni, host, changed, &network.local)
                     }
-                    // These endpoints are not remote: this host's previous agent process has advertised them.
+                    // The previous agent process on this host has advertised these endpoints, so they must not be
+                    // applied as remote endpoints. Have the view rebuilt instead.
                     _ => view.is_outdated = true,
                 }
             }
@@ -223,7 +238,8 @@ impl Subscriptions {
         members.this.endpoints.retain(|vni, _| self.networks.contains_key(vni));
 
         for (vni, network) in self.local().filter(|(_, network)| network.has_joined) {
-            // Keep the sequence numbers that this process or the host's previous agent process has advertised.
+            // Each endpoint gets a sequence number, which decides between endpoints with the same address. An endpoint
+            // keeps the number that this process, or the previous agent process on this host, has advertised for it.
             let processes = [&members.this].into_iter().chain(members.replicas.get(members.this.address));
             let previous: Vec<&Endpoints> = processes.filter_map(|host| host.endpoints.get(vni)).collect();
             let remote: Vec<&Endpoints> = members.others().filter_map(|host| host.endpoints.get(vni)).collect();
@@ -241,11 +257,11 @@ impl Subscriptions {
 }
 
 impl Subscription {
-    /// Requests the endpoints from some of the `missing` hosts. Sets `has_joined`, which lets this host advertise its
-    /// own endpoints, when no host is missing or after [`JOIN_TIMEOUT`].
+    /// Asks other hosts for the network's endpoints, and decides whether this host may advertise its own
+    /// (`has_joined`).
     ///
-    /// Just after the agent's start, `missing` may be empty only because no host is known yet. If a first container's
-    /// ADD is waiting (`is_receive_only`), this host joins anyway. Otherwise it waits until it knows the hosts.
+    /// `missing` lists the hosts whose endpoints have not arrived yet. A few of them are asked. This host may advertise
+    /// its endpoints once that list is empty, or at the latest after [`JOIN_TIMEOUT`].
     fn ask_for_endpoints(&mut self, missing: &[SocketAddr], members: &Members) {
         let knows_hosts = members.replicas.has_all_states || members.gossip.age() >= JOIN_TIMEOUT;
         if missing.is_empty() {
@@ -254,6 +270,8 @@ impl Subscription {
         if !self.has_joined || self.last_complete.elapsed() >= WRITE_TIMEOUT {
             missing.sample(&mut rand::rng(), MAX_ASKED_HOSTS).for_each(|address| self.gossip.gossip(*address));
         }
+        // Just after the agent's start, `missing` may be empty only because no other host is known yet. So wait until
+        // the hosts are known, unless that would delay the ADD of the network's first container (`is_receive_only`).
         let has_all = missing.is_empty() && (knows_hosts || self.is_receive_only);
         self.has_joined |= has_all || self.gossip.age() >= JOIN_TIMEOUT;
     }

@@ -1,4 +1,7 @@
 //! Watches nftables for the changes that the plugin `portmap` makes when it publishes or removes a container's ports.
+//!
+//! `portmap` needs several nftables transactions for a large port range, such as 10000-20000, which causes a burst of
+//! notifications. This module reports such a burst as one change.
 
 use std::io;
 use std::time::Duration;
@@ -12,8 +15,9 @@ use crate::notifications::{Notifications, subscribe};
 /// If a batch of notifications has at least this many bytes, `portmap` is probably changing a port range, and more
 /// transactions will follow.
 const RANGE_BYTES: usize = 8192;
-/// A change of a port range counts as finished after `RANGE_PAUSE` without notifications, or after `RANGE_TIMEOUT`.
+/// When no notification has arrived for this long, assume that `portmap` has finished changing a large port range.
 const RANGE_PAUSE: Duration = Duration::from_millis(300);
+/// The longest time to wait for `portmap` to finish changing a large port range, if notifications keep arriving.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The subscription to changes of published ports.
@@ -23,7 +27,8 @@ pub(super) struct PortChanges {
     burst: Option<Burst>,
 }
 
-/// The arrival times of the first and of the latest notification about a port range.
+/// A series of notifications that `portmap` causes when it changes a large port range in several transactions. The
+/// fields are the arrival times of the first and the latest notification.
 #[derive(Clone, Copy)]
 struct Burst {
     first: Instant,
@@ -39,8 +44,9 @@ impl PortChanges {
 
     /// Waits until published ports have changed. Cancel safe.
     ///
-    /// `portmap` publishes a large port range in several nftables transactions. This function waits for a pause in such
-    /// a burst, because reporting each transaction would make all hosts rewrite the whole range each time.
+    /// `portmap` publishes a large port range in several nftables transactions. This function returns only once for all
+    /// of them, when the notifications pause. Otherwise every host of the overlay would rewrite its firewall entries
+    /// for the whole range after each transaction.
     pub(super) async fn next(&mut self) -> io::Result<()> {
         if self.burst.is_none() {
             let received = self.notifications.changed().await?;

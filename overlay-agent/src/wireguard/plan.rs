@@ -1,7 +1,11 @@
 //! Plans the WireGuard peer for each other host: its preshared key, its endpoint, and whether a third host must relay.
 //!
-//! In this module, an endpoint is a peer's UDP address, as in wg(8). Seeds are the hosts that agents contact first.
-//! They advertise the public endpoints that they observe for hosts behind NAT, and serve as relays.
+//! In this module, an endpoint is a peer's UDP address, as in wg(8). A host can have several possible endpoints, and
+//! the planner tries them in turn until a handshake succeeds.
+//!
+//! Seeds are the hosts that agents contact first. A seed *observes* the public endpoint of a host behind NAT as the
+//! source address of that host's packets, and advertises it to the cluster. If two hosts behind NAT cannot connect
+//! directly, a seed relays their packets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddr};
@@ -27,7 +31,7 @@ const KEEPALIVE: u16 = 25;
 /// What the planner needs to know about this host.
 pub(super) struct OwnHost<'a> {
     pub(super) id: HostId,
-    /// The address and the UDP port of this host's WireGuard device.
+    /// This host's underlay address, and the UDP port on which its WireGuard device listens.
     pub(super) endpoint: SocketAddr,
     pub(super) is_behind_nat: bool,
     pub(super) keys: &'a PresharedKeys,
@@ -78,12 +82,14 @@ impl Planner {
     ) -> Plan {
         let mut plan = Plan::default();
         let mut wanted_peers: BTreeMap<PublicKey, PeerChange> = BTreeMap::new();
-        // The allowed IPs of each peer. The address of a host that needs a relay is listed under the relay's peer.
+        // The allowed IPs of each peer, by which WireGuard chooses the peer for a packet. If a host can only be reached
+        // through a relay, its address becomes an allowed IP of the relay.
         let mut allowed_ips: BTreeMap<HostId, BTreeSet<Ipv6Addr>> = BTreeMap::new();
         self.attempts.retain(|id, _| hosts.iter().any(|host| host.id == *id));
 
         for host in hosts {
-            // Each host has a list of cluster keys. Both hosts pick the first shared key in the lower-id host's list.
+            // Two hosts can have several cluster keys in common, and must pick the same one. So both take the first
+            // common key in the list of the host that has the lower id.
             let order = if this.id < host.id { KeyOrder::ThisHost } else { KeyOrder::OtherHost };
             // Skip a host that shares no cluster key with this host, for example after a key rotation. Its WireGuard
             // peer is then removed below.
@@ -134,11 +140,12 @@ impl Planner {
         let no_attempts = ConnectionAttempts { endpoints: endpoints.clone(), count: 0, time: None };
         let attempts = self.attempts.entry(host.id).or_insert_with(|| no_attempts.clone());
         let has_changed = attempts.endpoints != endpoints;
-        // Restart the count of connection attempts if the host's possible endpoints have changed, or if the host is
-        // connected. For a connected host behind NAT, set no endpoint: WireGuard learns it from the host's packets.
+        // Restart the count of attempts if the host's possible endpoints have changed, or if the host is connected.
         if has_changed || is_connected(peer) {
             *attempts = no_attempts;
         }
+        // Keep the endpoint of a connected host, unless the host has moved. For a host behind NAT, keep it even then:
+        // WireGuard learns the endpoint from the host's packets.
         if is_connected(peer) && (host.is_behind_nat || !has_changed) {
             return None;
         }
@@ -157,7 +164,8 @@ impl Planner {
 
     /// Returns a relay if this host and `host` are both behind NAT, and no endpoint of `host` has answered.
     ///
-    /// Both hosts must choose the same relay. Of the seeds that observe both, they take the one with the lowest id.
+    /// The candidates are the seeds that advertise a public endpoint for both hosts, and so are connected to both. The
+    /// two hosts must choose the same relay, so they take the candidate with the lowest id.
     fn find_relay(
         &self,
         this: &OwnHost<'_>,
@@ -176,7 +184,8 @@ impl Planner {
     }
 }
 
-/// Whether the connection to a host must stay open: it carries an encrypted network, or gossip through NAT.
+/// Whether the WireGuard connection to a host must stay open. It must if the two hosts share an encrypted network. It
+/// also must if either host is behind NAT, because their agents then gossip through WireGuard.
 const fn needs_connection(this: &OwnHost<'_>, host: &TunnelHost) -> bool {
     host.shares_encrypted_network || host.is_behind_nat || this.is_behind_nat
 }
@@ -195,9 +204,9 @@ fn is_connected(peer: Option<&Peer>) -> bool {
 }
 
 /// Returns the endpoints to try for `host`, in this order:
-/// - Its public address in the setting `seeds`.
-/// - If it is behind NAT, the endpoints that seeds observe.
-/// - Its own address, which works within its LAN.
+/// - If it is a seed behind NAT: its public address, which the agent's setting `seeds` lists.
+/// - If it is behind NAT: the public endpoints from which the seeds receive its packets.
+/// - The endpoint that it advertises itself. Behind NAT, that one is reachable only within its LAN.
 fn candidate_endpoints(this: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHost]) -> Vec<SocketAddr> {
     let public = host.public_address.map(|address| SocketAddr::new(address, host.tunnel.endpoint.port()));
     let mut endpoints = Vec::from_iter(public);

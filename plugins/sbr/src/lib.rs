@@ -1,8 +1,9 @@
 //! The CNI plugin `sbr`, source-based routing: a container with several interfaces sends each packet through the
 //! interface that has the packet's source address.
 //!
-//! `adjust` changes nothing itself: it describes what ADD must set up for `owner`, the container's interface in this
-//! network. `cleanups` lists what DEL and GC remove.
+//! This crate changes nothing in the kernel itself. It parses the configuration, and implements the trait `Chained`:
+//! the method `adjust` describes the routing that ADD must set up, and `cleanups` lists what DEL must remove. The crate
+//! `lifecycle` makes these changes. The parameter `owner` identifies the container's interface in the network.
 
 #![forbid(unsafe_code)]
 

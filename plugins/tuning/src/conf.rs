@@ -1,4 +1,6 @@
-//! Parses the configuration of `tuning`.
+//! Parses the configuration of the plugin `tuning`, which sets a container's sysctls and the attributes of its
+//! interface, such as the MTU. Most keys can also be given in the object `args.cni`, which overrides the top-level
+//! keys.
 
 use cni::json::{Json, Node};
 use cni::{Command, Error, Request};
@@ -71,7 +73,8 @@ fn sysctl_entries<'a>(sources: &[&Node<'a>]) -> Result<Vec<SysctlEntry<'a>>, Err
     for (source, node) in sources.iter().enumerate() {
         let Some(map) = node.object("sysctl")? else { continue };
         let entries = map.entries()?;
-        // Look for duplicate keys in the raw JSON object.
+        // Refuse a key that is given twice. `entries` keeps only the last value of such a key, so search the JSON
+        // object itself.
         let Json::Object(members) = map.value() else { continue };
         for (position, (key, _)) in members.iter().enumerate() {
             if members[..position].iter().any(|(earlier, _)| earlier == key) {
@@ -110,7 +113,7 @@ fn parse_sysctls(entries: &[SysctlEntry<'_>], ifname: &str) -> Result<Vec<(Strin
 fn parse_attributes(request: &Request, sources: &[&Node<'_>]) -> Result<Attributes, Error> {
     let mut attributes = Attributes { mac: wanted_mac(request, MAC_SOURCES)?, ..Attributes::default() };
     for node in sources {
-        // `mtu` returns `None` for the value 0, so `"mtu": 0` in `args.cni` cancels the configuration's MTU.
+        // The value 0 is parsed as `None`, so `"mtu": 0` in `args.cni` cancels an MTU that the top-level key sets.
         if node.get("mtu")?.is_some() {
             attributes.mtu = mtu(node)?;
         }

@@ -1,4 +1,5 @@
-//! Errors for an underlay, the network between the hosts, that is missing or cannot be looked up.
+//! The errors that the plugin reports if the underlay is missing or cannot be looked up. The underlay is the host's
+//! interface or address through which VXLAN packets reach the other hosts.
 
 use cni::{Code, Command, Error};
 use model::KernelError;

@@ -23,7 +23,8 @@ impl<'a> Node<'a> {
         Self { path: String::new(), value }
     }
 
-    /// Returns the whole document, with a name that error messages begin with, for example `result of host-local`.
+    /// Creates the node for a whole document, and gives the document a name, such as `result of host-local`. Error
+    /// messages begin with that name.
     #[must_use]
     pub fn named(path: impl Into<String>, value: &'a Json) -> Self {
         Self { path: path.into(), value }
@@ -137,7 +138,8 @@ impl<'a> Node<'a> {
         self.error(Code::Decoding, format_args!("expected {kind}"))
     }
 
-    /// Returns the value of `key` without its path. Building the path allocates memory, and only errors need it.
+    /// Like [`Node::get`], but returns the plain JSON value instead of a node. That avoids allocating the node's path,
+    /// which only error messages need.
     pub(super) fn member(&self, key: &str) -> Result<Option<&'a Json>, Error> {
         let matches = |(name, value): &&(String, Json)| !matches!(value, Json::Null) && same_key(name, key);
         Ok(self.members()?.iter().rev().find(matches).map(|(_, value)| value))

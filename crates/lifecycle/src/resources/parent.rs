@@ -73,15 +73,18 @@ pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, mtu: Op
     check_mtu(mtu, link.mtu)
 }
 
-/// Deletes a parent interface that cnm has created, unless it is enslaved, for example to a bridge, or a link in any
-/// namespace is stacked on it. The caller holds the host lock exclusively.
+/// Deletes a parent interface if cnm has created it and nothing uses it. A parent is in use if a link in any namespace
+/// is stacked on it, or if it is enslaved to a device such as a bridge.
+///
+/// The caller must hold the host lock (the file lock against concurrent plugin calls) exclusively.
 pub(crate) fn delete_unused(kernel: &mut dyn Kernel, parent: &Link) -> Result<(), KernelError> {
     if !is_created_by_cnm(parent) {
         return Ok(());
     }
 
     let uses = |link: &Link| link.parent_netns.is_none() && link.parent == parent.index;
-    // `None` searches links of every kind. A namespace that cannot be listed counts as a user of the parent.
+    // Search the host and all other namespaces for a link of any kind that is stacked on the parent. If the links of a
+    // namespace cannot be listed, assume that the parent is in use.
     let used = parent.master != 0
         || kernel.links(Netns::Host, ALL_LINKS)?.iter().any(uses)
         || kernel.find_in_other_netns(None, &mut |other: &LinkInOtherNetns| uses(&other.link))?

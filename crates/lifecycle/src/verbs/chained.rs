@@ -1,8 +1,13 @@
 //! ADD, DEL, CHECK, REPAIR and GC for chained plugins such as `portmap`, which add something to the container interface
 //! that an earlier plugin has created.
 //!
-//! `owner` identifies that interface (the *attachment*). The plugin's method `adjust` only describes the kernel objects
-//! (*resources*) and firewall rules (*intents*); this module creates, compares and deletes them.
+//! REPAIR is cnm's own addition to the CNI commands. In all functions, `owner` identifies the container's interface in
+//! the network (the *attachment*).
+//!
+//! A chained plugin changes nothing itself. Its method `adjust` returns an `Adjustment`, which lists the kernel objects
+//! (*resources*) that the plugin needs. The field `endpoint` lists the objects of one attachment, and the field
+//! `network` lists the objects that attachments share. A resource that describes firewall rules is called an *intent*.
+//! This module creates, compares and deletes the resources.
 
 use std::cell::RefCell;
 use std::net::IpAddr;
@@ -20,7 +25,8 @@ use crate::resources::routing::{source_routing, unreachable, vrf};
 use crate::resources::{self, firewall, ingress_target, shaping, tuning};
 use crate::session::{CallState, Session};
 
-/// ADD: adds what the plugin describes to the attachment `owner`. `previous` is the result of the plugins before it.
+/// ADD: creates the kernel objects and firewall rules that a chained plugin needs for the container interface that
+/// `owner` identifies. `previous` is prevResult, the result of the earlier plugins in the chain.
 ///
 /// # Errors
 /// A failed ADD is rolled back. If the rollback fails, too, the error's details say what could not be removed.
@@ -38,7 +44,7 @@ pub fn add_chained<C: Chained>(
     outcome.map_err(|cause| after_cleanup(cause, delete(&plugin.cleanups(owner), kernel, owner, &intents, &[])))
 }
 
-/// Creates the resources and firewall rules (`intents`) that a chained plugin has described, and returns its result.
+/// Creates the kernel objects in `adjustment` and the firewall rules in `intents`. Returns the plugin's CNI result.
 fn apply(
     kernel: &mut dyn LockableKernel,
     owner: &Owner,
@@ -47,21 +53,23 @@ fn apply(
 ) -> Result<AddResult, Error> {
     let Adjustment { network, endpoint, mut result } = adjustment;
     let mut state = CallState::default();
-    // A `Session` pairs the kernel with the link cache in `state`. It borrows `kernel`, so each step has its own.
+    // A `Session` accesses the kernel through the link cache in `state`. Each step gets a new session, because a
+    // session borrows `kernel`, which `firewall::install` needs in between.
     resources::create_all(&mut Session::new(kernel, &mut state), &endpoint)?;
     firewall::install(kernel, owner, intents)?;
     // Shared sysctls such as `route_localnet` come last: they expose the host unless the firewall rules exist.
     resources::ensure_all(&mut Session::new(kernel, &mut state), &owner.network, LinkLifetime::UntilGc, &network)?;
 
     if endpoint.iter().any(|resource| matches!(resource, Resource::Shaping(_))) {
-        // `bandwidth` shapes traffic on an ifb device, and has put the device's usual name into `result`. If this is
-        // the container's second interface in the network, the device has another name, so correct `result`.
+        // The plugin `bandwidth` lists its ifb device in `result`, under a name derived from the network and the
+        // container id. If the container has two interfaces in the network, the second ifb device gets a different
+        // name, so write the actual name into `result`.
         shaping::correct_ifb_name(kernel, &mut result, owner)?;
     }
     Ok(result)
 }
 
-/// DEL: removes what the plugin has added to the attachment `owner`.
+/// DEL: removes what a chained plugin has created for the container interface that `owner` identifies.
 ///
 /// `previous` is prevResult, if the runtime has passed it. Rules that the reference plugins have created can be found
 /// only by the addresses in prevResult.
@@ -91,8 +99,10 @@ pub fn clean_up(cleanups: &[Cleanup], kernel: &mut dyn Kernel, owner: &Owner) ->
     delete(cleanups, kernel, owner, &[], &[])
 }
 
-/// Removes each kind of object in `cleanups`. `intents` (the requested firewall rules) and the container's `addresses`
-/// help to find the objects, and are empty if unknown.
+/// Removes an attachment's objects of the kinds that `cleanups` lists.
+///
+/// `intents` are the firewall rules that ADD has requested, and `addresses` are the container's IP addresses. Both help
+/// to find the objects, and are empty if they are unknown.
 fn delete(
     cleanups: &[Cleanup],
     kernel: &mut dyn Kernel,
@@ -119,7 +129,7 @@ fn delete(
     failures.into_result()
 }
 
-/// CHECK: compares what the plugin describes with the kernel.
+/// CHECK: verifies that the kernel still has the objects and firewall rules that a chained plugin's ADD creates.
 ///
 /// # Errors
 /// The first object that is missing or different.
@@ -136,8 +146,8 @@ pub fn check_chained<C: Chained>(
 
     let mut state = CallState::default();
     let session = &mut Session::new(kernel, &mut state);
-    // `Scope::Essentials` is for Nomad, which kills a container whose CHECK fails. Skip the network's shared objects
-    // then: Nomad passes the current configuration, which may have changed since ADD.
+    // Under Nomad (`Scope::Essentials`), do not check the network's shared objects. Nomad passes the current
+    // configuration, which may have changed since ADD. CHECK could then fail, and Nomad would kill the container.
     if scope != Scope::Essentials {
         resources::check_all_shared(session, &adjustment.network)?;
     }

@@ -15,21 +15,23 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use crate::Family;
 
-/// The range of IPv4 ingress addresses, the routing mesh's stand-ins for remote containers. The range is reserved (RFC
-/// 1112, class E), so hardly any network uses it, but Linux routes it.
+/// The range of IPv4 ingress addresses, which a host uses as destinations when it forwards a published port to a
+/// container on another host. The range is reserved (class E, RFC 1112), so hardly any network uses it, but Linux
+/// routes it.
 const ADDRESSES4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(240, 0, 0, 0), 4);
-/// The range of IPv6 ingress addresses, the routing mesh's stand-ins for remote containers. Each address is a fixed,
-/// randomly chosen prefix (RFC 4193), followed by the 32 bits of the IPv4 stand-in.
+/// The range of IPv6 ingress addresses, the counterpart of [`ADDRESSES4`]. Each address consists of a fixed, randomly
+/// chosen prefix (RFC 4193) and the 32 bits of an IPv4 ingress address.
 const ADDRESSES6: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfd4f, 0xd378, 0x53ed, 0, 0, 0, 0xf000, 0), 100);
 
-/// Returns the range from which the routing mesh takes its stand-in addresses for remote containers.
+/// Returns the range of all ingress addresses of a family. When a host forwards a published port to a container on
+/// another host, it sends the packets to an ingress address instead of the container's own address.
 #[must_use]
 pub const fn ingress_addresses(family: Family) -> IpNet {
     if family.is_v6() { IpNet::V6(ADDRESSES6) } else { IpNet::V4(ADDRESSES4) }
 }
 
-/// Converts a subnet of the routing mesh's IPv4 stand-in addresses (in 240.0.0.0/4) to the corresponding IPv6 subnet.
-/// If `family` is IPv4, returns the subnet unchanged.
+/// Converts an IPv4 subnet of the routing mesh's address range (240.0.0.0/4) to IPv6: 240.0.1.0/24 becomes
+/// `fd4f:d378:53ed::f000:100/120`. If `family` is IPv4, returns the subnet unchanged.
 #[must_use]
 pub fn ingress_subnet(family: Family, subnet: Ipv4Net) -> IpNet {
     let network = ingress_address(family, subnet.network());
@@ -37,8 +39,8 @@ pub fn ingress_subnet(family: Family, subnet: Ipv4Net) -> IpNet {
     IpNet::new(network, length).unwrap_or(network.into())
 }
 
-/// Converts one of the routing mesh's IPv4 stand-in addresses to IPv6: 240.0.0.1 becomes `fd4f:d378:53ed::f000:1`. If
-/// `family` is IPv4, returns the address unchanged.
+/// Converts an IPv4 address of the routing mesh's address range (240.0.0.0/4) to IPv6: 240.0.0.1 becomes
+/// `fd4f:d378:53ed::f000:1`. If `family` is IPv4, returns the address unchanged.
 #[must_use]
 pub fn ingress_address(family: Family, address: Ipv4Addr) -> IpAddr {
     if family.is_v6() {
@@ -48,17 +50,20 @@ pub fn ingress_address(family: Family, address: Ipv4Addr) -> IpAddr {
     }
 }
 
-/// Returns whether `address` is an ingress address: a stand-in by which the routing mesh reaches a remote container.
+/// Returns whether `address` is an ingress address. A host uses such an address as the destination when it forwards a
+/// published port to a container on another host.
 #[must_use]
 pub fn is_ingress_address(address: IpAddr) -> bool {
     ingress_addresses(Family::of(address)).contains(&address)
 }
 
-/// A container whose ports are published on every host. Other hosts send its packets to stand-in (ingress) addresses,
-/// which NAT rules in the container redirect to its own address.
+/// A container whose ports are published on every host of an overlay.
+///
+/// Other hosts forward the clients' packets to special destination addresses ([`ingress_addresses`]). NAT rules in the
+/// container redirect these packets to the container's own address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IngressTarget {
-    /// Name of the link in the sandbox.
+    /// The name of the container's interface in the overlay, for example `eth0`.
     pub link: String,
     /// The link's addresses, at most one of each family.
     pub addresses: Vec<IpAddr>,

@@ -1,8 +1,9 @@
 //! Chooses this host's host subnets: the ranges of an overlay's subnet from which only this host assigns addresses.
 //!
-//! For example, if `host_prefixes` maps the overlay's subnet 10.94.0.0/16 to 24, this host may get 10.94.7.0/24. A host
-//! "claims" such a range by announcing it to the other hosts, and starts to use it a second later. `Claim::subnets` has
-//! that start time (`since`) for each host subnet, or `None` while the host still waits.
+//! For example, an overlay has the subnet 10.94.0.0/16, and its setting `host_prefixes` divides that subnet into /24
+//! ranges. This host may then get 10.94.7.0/24. A host "claims" such a range by announcing it to the other hosts. It
+//! waits a second for competing claims, and then starts to use the range. `Claim::subnets` has that start time
+//! (`since`) for each host subnet, or `None` while the host still waits.
 //!
 //! If two hosts claim the same host subnet, the earlier start time wins. If both still wait, the lower host id wins.
 //! The loser claims the next free host subnet. So two hosts can use the same range only during a network partition.
@@ -68,14 +69,14 @@ struct Rank {
     address: SocketAddr,
 }
 
-/// The error that an overlay's subnet has no free host subnet left for this host. The field is the overlay's subnet.
+/// The error when no host subnet is free for this host. The field is the overlay's subnet that has run out.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cluster) struct Exhausted(pub(in crate::cluster) IpNet);
 
 /// The outcome of a claim on a host subnet.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cluster) enum Settled {
-    /// No other host had a better claim during the waiting time, so this host starts to use the subnet.
+    /// No other host has announced a better claim within `CLAIM_TIME`, so this host starts to use the subnet.
     Won,
     /// Another host has won the subnet before this host began to use it.
     Yielded,
@@ -116,10 +117,11 @@ impl Claims {
         &mut own_claim.claim
     }
 
-    /// Claims an address range (host subnet) wherever this host is short of addresses in the overlay. Returns whether
-    /// the claim has changed.
+    /// Claims a new address range (host subnet) in each of the overlay's subnets in which this host has few or no free
+    /// addresses. Returns whether this host's claim has changed.
     ///
-    /// Host subnets that the network's configuration sets explicitly (`--ip-range`) are usable without a waiting time.
+    /// Also claims the host subnets that the network's configuration sets explicitly (`--ip-range`). This host uses
+    /// these at once, without waiting for competing claims.
     pub(in crate::cluster) fn claim(
         &mut self,
         request: &AdmitRequest,
@@ -151,7 +153,8 @@ impl Claims {
                 continue;
             }
 
-            // If the bridge already has a gateway address, prefer its host subnet: containers may be using it.
+            // If the overlay's bridge on this host already has a gateway address, prefer the host subnet that contains
+            // this address. Local containers may have addresses from that range.
             let bridge_subnet =
                 usage.gateway(subnet).and_then(|gateway| Some(IpNet::new(gateway, prefix).ok()?.trunc()));
             if let Some(host_subnet) =
@@ -161,7 +164,8 @@ impl Claims {
                 continue;
             }
 
-            // The first candidate is computed from the last bits of this host's VXLAN source address (`request.local`).
+            // Take the first free host subnet. The last bits of this host's VXLAN source address (`request.local`)
+            // select where the search starts: in 10.94.0.0/16, the host 192.0.2.7 tries 10.94.7.0/24 first.
             let preferred = preferred_host_subnet(subnet, prefix, request.local);
             let mut candidates = [preferred].into_iter().chain(other_host_subnets(subnet, preferred));
             match candidates.find(|host_subnet| competition.is_free(claim, subnet, *host_subnet)) {
@@ -173,7 +177,8 @@ impl Claims {
         Ok(before.as_ref() != Some(claim))
     }
 
-    /// Starts the waiting time of each newly claimed host subnet. Call this after sending the claims to other hosts.
+    /// Records when each newly claimed host subnet was announced, which starts the wait for competing claims
+    /// (`CLAIM_TIME`). Call this after sending the claims to the other hosts.
     pub(in crate::cluster) fn mark_announced(&mut self, now: Instant) {
         for (vni, own_claim) in &self.networks {
             for (host_subnet, _) in own_claim.claim.subnets.iter().filter(|(_, since)| since.is_none()) {
@@ -234,14 +239,17 @@ impl Claims {
             has_expired = true;
             own_claim.claim.subnets.clear();
             own_claim.used = unix_time;
-            // A network from `network create` exists until `network rm`, so keep advertising its settings.
+            // Forget the network, unless the command `network create` has created it. Such a network exists until
+            // `network rm`, so this host must keep advertising its settings.
             own_claim.claim.network.is_from_command()
         });
         has_expired
     }
 
-    /// Redates this host's claims to `unix_time` or later, after its removal from the cluster. The older claim wins, so
-    /// hosts that have taken the same ranges meanwhile keep them. Returns whether any claim has changed.
+    /// Postpones the recorded start time of each host subnet to `unix_time` or later. Returns whether any has changed.
+    ///
+    /// Call this when this host learns that it was removed from the cluster. Other hosts may have claimed its ranges
+    /// since the removal. The earlier start time wins a conflict, so those hosts then keep the ranges.
     pub(in crate::cluster) fn demote(&mut self, unix_time: u64) -> bool {
         let mut is_changed = false;
         for OwnClaim { claim, .. } in self.networks.values_mut() {
@@ -256,7 +264,7 @@ impl Claims {
         is_changed
     }
 
-    /// Returns the host subnets that are in use in a network, with their gateways.
+    /// Returns the host subnets that this host uses in a network, with its gateway addresses. `None` if it uses none.
     pub(in crate::cluster) fn host_subnets(&self, vni: Vni, usage: &Usage<'_>, own_id: HostId) -> Option<HostSubnets> {
         let claim = self.get(vni)?;
         let in_use = claim.subnets_in_use();
@@ -278,8 +286,10 @@ impl Claims {
         })
     }
 
-    /// Whether this host has a free address in each of the overlay's subnets. If a newly claimed range is not usable
-    /// yet, the addresses that running ADDs will take do not count as free.
+    /// Whether this host can assign another address in each of the overlay's subnets.
+    ///
+    /// A newly claimed host subnet does not count while this host still waits for competing claims. During that wait,
+    /// the addresses that ADDs in progress are about to take count as used.
     pub(in crate::cluster) fn has_free_address(&self, vni: Vni, usage: &Usage<'_>) -> bool {
         let Some(claim) = self.get(vni) else { return false };
         let in_use = claim.subnets_in_use();
@@ -309,7 +319,8 @@ impl Claims {
 }
 
 impl Competition<'_> {
-    /// Returns the rank of this host's claim on a subnet that it has used `since` that Unix time (`None`: not yet).
+    /// Returns the rank of this host's claim on a host subnet. `since` is the Unix time at which this host started to
+    /// use the subnet, or `None` if it does not use the subnet yet.
     fn own_rank(&self, since: Option<u64>) -> Rank {
         Rank { since: since.unwrap_or(u64::MAX), id: self.own_id, address: self.own_address }
     }
@@ -318,9 +329,9 @@ impl Competition<'_> {
     fn rival_ranks(&self, vni: Vni, subnet: IpNet, host_subnet: IpNet) -> impl Iterator<Item = Rank> {
         self.rivals.iter().filter_map(move |host| {
             let Some(claim) = host.claims.get(&vni).filter(|claim| !claim.subnets.is_empty()) else {
-                // A host that has claimed nothing may still use the host subnet that version 0.1.0-beta derives from
-                // the host's IP address. Such a host cannot switch to another range, so it must win any conflict. The
-                // earliest claim wins, so give it the time 0.
+                // COMPAT(0.1.0-beta): a host that has claimed nothing may still use the host subnet that this old
+                // version derives from the host's IP address. Such a host cannot switch to another range, so it must
+                // win any conflict. Rank it with the start time 0, because the earliest start time wins.
                 let selector = upgrade::subnet_selector(host.id, host.address, host.vteps.get(&vni).copied())?;
                 let selected = preferred_host_subnet(subnet, host_subnet.prefix_len(), selector);
                 return (selected == host_subnet).then(|| Rank::of_host(host, 0));

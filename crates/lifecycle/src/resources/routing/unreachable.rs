@@ -1,7 +1,9 @@
-//! Routes of type `unreachable` with a very high metric. While a subnet has no better route, the kernel refuses packets
-//! to the subnet instead of sending them through the default route.
+//! Checks and deletes cnm's routes of type `unreachable`. They have a very high metric, so they apply only while a
+//! subnet has no better route. The kernel then refuses packets to the subnet instead of sending them through the
+//! default route.
 //!
-//! The metric (`priority`) is a hash that identifies the route's network or attachment.
+//! The metric (`priority`) also shows whom a route belongs to. On the host, it is a hash of the network's name. In a
+//! container's network namespace (sandbox), it is a hash of the container id and the interface name.
 
 use cni::Error;
 use model::errno::ESRCH;
@@ -21,7 +23,8 @@ pub(crate) fn check(session: &mut Session<'_>, netns: Netns, route: &Route) -> R
     Err(missing(format!("route unreachable {} {netns}", route.dst)))
 }
 
-/// Deletes a network's `unreachable` routes on the host. `is_last_resort_of` recognises them by their metric.
+/// Deletes a network's `unreachable` routes on the host. They are recognised by their metric, which is a hash of the
+/// network's name.
 pub(crate) fn delete_all(kernel: &mut dyn Kernel, network: &str) -> Result<(), Error> {
     delete(kernel, Netns::Host, |route| route.is_last_resort_of(network))
 }
