@@ -57,8 +57,10 @@ pub struct OverlayDefinition {
     /// - Version 0.1.0 created the network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub creator: Option<Creator>,
-    /// When the network was created on the host that advertises this definition (Unix time). Removing the network from
-    /// the cluster affects only definitions that were created before the removal.
+    /// When the network was created on the host that advertises this definition (Unix time).
+    ///
+    /// When a network is removed from the cluster, hosts compare this time with the time of the removal. A network of
+    /// the same name that was created later is not affected.
     // COMPAT(0.3.0): versions before 0.4.0 omit the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created: Option<u64>,
@@ -118,8 +120,11 @@ impl OverlayDefinition {
         }
     }
 
-    /// Whether `network create` of cnm, podman or Docker has created the network, with cnm 0.3.0 or later. False for a
-    /// hand-written configuration file, which can change without the agent's knowledge.
+    /// Whether the network was created by a command: `cnm network create`, `podman network create` or
+    /// `docker network create`.
+    ///
+    /// False for a network from a hand-written configuration file, which can change without the agent's knowledge. Also
+    /// false for any network that was created before cnm 0.3.0.
     #[must_use]
     pub const fn is_from_command(&self) -> bool {
         self.options.is_some()
@@ -154,6 +159,7 @@ impl OverlayDefinition {
         Difference::of_lists("subnet", self.subnets.iter(), other.subnets.iter())
     }
 
+    /// Whether each subnet of `self` overlaps a subnet of `other`.
     fn all_subnets_overlap(&self, other: &Self) -> bool {
         self.subnets.iter().all(|here| other.subnets.iter().any(|there| here.contains(there) || there.contains(here)))
     }
@@ -170,8 +176,8 @@ impl OverlayDefinition {
         (other.encrypted && !self.encrypted) || (other.is_internal() == Some(true) && self.is_internal() == Some(false))
     }
 
-    /// Returns the first setting in which `self` ("here") differs from `other` ("there"). A setting that is unknown in
-    /// either definition is skipped.
+    /// Returns the first setting in which two definitions differ. In the result, `here` is the value in `self`, and
+    /// `there` is the value in `other`. A setting that is unknown in either definition is skipped.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Option<Difference> {
         // The pattern has no `..`, so a new field causes a compile error until it is handled here. The MTU is not
@@ -204,11 +210,10 @@ impl OverlayDefinition {
     }
 
     /// Whether containers are cut off from other networks, or `None` if this definition does not say.
-    ///
-    /// Versions before 0.3.0 omit the field `internal`. The flag `--internal` in `creator` is then used instead.
     #[must_use]
     pub const fn is_internal(&self) -> Option<bool> {
         match (self.internal, &self.creator) {
+            // COMPAT(0.2.0): versions before 0.3.0 omit the field `internal`, so use the flag `--internal` instead.
             (None, Some(Creator::Cnm(flags))) => Some(flags.internal),
             (internal, _) => internal,
         }

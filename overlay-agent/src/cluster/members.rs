@@ -1,8 +1,13 @@
-//! The hosts of the cluster: what each advertises about itself by gossip, and whether it is alive.
+//! Tracks the hosts of the cluster: what each advertises about itself by gossip, and whether it is alive.
+//!
+//! The agent stores another host in two places. `replicas` has a copy of the host's latest gossip state (a [`Member`]),
+//! which is dropped when the host goes down. `known` has a summary (a [`KnownHost`]), which is kept for 30 days after
+//! the host's last heartbeat.
 //!
 //! - A seed is a host in the configuration that the agent contacts first, to learn the other hosts.
 //! - The catalog is the replicated list of the cluster's networks.
 //! - A claim reserves host subnets: ranges of an overlay's subnet from which only one host assigns addresses.
+//! - A removed host has left the cluster, or was taken out with `cnm cluster rm`.
 //!
 //! A host is "alive" for 1.3 seconds after each heartbeat, and "absent" otherwise. An absent host can also be one or
 //! both of these:
@@ -40,8 +45,8 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How many known hosts the agent contacts each second while it reaches no other host.
 const MAX_CONTACTS: usize = 8;
-/// The average seconds between attempts to contact an absent host while other hosts are reachable. These attempts
-/// reconnect the sides of a network partition.
+/// The average interval, in seconds, between attempts to contact a host that sends no heartbeats. These attempts
+/// reunite the cluster after a network partition. An agent that reaches no host at all tries every second instead.
 const RECONNECT_SECONDS: u32 = 10;
 
 /// The members of the cluster: this host, and what it knows about the other hosts.
@@ -56,23 +61,30 @@ pub struct Members {
     pub(super) this: Member,
     /// What the other hosts advertise.
     pub(super) replicas: Replicas,
-    /// The long-term list of the other hosts, which keeps a host and its claims for 30 days after its last heartbeat.
+    /// The other hosts and their reserved host subnets. A host stays in this list for 30 days after its last heartbeat.
     pub(crate) known: KnownHosts,
+    /// The list of all networks in the cluster.
     pub(super) catalog: Catalog,
-    /// The last definition of each network that was removed on this host. If this definition is compatible with the
-    /// cluster's, the host is allowed to create the network again with other settings.
+    /// The settings that each network had on this host when the user removed it here, by network name.
+    ///
+    /// They decide whether this host may recreate the network with new settings for the whole cluster. It may if its
+    /// old settings are compatible with the cluster's current settings.
     pub(super) removed_here: BTreeMap<String, OverlayDefinition>,
-    /// This host's definition of each network whose removal has begun: `cnm network rm` has deleted the claim's state
-    /// file, but its `Request::Forget` has not arrived yet.
+    /// This host's settings for each network that `cnm network rm` is in the middle of removing, by network name.
+    ///
+    /// That command first deletes the network's state file, and then sends `Request::Forget` to the agent. This map
+    /// keeps the settings between the two steps.
     pub(super) being_removed: BTreeMap<String, OverlayDefinition>,
-    /// The addresses of the seeds that are known to have belonged to the cluster.
+    /// The addresses of the seeds that this host has seen as members of the cluster at some time. If such a seed stops
+    /// answering, it is not reported as a problem while other hosts are reachable.
     pub(super) proven_seeds: BTreeSet<SocketAddr>,
     /// The hosts that were alive at the last call of [`Members::update_alive`].
     alive: BTreeSet<SocketAddr>,
 }
 
 impl Members {
-    /// Starts the membership gossip and contacts the seeds. Changes of other hosts notify `wake`.
+    /// Starts the membership gossip and contacts the seeds. `wake` is notified whenever another host advertises a
+    /// change.
     pub(super) async fn start(
         datagrams: impl Datagrams,
         addresses: OwnAddresses,
@@ -127,6 +139,7 @@ impl Members {
         self.gossip.read(|states| self.replicas.copy_hosts(states, generation)).await
     }
 
+    /// Writes this host's records to the gossip state, and sends the changes to the other hosts.
     pub(super) async fn write(&self) {
         let written = self.gossip.write(&self.this.encode()).await;
         self.gossip.push(&written, self.others().map(|host| host.address));
@@ -150,10 +163,12 @@ impl Members {
         (before != self.alive).then(|| self.alive.difference(&before).copied().collect())
     }
 
-    /// Updates `known`, the long-term list of hosts. Returns whether this host must advertise a changed `absent` list.
+    /// Updates `known`, the list that remembers each host for 30 days, from the records of the live hosts.
     ///
-    /// Gossip soon forgets an absent host. So the live host with the lowest id advertises a list of the hosts that are
-    /// absent, or were removed with `cnm cluster rm`.
+    /// Gossip soon forgets a host that sends no heartbeats, so a new member would never learn of that host. Therefore
+    /// the live host with the lowest id advertises a list of such hosts, and of the hosts that were removed from the
+    /// cluster. This method also updates the list that this host advertises (`this.absent`), and returns whether it has
+    /// changed.
     pub(super) fn update_known_hosts(&mut self) -> bool {
         let Self { id, this, replicas, known, socket, .. } = self;
         let alive: Vec<&Member> = replicas.live_hosts(this).collect();
@@ -162,7 +177,9 @@ impl Members {
         for absent in alive.iter().flat_map(|host| &host.absent) {
             // Ignore records about this host, including those with the id that it had before a reinstallation.
             let is_own = absent.id == Some(*id) || absent.is_replaced_by(this.address, &this.record.name);
-            // Ignore the removal of a host that is alive again, unless it still has claims from before the removal.
+            // A host that was removed from the cluster may join again. The record of its removal is then ignored. But
+            // the removal stays in force while the host advertises subnet reservations from before the removal
+            // (`still_excludes`), because other hosts may have reserved those subnets since.
             let is_back = |host: &&Member| {
                 let is_same = absent.id == host.record.id || absent.is_replaced_by(host.address, &host.record.name);
                 host.address == absent.address && is_same && !absent.still_excludes(host)
@@ -185,8 +202,8 @@ impl Members {
         let absent: Vec<KnownHost> = if has_lowest_id {
             known.absent().chain(removals).cloned().collect()
         } else {
-            // Another host has the lowest id, and must learn of each removal to advertise it. So advertise the removals
-            // that no other live host advertises yet.
+            // Advertising removed hosts is the job of the host with the lowest id, but that host may not have learned
+            // of a removal yet. So advertise each removal until another live host advertises it.
             let advertised = alive.iter().flat_map(|host| &host.absent).filter(|host| host.is_removed);
             let advertised: BTreeSet<_> = advertised.map(|host| (host.address, host.id)).collect();
             removals.filter(|host| !advertised.contains(&(host.address, host.id))).cloned().collect()
@@ -198,6 +215,8 @@ impl Members {
         has_changed
     }
 
+    /// Adds a seed to `proven_seeds` if it is this host itself, a reachable host, or a remembered member of the
+    /// cluster.
     pub(super) fn note_proven_seeds(&mut self) {
         for seed in self.seeds.addresses() {
             if self.is_own_address(seed) || self.answers_at(seed) || self.known.iter().any(|host| host.address == seed)
@@ -220,12 +239,12 @@ impl Members {
         has_changed
     }
 
-    /// Forgets removed hosts, and the previous addresses of hosts whose address has changed. Returns whether anything
-    /// was forgotten.
+    /// Drops the gossip state of hosts that were removed from the cluster, and the state that a host has left behind at
+    /// its old IP address after an address change. Returns whether anything was dropped.
     ///
-    /// A previous address is forgotten once all endpoints have arrived from the new address (`is_complete`), so the
-    /// containers stay connected. Waiting for the previous address to be down would not work: it may still answer
-    /// pings.
+    /// The state at an old address is kept until the host has sent all of its endpoints from the new address
+    /// (`is_complete`), so that its containers stay connected. The usual clean-up after an unanswered ping is not
+    /// enough here, because the old address may still answer pings.
     pub(super) fn forget_previous_addresses(&mut self, is_complete: impl Fn(&Member) -> bool) -> bool {
         let complete = self.replicas.live_hosts(&self.this).filter(|host| is_complete(host));
         let ids: BTreeSet<HostId> = complete.filter_map(|host| host.record.id).chain([self.id]).collect();
@@ -257,6 +276,7 @@ impl Members {
         absent.into_iter().take(if is_alone { MAX_CONTACTS } else { 1 }).for_each(|host| self.gossip.gossip(host));
     }
 
+    /// Returns the data that this host needs to choose host subnets without colliding with other hosts.
     pub(super) fn competition(&self) -> Competition<'_> {
         Competition { own_id: self.id, own_address: self.this.address, rivals: &self.known, unix_time: unix_time() }
     }
@@ -266,19 +286,22 @@ impl Members {
         self.replicas.listening_time() < ANSWER_TIMEOUT
     }
 
-    /// Returns all other hosts with a replicated state, including absent hosts that are not yet known to be down.
+    /// Returns the other hosts whose gossip state this host has. A host whose heartbeats have stopped stays in the list
+    /// until a ping shows that it is down.
     pub(crate) fn others(&self) -> impl Iterator<Item = &Member> + Clone {
         self.replicas.hosts().filter(|host| host.address != self.this.address)
     }
 
-    /// Like [`Members::others`], but without this host's stale entry from before an address change. A cloned machine
-    /// also has this host's id, but is included because its heartbeats keep arriving (`outlives_relay_delay`).
+    /// Like [`Members::others`], but omits the stale entry that this host leaves behind when its IP address changes.
+    ///
+    /// That entry is recognized by having this host's id. A running clone of this machine has the same id, but stays in
+    /// the list: unlike the stale entry, it keeps sending heartbeats (`outlives_relay_delay`).
     pub(super) fn other_machines(&self) -> impl Iterator<Item = &Member> + Clone {
         self.others().filter(|host| host.record.id != Some(self.id) || self.replicas.outlives_relay_delay(host.address))
     }
 
-    /// Whether a heartbeat of `host` has arrived recently, directly or relayed. Even without heartbeats, its containers
-    /// may still run.
+    /// Whether a heartbeat of `host` has arrived recently, directly or through another host. `false` may mean that only
+    /// the host's agent has stopped, and that its containers still run.
     pub(crate) fn is_alive(&self, host: &Member) -> bool {
         self.replicas.is_alive(host.address)
     }
@@ -320,17 +343,19 @@ impl Members {
         })
     }
 
-    /// Returns the VXLAN tunnel address (VTEP) for a network whose configuration sets none: normally the agent's own
-    /// address.
+    /// Chooses this host's VXLAN tunnel address (VTEP) for a network whose configuration sets none. Normally, this is
+    /// the agent's own address.
     ///
-    /// Returns `None` if another host uses different addresses for its tunnel and its agent. Versions before 0.2.0 are
-    /// assumed to do so if their VTEP is unknown. With `None`, the plugin takes an address of the default route's link,
-    /// as such hosts do, so that all tunnels use the same underlay.
+    /// Returns `None` if another host uses different addresses for its VTEP and its agent. In such a cluster, the
+    /// agents' addresses may be in the wrong underlay for tunnels. With `None`, the plugin takes an address of the link
+    /// that has the default route.
     pub(crate) fn default_tunnel_address(&self, vni: Vni) -> Option<IpAddr> {
         let may_use_other_underlay = |host: &KnownHost| {
             let is_recent = unix_time().saturating_sub(host.last_heartbeat) < RECENTLY_DOWN_SECONDS;
             match host.vteps.get(&vni) {
                 Some(vtep) => *vtep != host.address.ip(),
+                // COMPAT(0.1.0): agents before 0.2.0 always take their VTEP from the default route's link, so it may
+                // differ from the agent's address.
                 None => is_recent && upgrade::is_before_0_2_0(host.version.as_deref()),
             }
         };
@@ -350,10 +375,12 @@ impl Members {
         &self.socket
     }
 
-    /// Whether a host counts as having a valid cluster key: normally, if an authenticated datagram has arrived from it.
+    /// Whether the host at `address` is assumed to have a valid cluster key. Normally, the host must have proved this
+    /// by sending an authenticated datagram.
     ///
-    /// Shortly after the agent's start, all hosts count, because their datagrams may have gone to the previous agent
-    /// process. This exception ends when a key is removed from the configuration.
+    /// For a minute after the agent's start, no proof is required, because the host may have sent its proof to the
+    /// previous agent process. Removing a key from the configuration ends this grace period, so that hosts which have
+    /// only that key are locked out at once.
     pub(crate) fn may_have_key(&self, address: SocketAddr) -> bool {
         let statistics = self.socket.statistics();
         statistics.authenticated.contains(&address)

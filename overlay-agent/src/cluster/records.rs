@@ -7,14 +7,15 @@
 //! |---|---|
 //! | `host` | `HostRecord`: the host's name, id, version and WireGuard settings |
 //! | `VNI` | `NetworkRecord`: a network whose links exist on the host |
-//! | `claim VNI` | `Claim`: the host subnets that the host has reserved in a network |
+//! | `claim VNI` | `Claim`: the address ranges (*host subnets*) that the host has reserved in a network |
 //! | `network NAME` | an entry of the `Catalog`, the cluster's list of networks |
-//! | `absent ADDRESS ID` | `KnownHost`: an unreachable or removed host, advertised on its behalf |
+//! | `absent ADDRESS ID` | `KnownHost`: a record about another host, which is unreachable or has left the cluster |
 //!
-//! Each network has a further instance for its hosts only. It maps the MAC address of each endpoint (a container's
-//! interface or a host's gateway) to an `EndpointRecord`. A `Member` combines one host's records from all instances.
+//! In addition, each network has its own instance, in which only the hosts of that network take part. There, a host
+//! writes one `EndpointRecord` per endpoint, with the MAC address as the key. An endpoint is a container's interface,
+//! or the host's own interface in the network (its gateway).
 //!
-//! A host subnet is the range of an overlay's subnet from which one host assigns addresses.
+//! A `Member` combines one host's records from all instances.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -84,8 +85,10 @@ impl Claim {
     }
 }
 
-/// The long-term record of another host. While that host is unreachable, a live host advertises this record on its
-/// behalf, so that its host subnets stay reserved.
+/// What the agent remembers about another host, for up to 30 days after that host's last heartbeat.
+///
+/// An unreachable host cannot advertise its reserved host subnets. So a reachable host advertises this record in its
+/// place, which keeps the subnets reserved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownHost {
     pub(super) id: Option<HostId>,
@@ -94,8 +97,11 @@ pub struct KnownHost {
     pub(crate) address: SocketAddr,
     #[serde(default)]
     pub(crate) version: Option<String>,
-    /// When the host's last heartbeat arrived at any host (Unix time). If `is_removed` is set, this is instead the time
-    /// of the removal plus a margin, and can be in the future.
+    /// When the host's last heartbeat arrived at any host (Unix time). Of two records about a host, the one with the
+    /// later time wins.
+    ///
+    /// If `is_removed` is set, this is instead a time shortly after the removal, which can be in the future. The
+    /// removal then wins even if the hosts' clocks differ.
     #[serde(rename = "heard")]
     pub(crate) last_heartbeat: u64,
     /// The host's tunnel address in each network.
@@ -135,15 +141,18 @@ pub(crate) struct NetworkRecord {
     pub(crate) vtep: IpAddr,
     /// The host's own addresses in the network. They show which host subnet it uses.
     pub(crate) gateways: BTreeSet<IpAddr>,
-    /// The random id under which the host currently gossips this network's endpoints. Receivers use it to ignore
-    /// endpoints from the host's earlier agent processes.
+    /// The random id that the gossip library chitchat uses for the host's current set of endpoints in this network.
+    /// Receivers ignore sets with another id, such as the set from before the host's agent was restarted.
     pub(super) generation: u64,
-    /// The range of virtual addresses for remote containers, if the host publishes their ports (the routing mesh). The
-    /// host DNATs each connection for such a container to the container's virtual address.
+    /// The host's range of ingress addresses, if the network has a routing mesh (the option `ingress`).
+    ///
+    /// The host assigns a virtual address from this range to each remote container with published ports. To forward a
+    /// connection to such a container, the host DNATs the connection to that virtual address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ingress: Option<Ipv4Net>,
 }
 
+/// What a host advertises about one of its endpoints: a container's interface, or the host's gateway in a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EndpointRecord {
     /// A sequence number. If two hosts have an endpoint with the same MAC or IP address, the endpoint with the higher
@@ -167,18 +176,21 @@ pub(super) fn changed_endpoints(old: &Endpoints, new: &Endpoints) -> ChangedEndp
     changed.map(|(mac, record)| (*mac, Some(record.clone()))).chain(added.map(|mac| (*mac, None))).collect()
 }
 
-/// A host of the cluster, with the last complete state that it has advertised.
+/// A host of the cluster, with everything that it advertises by gossip. An update from the host is applied only when
+/// all of its parts have arrived.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Member {
     /// The UDP address of the host's agent.
     pub(crate) address: SocketAddr,
     pub(crate) record: HostRecord,
     pub(crate) networks: BTreeMap<Vni, NetworkRecord>,
-    /// The host's endpoints, only in the networks that the local host has, too.
+    /// This member's endpoints, by network. An agent receives endpoints only for the networks that it uses itself, so
+    /// other networks are missing here.
     pub(super) endpoints: BTreeMap<Vni, Endpoints>,
     pub(super) claims: BTreeMap<Vni, Claim>,
-    /// The unreachable or removed hosts that this member advertises on their behalf, so that new members learn which
-    /// host subnets are reserved. Usually only the member with the lowest id advertises any.
+    /// Records about other hosts that are unreachable or were removed from the cluster. This member advertises them so
+    /// that new members learn which host subnets are reserved. Usually the list is empty except on the member with the
+    /// lowest id.
     pub(super) absent: Vec<KnownHost>,
     pub(super) catalog: Catalog,
 }
@@ -245,8 +257,9 @@ impl Member {
             None => claimed?,
             Some((vni, record)) => {
                 let claimed = claimed.unwrap_or_default();
-                // Prefer the configured settings (`claimed`) to the settings read from the kernel (`record`). During
-                // the first ADD, the links exist before their addresses and routing rules.
+                // Take `internal` and the subnets from the configuration (`claimed`) if it has them. The values read
+                // from the kernel (`record`) can be incomplete, because the first ADD creates the links before their
+                // addresses and routing rules.
                 let internal = claimed.is_internal().or(record.internal);
                 let subnets = if claimed.subnets.is_empty() { &record.definition.subnets } else { &claimed.subnets };
                 OverlayDefinition { internal, subnets: subnets.clone(), ..claimed.with_links(*vni, &record.definition) }
@@ -268,10 +281,13 @@ pub(super) struct HostDefinition<'a> {
 }
 
 impl HostDefinition<'_> {
-    /// Whether the host certainly still has the overlay: the links exist, or the overlay is from `network create`. A
-    /// hand-written configuration file is no proof, because the agent is not told when the file is deleted.
-    // In a definition from before cnm 0.3.0, only `creator` shows that the overlay is from `cnm network create`.
+    /// Whether there is evidence that the overlay still exists on the host: either its links exist, or a
+    /// `network create` command has created it.
+    ///
+    /// An overlay from a hand-written configuration file counts only while its links exist, because the agent does not
+    /// learn when that file is deleted.
     pub(super) const fn exists(&self) -> bool {
+        // COMPAT(0.2.0): `is_from_command` is false for all definitions from before 0.3.0, so also test `creator`.
         self.links.is_some() || self.network.is_from_command() || matches!(self.network.creator, Some(Creator::Cnm(_)))
     }
 }

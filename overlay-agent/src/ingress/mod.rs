@@ -1,13 +1,18 @@
-//! The routing mesh: publishes the ports of containers on every host of their overlay, if the network has `ingress`.
+//! The routing mesh. In an overlay with the option `ingress`, every host accepts connections to the containers'
+//! published ports, and load-balances them over the containers of all hosts.
 //!
-//! [`RoutingMesh::add_local`] reads the ports of this host's containers, which the plugin `portmap` has published. The
-//! agent advertises these ports to the other hosts. [`RoutingMesh::write`] makes this host send connections to the
-//! containers of all hosts: it writes load-balancing rules, and an ingress address with a route for each container on
-//! another host.
+//! [`RoutingMesh::add_local`] reads the ports that the plugin `portmap` has published for this host's containers. The
+//! agent advertises these ports to the other hosts. [`RoutingMesh::write`] then writes the load-balancing rules and
+//! routes for the containers of all hosts.
 //!
-//! An ingress address is a virtual IP address for a remote container, from a range that only this host uses. This host
-//! DNATs connections to that address, so replies have it as their source. The container's host sees from the range
-//! that a reply must go back to this host. So no SNAT is needed.
+//! A reply must return through the host that the client has connected to, because only that host can undo the DNAT. The
+//! mesh achieves this without SNAT:
+//!
+//! - Each host has its own range of virtual IP addresses, the *ingress addresses*. It assigns one to each remote
+//!   container with published ports, and adds a route to that address via the container's real address.
+//! - To forward a connection to a remote container, the host DNATs it to the container's ingress address.
+//! - The container's replies have the ingress address as their source. The container's host looks up whose range
+//!   contains that address, and sends the replies to that host.
 
 mod addresses;
 mod drained;
@@ -42,10 +47,12 @@ use outages::Outages;
 use plan::IngressNetwork;
 use probes::Probes;
 
-/// The routing mesh of a host. [`Ingress`] is the real implementation; the simulation's implementation does nothing.
+/// The routing mesh of a host. [`Ingress`] implements it in the kernel. Tests that simulate a cluster use an
+/// implementation that does nothing.
 #[async_trait(?Send)]
 pub(crate) trait RoutingMesh {
-    /// Begins to receive changes of published ports.
+    /// Subscribes to the kernel's nftables notifications, so that [`RoutingMesh::changed`] notices when a port is
+    /// published or unpublished on this host.
     fn watch(&mut self) -> Result<(), KernelError>;
 
     /// Waits until a published port of this host has changed. Without a network that has `ingress`, it waits forever.
@@ -58,8 +65,10 @@ pub(crate) trait RoutingMesh {
     /// Probes the ports of this host's containers. Returns whether any port has opened or closed.
     fn probe(&mut self) -> bool;
 
-    /// Stops new ingress connections to the container whose host-side veths are `names`. Returns the networks in which
-    /// the container has ingress ports.
+    /// Drains a container: the load balancing sends it no new connections while other containers can take them. `names`
+    /// are the container's host-side veths.
+    ///
+    /// Returns the networks in which the container publishes ports through the routing mesh.
     fn drain(
         &mut self,
         names: &[String],
@@ -67,7 +76,8 @@ pub(crate) trait RoutingMesh {
         kernel: &OverlayTables,
     ) -> Result<BTreeSet<String>, KernelError>;
 
-    /// Adds the published ports of this host's containers to `networks`, and marks closed ports and drained containers.
+    /// Adds the published ports of this host's containers to `networks`. Also sets `closed` on each port that fails its
+    /// health check, and `drained` on each container for which `cnm drain` was run.
     fn add_local(
         &mut self,
         ingress: &IngressNetworks,
@@ -85,8 +95,10 @@ pub(crate) trait RoutingMesh {
         kernel: &OverlayTables,
     ) -> Result<(), KernelError>;
 
-    /// Keeps the open connections to the unreachable host at `vtep` for a while. `remote` must still list the host's
-    /// containers.
+    /// Keeps the open connections to the containers of a failed host for a while, in case the host returns. `vtep` is
+    /// the host's tunnel address.
+    ///
+    /// Call this before the host's containers are removed from `remote`, because they are copied from there.
     fn begin_outage(&mut self, vni: Vni, vtep: IpAddr, remote: &RemoteNetwork);
 }
 
@@ -100,17 +112,19 @@ pub(crate) struct Ingress {
     notifications: Option<PortChanges>,
     /// The published ports of this host's containers.
     local_ports: Vec<HeldPort>,
-    /// The nftables generation ids at which `local_ports` and `balanced_ports` last matched the kernel. Every nftables
-    /// transaction changes the kernel's id. While the id stays the same, the agent need not list thousands of ports
-    /// again.
+    /// The nftables generation id at the time when `local_ports` was read. Every nftables transaction changes this id.
+    /// So while the kernel reports the same id, the agent need not list thousands of ports again.
     local_ports_generation: Option<u32>,
+    /// The nftables generation id at the start of the last update of `balanced_ports`. While the kernel reports the
+    /// same id, no program has changed the rules since.
     balanced_ports_generation: Option<u32>,
     /// The TCP health checks of the local containers' ports.
     probes: Probes,
     drained: Drained,
     /// The containers of hosts that have just become unreachable. Their open connections are kept for a while.
     outages: Outages,
-    /// The ingress ports and their target containers, as last written to nftables. Empty if they are unknown.
+    /// The load-balanced ports and their target containers, as last written to nftables. Empty before the first write,
+    /// and after a write has failed.
     balanced_ports: IngressPorts,
     /// Whether all of the routing mesh's nftables entries are known to be deleted, so that the clean-up can be skipped.
     is_cleared: bool,
@@ -157,9 +171,9 @@ impl RoutingMesh for Ingress {
                 continue;
             };
 
-            // Read the ports again, because `portmap` may have published them a moment ago.
             let addresses = BTreeSet::from_iter(container_addresses(&link));
             let device = self.link_name(Some(link.master))?;
+            // Refresh `local_ports`, which may lack ports that `portmap` has only just published for this container.
             self.read_local_ports()?;
             if self.ingress_ports(device.as_deref()).any(|port| addresses.contains(&(link.master, port.target.ip()))) {
                 networks.insert(network.definition.name.clone());
@@ -220,7 +234,8 @@ impl RoutingMesh for Ingress {
         let targets: BTreeSet<ContainerAddress> = networks.iter().flat_map(IngressNetwork::remote_targets).collect();
         let addresses = assign(&existing, &targets, ingress);
 
-        // Add routes before the rules that need them, and delete routes only after those rules.
+        // The load-balancing rules depend on the routes. So first add the new routes, then write the rules, and delete
+        // the stale routes last.
         let new = addresses.iter().filter(|(target, address)| existing.get(*target) != Some(*address));
         let new = new.filter_map(|((vni, gateway), address)| {
             let link = kernel.bridge(*vni)?;
@@ -230,8 +245,8 @@ impl RoutingMesh for Ingress {
 
         self.write_rules(&networks, &addresses)?;
 
-        // Shortly after the agent's start, keep the routes to unknown containers: their hosts' gossip may not have
-        // arrived yet.
+        // A route is stale if no host advertises its container. But keep such routes for a while after the agent's
+        // start, because the gossip from the container's host may not have arrived yet.
         let is_starting = self.started.elapsed() < RESTART_GRACE_PERIOD;
         let stale = routes.into_iter().filter(|(target, route)| match addresses.get(target) {
             Some(address) => *address != route.dst.addr(),
@@ -297,7 +312,8 @@ impl Ingress {
         self.local_ports.iter().filter(move |port| port.ingress && device == Some(&port.device))
     }
 
-    /// Returns the networks with `ingress` whose links exist, and whose other hosts are known.
+    /// Returns the networks for which this host can run the routing mesh: those that have the option `ingress`, a
+    /// bridge on this host, and an entry in `remote`.
     fn select_networks<'a>(
         &mut self,
         ingress: &IngressNetworks,
@@ -321,7 +337,8 @@ impl Ingress {
         Ok(self.linux.link(Netns::Host, &LinkName::Index(link))?.map(|link| link.name))
     }
 
-    /// Returns the routes from ingress addresses to containers on other hosts.
+    /// Reads the routing mesh's routes from the kernel. Each route's destination is a remote container's virtual
+    /// (ingress) address, and its gateway is the container's real address, which is also the key in the result.
     fn read_routes(
         &mut self,
         networks: &[IngressNetwork<'_>],
@@ -356,7 +373,8 @@ impl Ingress {
         self.balanced_ports_generation = generation;
 
         for device in ports.values().map(|port| port.device.as_str()).collect::<BTreeSet<_>>() {
-            // Set `route_localnet` like `portmap`, or the kernel drops replies to 127.0.0.1 that arrive at the bridge.
+            // Enable `route_localnet` on the bridge, as `portmap` does. Without it, a client on this host could not
+            // connect through 127.0.0.1, because the kernel would drop the replies that arrive at the bridge.
             let key = format!("net/ipv4/conf/{device}/route_localnet");
             if self.linux.sysctl(Netns::Host, &key)?.as_deref() == Some("0") {
                 self.linux.set_sysctl(Netns::Host, &key, "1")?;
@@ -377,8 +395,11 @@ impl Ingress {
     }
 }
 
-/// Whether `changes` require rewriting the routing mesh. In networks with `ingress`, the mesh depends on containers
-/// with published ports, and on other hosts' gateways, to which it sends replies.
+/// Whether `changes` require rewriting the routing mesh. That is the case if one of these endpoints has changed in a
+/// network with `ingress`:
+///
+/// - a container with published ports;
+/// - another host's gateway interface, because replies to load-balanced connections are sent to its MAC address.
 pub(crate) fn is_affected_by(ingress: &IngressNetworks, changes: &EndpointChanges, remote: &RemoteNetworks) -> bool {
     changes.iter().filter(|((vni, _), _)| ingress.contains_key(vni)).any(|((vni, mac), previous)| {
         let new = remote.get(vni).and_then(|network| network.endpoints.get(mac));

@@ -1,8 +1,9 @@
-//! Remembers the containers of unreachable hosts, so that their connections survive a short outage.
+//! Remembers the containers of unreachable hosts, so that load-balanced connections to them survive a short outage.
 //!
-//! The cluster forgets an unreachable host after two seconds, so that new connections avoid it. But an open connection
-//! can only resume if this host still has its conntrack entry, and the route for its DNAT target (the container's
-//! ingress address). Both are kept for the containers that this module remembers.
+//! When a host has not answered for about two seconds, the agent forgets the host's containers, so that new connections
+//! go elsewhere. Normally the routing mesh would then delete their conntrack entries, and the routes to their ingress
+//! addresses (the virtual addresses to which it DNATs connections). But an open connection needs both to resume. So
+//! this module saves a copy of the containers, and the mesh keeps their entries and routes while the copy exists.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,8 +13,8 @@ use tokio::time::Instant;
 
 use crate::networks::{RemoteNetwork, Vni};
 
-/// How long connections to an unreachable host are kept: an outage of one minute, plus the time for the agents to
-/// reconnect.
+/// How long open connections to an unreachable host are kept. This is enough for an outage of one minute, plus the time
+/// that the agents need to reconnect.
 const OUTAGE_TIME: Duration = Duration::from_secs(80);
 
 /// The endpoints of each unreachable host and the start of its outage, by VNI and tunnel address.
@@ -29,10 +30,12 @@ impl Outages {
                 host.endpoints.insert(*mac, located.clone());
             }
         }
-        // Save the host's range of ingress addresses: a reply whose source is in that range must go back to that host.
+        // Also save the host's range of DNAT targets (ingress addresses). The range identifies the connections that the
+        // host has forwarded to local containers, whose replies must go back to that host.
         host.ingress.extend(remote.ingress.get_key_value(&vtep));
 
-        // If the host has failed again before resending its endpoints, keep the endpoints from its earlier outage.
+        // There are no endpoints to save if the host has returned briefly, and failed again before it sent them. In
+        // that case, do not overwrite the endpoints that were saved at its first failure.
         if !host.endpoints.is_empty() {
             self.0.insert((vni, vtep), (host, Instant::now()));
         }
@@ -45,8 +48,8 @@ impl Outages {
 
         let mut unreachable = RemoteNetwork::default();
         for ((_, vtep), (host, _)) in self.0.iter().filter(|((network, _), _)| *network == vni) {
-            // A host counts as back only when its endpoints have arrived. It appears in `remote.vteps` earlier, and
-            // dropping the saved endpoints at that point would break its connections.
+            // Use the saved endpoints until the host has sent its endpoints again. Testing `remote.vteps` instead would
+            // break connections, because a returning host appears there before its endpoints arrive.
             if !remote.endpoints.values().any(|located| located.vtep == *vtep) {
                 unreachable.endpoints.extend(host.endpoints.clone());
                 unreachable.ingress.extend(&host.ingress);

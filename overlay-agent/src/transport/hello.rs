@@ -1,7 +1,11 @@
-//! The handshake that two agents exchange before their first gossip message. It is the payload of a datagram whose
-//! header announces zero message parts (`parts == 0`).
+//! The handshake that two agents exchange before their first gossip message. With it, they agree on a version of the
+//! datagram format, and detect NAT between them.
 //!
-//! COMPAT(0.1.0-beta): that version sends such datagrams without a payload, and ignores a received payload.
+//! The header of every datagram says into how many parts its gossip message is split. A datagram with `parts == 0` is a
+//! handshake, and its payload is a [`Hello`] in JSON.
+//!
+//! COMPAT(0.1.0-beta): that version sends handshakes with an empty payload, and ignores the payload of a handshake that
+//! it receives.
 
 use std::net::SocketAddr;
 
@@ -35,7 +39,7 @@ impl Hello {
         serde_json::from_slice(payload).ok()
     }
 
-    /// Returns the newest version of the datagrams that both processes can read.
+    /// Returns the newest version of the datagram format that both this agent and the handshake's sender can read.
     pub(super) fn common_version(&self) -> u8 {
         self.version.clamp(OLDEST_VERSION, NEWEST_VERSION)
     }

@@ -1,4 +1,7 @@
-//! The secrets of WireGuard that two hosts derive from the cluster's keys.
+//! Derives WireGuard preshared keys from the cluster keys, and selects the preshared key for a pair of hosts.
+//!
+//! A cluster key is a secret in the agent's configuration that all hosts share. During a key rotation, a host has
+//! several. Each host advertises the fingerprints of its keys, so that two hosts can find a key that both have.
 
 use sha2::{Digest, Sha256};
 
@@ -9,12 +12,13 @@ pub(crate) type Fingerprint = u64;
 
 /// The WireGuard preshared keys: one is derived from each cluster key, in the order of the configuration.
 ///
-/// A host can only connect with one of these keys. So a machine with a stolen key is disconnected when the cluster's
-/// key is rotated.
+/// WireGuard accepts a peer only if the peer has one of these keys. So rotating the cluster key disconnects a machine
+/// that uses a stolen copy of the old key.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct PresharedKeys(Vec<(Fingerprint, [u8; KEY_SIZE])>);
 
-/// Selects the host whose list of cluster keys is searched for the first key that both hosts have.
+/// Whose order of cluster keys decides if two hosts have several keys in common. Both hosts use the first common key in
+/// that host's list.
 #[derive(Clone, Copy)]
 pub(super) enum KeyOrder {
     ThisHost,

@@ -1,4 +1,5 @@
-//! Encodes endpoints as gossip entries (key-value pairs), and decodes them.
+//! Encodes endpoints as gossip entries (key-value pairs), and decodes them. An endpoint is a container's interface with
+//! its addresses, DNS names and published ports. Normally it is one entry, whose key is its MAC address.
 //!
 //! The gossip library chitchat cannot send a value that is larger than one message, and such a value also blocks all
 //! later values from the same host. So an endpoint with thousands of names or ports is split. The key `MAC` has the
@@ -14,11 +15,13 @@ use crate::networks::Endpoint;
 
 /// The maximum size of an endpoint that is sent as one entry, in bytes. A chitchat message holds 65,507 bytes.
 const MAX_BYTES: usize = 60_000;
-/// How many names and ports each entry of a split endpoint holds: at most 16 kB of names, and 16 kB of ports.
+/// The maximum number of DNS names in each entry of a split endpoint. This many names take up to 16 kB.
 const NAMES_PER_ENTRY: usize = 64;
+/// The maximum number of published ports in each entry of a split endpoint. This many ports take up to 16 kB.
 const PORTS_PER_ENTRY: usize = 128;
 
-/// Returns the gossip key for part `number` of an endpoint. Only very large endpoints have more parts than part 0.
+/// Returns the gossip key for one part of an endpoint. Parts are numbered from 0, and only a very large endpoint has
+/// more than one part.
 fn key(mac: Mac, number: usize) -> String {
     if number == 0 { mac.to_string() } else { format!("{mac} continued {number}") }
 }
