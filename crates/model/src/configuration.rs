@@ -26,8 +26,8 @@ pub enum MacSource {
     RuntimeConfig,
 }
 
-/// Returns whether the command is DEL, GC or VERSION. These commands must work even if the configuration has become
-/// invalid.
+/// Returns whether the command must work even if the configuration has become invalid. This applies to the deleting
+/// commands, DEL and GC, and also to VERSION.
 #[must_use]
 pub const fn is_deleting(command: Command) -> bool {
     matches!(command, Command::Del | Command::Gc | Command::Version)
@@ -113,13 +113,13 @@ pub const NAME_KEYS: [&str; 3] = ["K8S_POD_NAME", "NERDCTL_CNI_DHCP_HOSTNAME", "
 /// The length of a short allocation id, as Nomad prints it.
 pub const NOMAD_SHORT_ID: usize = 8;
 
-/// Returns the container's name in `CNI_ARGS`: podman and Kubernetes pass `K8S_POD_NAME`, nerdctl the container's
-/// hostname, and Nomad the task group.
+/// Returns the container's name from `CNI_ARGS`. podman and Kubernetes pass the name as `K8S_POD_NAME`. With nerdctl,
+/// the container's hostname serves as its name. With Nomad, the name of the task group does.
 ///
 /// # Errors
-/// `Code::InvalidEnvironment` for unknown `CNI_ARGS`.
+/// `Code::InvalidEnvironment` if `CNI_ARGS` is malformed, or has an unknown key without `IgnoreUnknown=1`.
 pub fn container_name(request: &Request) -> Result<Option<String>, Error> {
-    // The list names the keys that are allowed without `IgnoreUnknown=1`.
+    // `cni_args` returns all keys of `CNI_ARGS`. Without `IgnoreUnknown=1`, it accepts only the keys listed here.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_NAME"])?;
     let name = NAME_KEYS.into_iter().find_map(|key| arguments.get(key));
     Ok(name.filter(|name| !name.is_empty()).map(str::to_owned))
@@ -127,11 +127,12 @@ pub fn container_name(request: &Request) -> Result<Option<String>, Error> {
 
 /// Returns whether the default route `route` may override the container's default route from another network.
 ///
-/// Overriding, which is what the reference plugins do, is allowed in two cases:
+/// The reference plugins always override it. cnm does so only in two cases:
 /// - The container is a Kubernetes pod.
 /// - The user has named the route's gateway in `ipam.routes`.
 ///
-/// The IPAM result cannot show the user's choice, because `dhcp` and `isDefaultGateway` put a gateway into every route.
+/// The second case is read from the configuration. A gateway in `route` does not prove that the user has named it,
+/// because `dhcp` and `isDefaultGateway` also fill in gateways.
 #[must_use]
 pub fn may_replace_gateway(request: &Request, route: &Route) -> bool {
     // Recognize a pod by `K8S_POD_UID`, because podman and `cnm connect` also pass `K8S_POD_NAME`.
@@ -149,8 +150,9 @@ pub fn may_replace_gateway(request: &Request, route: &Route) -> bool {
 /// Returns the requested MAC address of the container. If several `sources` specify an address, the last source wins.
 ///
 /// # Errors
-/// `Code::InvalidEnvironment` for unknown `CNI_ARGS`, `Code::Decoding` if the address is not a string,
-/// `Code::InvalidConfig` if no interface can have it.
+/// - `Code::InvalidEnvironment` if `CNI_ARGS` is malformed, or has an unknown key without `IgnoreUnknown=1`.
+/// - `Code::Decoding` if the address is not a string.
+/// - `Code::InvalidConfig` if the address is malformed, multicast or all zeros.
 pub fn wanted_mac(request: &Request, sources: &[MacSource]) -> Result<Option<Mac>, Error> {
     let arguments = request.cni_args(&["MAC"])?;
     let conf = request.conf();

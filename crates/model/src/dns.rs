@@ -30,10 +30,11 @@ pub struct DnsEntry {
     /// Whether the network is internal. Then queries are not forwarded upstream, because a container could leak data
     /// through them.
     pub internal: bool,
-    /// `runtimeConfig.gatewayOnly`: whether the container runtime has its own DNS server at 127.0.0.11, as Docker does.
+    /// Whether the container runtime has its own DNS server at 127.0.0.11, as Docker does. This is the value of
+    /// `runtimeConfig.gatewayOnly`.
     ///
-    /// The runtime's server forwards queries to a gateway address in `servers`, or to 169.254.53.53. Both lead to cnm's
-    /// DNS server; 169.254.53.53 is redirected to it inside the container.
+    /// The runtime's server forwards queries to cnm's DNS server. It sends them either to a gateway address in
+    /// `servers`, or to 169.254.53.53, which is redirected to cnm's server inside the container.
     pub gateway_only: bool,
 }
 
@@ -49,10 +50,12 @@ pub fn is_domain_name(text: &str) -> bool {
 
 /// The DNS server of the host's container networks.
 pub trait DnsServer {
-    /// Passes the unique id of the sandbox's network namespace (`SO_NETNS_COOKIE`), if it is available.
+    /// Gives the DNS server the unique id (`SO_NETNS_COOKIE`) of the container's network namespace, if the id is
+    /// available.
     ///
-    /// The server needs the id to tell the namespace from a deleted namespace that had the same inode.
-    /// [`Kernel::dns_server`](crate::Kernel::dns_server) calls this method before it returns the server.
+    /// The kernel reuses the inodes of deleted namespaces, so the server needs the id to distinguish a new namespace
+    /// from a deleted one. [`Kernel::dns_server`](crate::Kernel::dns_server) calls this method before it returns the
+    /// server.
     fn set_netns_cookie(&mut self, _cookie: Option<u64>) {}
 
     /// Checks whether the server is installed.
@@ -64,7 +67,7 @@ pub trait DnsServer {
     /// Adds an entry, or replaces the attachment's existing entry. Starts the server if it does not run.
     ///
     /// # Errors
-    /// When the server cannot be started. The entry may exist then.
+    /// If the server cannot be started. The entry may have been stored despite the error.
     fn add(&mut self, entry: &DnsEntry) -> Result<(), KernelError>;
 
     /// Compares `entry` with the stored entry. Returns a description of the problem if they differ or if the server

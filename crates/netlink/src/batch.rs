@@ -116,8 +116,8 @@ impl Batch {
         self.attribute(kind, &bytes);
     }
 
-    /// Adds a nested attribute (`NLA_F_NESTED`). `fill` adds the attributes in it, after a fixed header if it needs
-    /// one.
+    /// Adds a nested attribute (`NLA_F_NESTED`). `fill` adds its content: the inner attributes, and before them a fixed
+    /// header if this kind of attribute has one.
     pub fn nest(&mut self, kind: u16, fill: impl FnOnce(&mut Self)) {
         let at = self.bytes.len();
         self.bytes.extend_from_slice(&0u16.to_ne_bytes());
@@ -125,7 +125,7 @@ impl Batch {
         fill(self);
         let length = u16::try_from(self.bytes.len() - at).unwrap_or(u16::MAX);
         self.bytes[at..at + 2].copy_from_slice(&length.to_ne_bytes());
-        // Update `nlmsg_len` in case the nested attribute is empty. Otherwise adding its content has already done so.
+        // Update `nlmsg_len` in case `fill` has added nothing. Any content that `fill` adds updates the length itself.
         self.pad();
     }
 

@@ -1,4 +1,7 @@
-//! Sends messages to the kernel, and receives its replies and events.
+//! A netlink socket that sends requests to the kernel, and receives its replies and events.
+//!
+//! A request is a [`Batch`] of one or more messages. Replies are matched to the messages by their sequence numbers. If
+//! the kernel rejects a message, its error is returned as a [`Refusal`].
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -19,13 +22,13 @@ pub const GENERIC: isize = protocols::NETLINK_GENERIC;
 /// `NETLINK_NETFILTER`.
 pub const NETFILTER: isize = protocols::NETLINK_NETFILTER;
 
-/// Size of the buffer for received datagrams. The kernel sends at most 32 KiB at once, or one object that is larger: a
-/// link can have alternative names of 64 KiB.
+/// Size of the buffer for received datagrams. A datagram from the kernel normally has at most 32 KiB, but a single
+/// large object can exceed that: a link's alternative names alone can take 64 KiB.
 const DATAGRAM_BUFFER_SIZE: usize = 72 * 1024;
 /// Size of the socket's receive queue (`SO_RCVBUF`). All replies to one batch must fit, because the kernel drops the
 /// rest.
 const RECEIVE_QUEUE_SIZE: usize = 1 << 20;
-/// How often [`Netlink::dump`] tries again if objects change while the kernel lists them.
+/// The maximum number of attempts of [`Netlink::dump`]. An attempt fails if objects change while the kernel lists them.
 const DUMP_TRIES: usize = 10;
 /// How many interrupted dumps [`Netlink::dump_changing`] merges at most.
 const MERGED_DUMPS: usize = 3;
@@ -89,8 +92,8 @@ impl Netlink {
         self.sequence = batch.next_sequence;
         let sent = match self.socket.send(&batch.bytes, 0) {
             Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => {
-                // The batch is larger than the send buffer. Ignore EPERM: only root on the host may exceed
-                // net.core.wmem_max, and for other users the second send fails with EMSGSIZE again.
+                // The batch is larger than the send buffer, so enlarge the buffer and send again. Only root on the host
+                // may use `SO_SNDBUFFORCE`. For other users, ignore the EPERM: the second send then reports EMSGSIZE.
                 let _ = setsockopt(&self.socket, SndBufForce, &batch.bytes.len());
                 self.socket.send(&batch.bytes, 0)?
             }
@@ -99,7 +102,7 @@ impl Netlink {
         if sent == batch.bytes.len() { Ok(()) } else { Err(io::Error::from(io::ErrorKind::WriteZero)) }
     }
 
-    /// Reads the next datagram of a reply, and calls `each` for its messages, until it returns `false`.
+    /// Reads the next datagram of a reply, and calls `each` for its messages until `each` returns `false`.
     ///
     /// Never blocks: the kernel queues replies during send(2), and continues a dump during recv(2). So a datagram that
     /// is not queued yet will never come.
@@ -111,7 +114,7 @@ impl Netlink {
     }
 
     /// Reads one datagram without blocking, and calls `each` for its messages until `each` returns `false`. Returns
-    /// whether a datagram was queued.
+    /// `Ok(false)` if there was no datagram to read.
     ///
     /// # Errors
     /// `ENOBUFS` if the kernel has dropped messages because the receive queue was full. The queued messages are then
@@ -160,8 +163,8 @@ impl Netlink {
 
     /// Sends a batch and returns one result for each message, in order. All messages must have [`flags::ACK`].
     ///
-    /// A message without a reply gets the first message's result: without privileges, netfilter refuses the first
-    /// message and ignores the rest.
+    /// If the caller lacks privileges, netfilter refuses the first message and does not answer the others. So the first
+    /// message's result is also returned for every unanswered message.
     ///
     /// Calls `each` for the objects that the kernel sends back ([`flags::ECHO`]).
     pub fn exchange(
@@ -199,7 +202,8 @@ impl Netlink {
 
     /// Sends a message that requests one object, and parses the object with `read`.
     ///
-    /// Returns `None` if the kernel sends only an acknowledgement. The inner error is the kernel's.
+    /// Returns `Ok(Ok(None))` if the kernel sends only an acknowledgement, and `Ok(Err(_))` if it refuses the request.
+    /// The outer error means that sending or receiving has failed.
     pub fn ask<T>(
         &mut self,
         batch: &Batch,
@@ -247,11 +251,11 @@ impl Netlink {
         })
     }
 
-    /// Requests a list of objects like [`Netlink::dump`], also if they change all the time, like the links of a busy
-    /// host.
+    /// Like [`Netlink::dump`], but does not fail if the objects keep changing, as the links of a busy host do.
     ///
     /// A dump that the kernel reports as incomplete (`NLM_F_DUMP_INTR`) is repeated. If every attempt is incomplete,
-    /// their results are merged: some objects may have been deleted meanwhile, and a changed object may be there twice.
+    /// the results of all attempts are merged. The merged list may contain deleted objects, and may contain a changed
+    /// object twice.
     pub fn dump_changing<T: PartialEq>(
         &mut self,
         mut fill: impl FnMut(&mut Batch),
@@ -272,7 +276,7 @@ impl Netlink {
     /// Calls `each` for every object of one dump. Returns `false` if objects have changed meanwhile
     /// (`NLM_F_DUMP_INTR`).
     ///
-    /// Not generic, so that the executable has it only once and not for every kind of object.
+    /// The callbacks are `dyn` to keep the binary small: a generic function would be compiled once for each caller.
     fn dump_once(
         &mut self,
         fill: &mut dyn FnMut(&mut Batch),
@@ -300,7 +304,7 @@ impl Netlink {
     }
 }
 
-/// Returns the error for a reply that the kernel has dropped.
+/// Returns the error to report when an expected reply from the kernel is missing.
 fn no_reply() -> io::Error {
     io::Error::other("the kernel did not answer")
 }

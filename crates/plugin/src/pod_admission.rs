@@ -50,9 +50,10 @@ impl NewPod {
         let uid = arguments.get("K8S_POD_UID").unwrap_or_default();
         let pod = Self { namespace: namespace.to_owned(), link: owner.host_link() };
 
-        // A namespace may get its first policy during this ADD. The daemon then writes the namespace's marker file, and
-        // afterwards reads the records. So write the pod's record before looking for the marker: either ADD sees the
-        // marker and waits, or the daemon sees the pod.
+        // The pod's namespace may get its first NetworkPolicy during this ADD. `cnm-kubernetes` then creates a marker
+        // file for the namespace, and afterwards reads the pods' record files. ADD uses the opposite order: it writes
+        // the pod's record file first, and then looks for the marker. So either ADD sees the marker and waits for the
+        // firewall rules, or `cnm-kubernetes` sees the pod.
         let path = record_path(&pod.link);
         let record = format!("{namespace}/{name}/{uid}");
         file::replace(&path, &path.with_extension("new"), record.as_bytes(), Access::Public, Durability::Volatile)
@@ -77,6 +78,8 @@ impl NewPod {
         Path::new(NAMESPACES).join(&self.namespace).try_exists().unwrap_or(true)
     }
 
+    /// Repeats the request `verb` until `cnm-kubernetes` confirms it, and fails after [`TIMEOUT`]. Returns at once if
+    /// the pod's namespace has no NetworkPolicy.
     fn wait_for_daemon(&self, verb: &str) -> Result<(), Error> {
         let mut response = String::new();
         let may_continue = wait_until(TIMEOUT, INTERVAL, || {
@@ -118,8 +121,11 @@ fn ask(request: &str) -> io::Result<String> {
     socket::ask(&UnixStream::connect(SOCKET)?, request, Framing::Line, TIMEOUT)
 }
 
+/// Notifies `cnm-kubernetes` that the pod with the host-side veth `link` was connected or deleted. Does not wait for a
+/// response.
 fn notify(link: &str) {
-    // Ignore errors: `cnm-kubernetes` also reads all records when it starts, and every few seconds.
+    // Ignore errors: even without this message, `cnm-kubernetes` reads the files of all pods when it starts, and again
+    // every few seconds.
     let _ =
         UnixStream::connect(SOCKET).and_then(|mut stream| stream.write_all(format!("{REFRESH} {link}\n").as_bytes()));
 }

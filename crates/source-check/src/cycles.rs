@@ -6,7 +6,8 @@ use std::path::Path;
 /// For each file, the files that it imports, with the imported names.
 pub(crate) type Imports<'a> = BTreeMap<&'a Path, BTreeMap<&'a Path, BTreeSet<&'a str>>>;
 
-/// One message for each group of files that all import each other, directly or not. It lists the imports among them.
+/// Returns one error message for each import cycle: a group of files that all import each other, directly or
+/// indirectly. The message lists the imports within the group.
 pub(crate) fn describe(imports: &Imports<'_>) -> Vec<String> {
     let reachable: BTreeMap<&Path, BTreeSet<&Path>> =
         imports.keys().map(|file| (*file, reachable_from(imports, file))).collect();

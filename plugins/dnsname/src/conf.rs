@@ -23,7 +23,8 @@ pub struct DnsName {
     pub(crate) domain: Option<String>,
     /// The key `internal`, if it is set: whether queries must not be forwarded to upstream servers.
     pub(crate) internal: Option<bool>,
-    /// `runtimeConfig.gatewayOnly`: whether the runtime has its own DNS server at 127.0.0.11, as Docker does.
+    /// Whether the container runtime has its own DNS server at 127.0.0.11, as Docker does. This is the value of
+    /// `runtimeConfig.gatewayOnly`.
     pub(crate) gateway_only: bool,
     /// Whether the command is ADD. Only then can prevResult name the upstream DNS servers: other commands get a result
     /// in which this plugin has already replaced them.
@@ -73,8 +74,9 @@ fn collect_names(request: &Request, domain: Option<&str>) -> Result<Vec<String>,
     names.extend(normalize_name(id));
     let mut names = with_domain(names, domain);
 
-    // COMPAT(0.2.0): a Nomad container that cnm 0.2.0 has connected lacks the DNS names for its job, group and
-    // allocation id, so CHECK must not require them. A repair rewrites all names, and so includes these, too.
+    // COMPAT(0.2.0): that release did not register DNS names for a Nomad container's job, group and allocation id, so
+    // CHECK must not require them. ADD and a repair do register them. A repair arrives here as `Command::Check` with
+    // `is_repair` set.
     if request.command != Command::Check || request.is_repair {
         let allocation_names = nomad_names(request)?.iter().filter_map(|name| normalize_name(name)).collect();
         names.extend(with_domain(allocation_names, domain));
@@ -96,11 +98,14 @@ fn with_domain(mut names: Vec<String>, domain: Option<&str>) -> Vec<String> {
     names
 }
 
-/// Returns the additional DNS names of a Nomad allocation: its job, `JOB-GROUP` like Nomad's own services, and its
-/// short id.
+/// Returns the additional DNS names of a Nomad allocation:
+///
+/// - the job's name;
+/// - `JOB-GROUP`, which is also how Nomad names its services;
+/// - the short allocation id.
 fn nomad_names(request: &Request) -> Result<Vec<String>, Error> {
-    // `cni_args` returns all keys of `CNI_ARGS`, including `NOMAD_*`. Its argument lists the keys that are allowed
-    // without `IgnoreUnknown=1`.
+    // `cni_args` returns all keys of `CNI_ARGS`, including `NOMAD_*`. Without `IgnoreUnknown=1`, it accepts only the
+    // keys listed here.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_NAME"])?;
     let [Some(job), Some(group), Some(id)] =
         ["NOMAD_JOB_ID", "NOMAD_GROUP_NAME", "NOMAD_ALLOC_ID"].map(|key| arguments.get(key))

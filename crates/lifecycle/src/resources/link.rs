@@ -1,8 +1,9 @@
 //! Creates, checks and repairs *shared* links: the host links that serve all containers of a network, such as a bridge,
-//! a VXLAN device, or the veth pair of a VLAN gateway.
+//! a VXLAN device, or the veth pair that connects the host to one VLAN of a bridge (a VLAN gateway).
 //!
-//! cnm recognises the links that it has created by their alias and link group, which both identify the network. A link
-//! that another program has created is called *foreign*.
+//! The network driver describes the wanted state of each link in a [`LinkSpec`]. When cnm creates a link, it writes the
+//! network's identity into the link's alias and link group, and so recognises the link later. A link that another
+//! program has created is called *foreign*.
 
 use cni::{Code, Error};
 use model::errno::{EEXIST, EOPNOTSUPP};
@@ -95,7 +96,8 @@ fn check_usable(
     spec: &LinkSpec,
     link: &Link,
 ) -> Result<(), Error> {
-    // Two networks cannot share a link that is deleted with one network's last endpoint.
+    // With this lifetime, the link is deleted when the network's last container leaves. That would cut off any other
+    // network on the link, so refuse to share it.
     if lifetime == LinkLifetime::UntilLastEndpoint
         && let Some(other) = other_network(link, network)
     {
@@ -103,7 +105,8 @@ fn check_usable(
             .with_details("give each network devices of its own, or remove the other network first"));
     }
 
-    // Do not compare these four settings, because `ensure` can correct them on an existing link.
+    // Leave `up`, `promisc`, `nf_call_iptables` and `mac` out of the comparison, because `ensure` can correct them on
+    // an existing link.
     let fixed_settings = LinkSpec { up: false, promisc: false, nf_call_iptables: false, mac: None, ..spec.clone() };
     compare_link(link, &fixed_settings, parent_or_master_index(session, spec)?)
         .map_err(|difference| link_errors::unusable(link, spec, network, &difference))
@@ -120,6 +123,7 @@ fn change_mac(session: &mut Session<'_>, spec: &LinkSpec, link: &Link, mac: Mac)
         }
     }
 
+    // The kernel announces a new MAC address only if these sysctls are on, so turn them on during the change.
     set_notify_sysctls(session, &notify_sysctls, "1");
     let changed = session.apply(Netns::Host, Change::Mac(LinkName::Index(link.index), mac));
     set_notify_sysctls(session, &notify_sysctls, "0");
@@ -128,8 +132,8 @@ fn change_mac(session: &mut Session<'_>, spec: &LinkSpec, link: &Link, mac: Mac)
 
 fn set_notify_sysctls(session: &mut Session<'_>, keys: &[String], value: &str) {
     for key in keys {
-        // Ignore errors: even if the bridge's new MAC address is not announced, the containers learn it by ARP or NDP
-        // after 40 seconds.
+        // Ignore errors: these sysctls only make the kernel announce a bridge's new MAC address. Without the
+        // announcement, the containers still learn the address by ARP or NDP after 40 seconds.
         let _ = session.kernel.set_sysctl(Netns::Host, key, value);
     }
 }
@@ -151,8 +155,10 @@ pub(crate) fn parent_or_master_index(session: &mut Session<'_>, spec: &LinkSpec)
     }
 }
 
-/// Looks up a shared link by its name. The veth pair of a VLAN gateway is also found by its gateway end (`cni0.100`),
-/// because the reference plugin gives a random name to the end in the bridge.
+/// Looks up a shared link by its name, or else by the name of its veth peer.
+///
+/// The second way is for a VLAN gateway that the reference plugin has created. This is a veth pair: one end has the
+/// gateway address and a predictable name like `cni0.100`, but the other end, a port of the bridge, has a random name.
 fn find(session: &mut Session<'_>, spec: &LinkSpec) -> Result<Option<Link>, KernelError> {
     if let Some(link) = session.link(Netns::Host, &spec.name)? {
         return Ok(Some(link));
@@ -165,7 +171,8 @@ fn find(session: &mut Session<'_>, spec: &LinkSpec) -> Result<Option<Link>, Kern
         return Ok(None);
     };
     let link = session.kernel.link(Netns::Host, &LinkName::Index(peer.parent))?;
-    // The kernel has another name for this link. Cache it as `spec.name`, because later lookups use that name.
+    // The link was found through its peer, so its real name is not `spec.name`. Cache it under `spec.name` anyway,
+    // because later lookups use that name.
     let link = link.map(|link| Link { name: spec.name.clone(), ..link });
     if let Some(link) = &link {
         session.add_known(Netns::Host, link.clone());
@@ -176,7 +183,8 @@ fn find(session: &mut Session<'_>, spec: &LinkSpec) -> Result<Option<Link>, Kern
 /// Creates a shared link, or returns the one that another process has created meanwhile.
 pub(super) fn create(session: &mut Session<'_>, network: &str, spec: &LinkSpec) -> Result<Link, Error> {
     let mac = match &spec.kind {
-        // A VLAN has the MAC address of its parent, because a switch may accept no other.
+        // Do not give a VLAN device a random MAC address. Let it inherit its parent's address, which may be the only
+        // address that the switch accepts.
         LinkKind::Vlan { .. } => spec.mac,
         _ => Some(spec.mac.unwrap_or_else(|| session.kernel.random_mac())),
     };
@@ -269,6 +277,7 @@ pub(crate) fn require_foreign(
     Ok(())
 }
 
+/// Fails if the shared link is missing, or differs from `spec`.
 pub(super) fn check(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
     let object = || format!("{} {} on the host", spec.kind.name(), spec.name);
     let link = find(session, spec)?.ok_or_else(|| missing(object()))?;

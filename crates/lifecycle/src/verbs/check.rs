@@ -1,9 +1,14 @@
-//! CHECK: compares the kernel's state with the driver's description and with prevResult. Objects that ADD does not
-//! create are ignored.
+//! CHECK: verifies that the objects which ADD has created still exist and are unchanged. Other objects are ignored.
 //!
-//! The *driver*, such as `bridge`, describes the same kernel objects (*resources*) and firewall rules (*intents*) as in
-//! ADD. `owner` identifies the container's interface (the *endpoint*). `scope` selects what is compared: the host and
-//! the container (`All`), only the host (`Host`), or a minimum (`Essentials`).
+//! The network *driver*, such as `bridge`, lists the kernel objects (*resources*) and firewall rules (*intents*) that a
+//! container needs. ADD creates what is listed, and CHECK compares it with the kernel. The driver has three lists:
+//!
+//! - `driver.network()`: the objects that all containers of the network share, such as a bridge.
+//! - `driver.endpoint()`: the container's interface (the *endpoint*), and the objects that need no IP address.
+//! - `driver.join()`: the objects that depend on the container's IP addresses, such as routes.
+//!
+//! [`Scope`] selects how much is compared: the host and the container (`All`), only the host (`Host`), or a minimum
+//! (`Essentials`).
 
 use cni::{AddResult, Error};
 use model::interface::addresses_of;
@@ -18,8 +23,8 @@ use crate::session::{CallState, Session};
 use crate::{Scope, Verbs, upgrade};
 
 impl<D: Driver> Verbs<'_, D> {
-    /// Compares an attachment's kernel objects with the driver's description and with prevResult (`previous`).
-    /// `sandbox` is `CNI_NETNS`.
+    /// Checks that the kernel objects of the attachment `owner` match the network's configuration and prevResult
+    /// (`previous`). `sandbox` is `CNI_NETNS`.
     ///
     /// # Errors
     /// The first object that is missing or different.
@@ -55,7 +60,8 @@ impl<D: Driver> Verbs<'_, D> {
         }
 
         let mut network = driver.network().resources;
-        // Do not require objects that the network lacks only because an earlier release has set it up.
+        // COMPAT(0.1.0-beta): a network created by 0.1.0-beta or earlier may lack some routing rules and routes, so do
+        // not require them there.
         upgrade::omit_later_resources(session.kernel, &owner.network, &mut network)?;
         resources::check_all_shared(session, &network)?;
 
@@ -66,8 +72,9 @@ impl<D: Driver> Verbs<'_, D> {
             Some(link) if link.netns == Netns::Sandbox => in_sandbox::check(session, owner, link, interface, scope)?,
             Some(link) => {
                 let host_veth = on_host::check(session, owner, link, previous, interface, scope)?;
-                // The veth's alias records which of the network's links, such as its bridge, cnm did not create. An
-                // outdated alias does not affect traffic, so only cnm's own checks (`Scope::Host`) report it.
+                // The veth's alias lists the network's links that cnm did not create, such as an administrator's
+                // bridge. An outdated list does not affect traffic, so it must not fail a runtime's CHECK. Compare it
+                // only in the host-only check that `cnm repair --watch` uses.
                 if scope == Scope::Host {
                     check_foreign_links(session, &host_veth, &network)?;
                 }
@@ -79,8 +86,9 @@ impl<D: Driver> Verbs<'_, D> {
             None => {}
         }
         resources::check_all(session, &endpoint.resources)?;
-        // Check the addresses of `CNI_IFNAME` only if this driver has created that interface, or has reported the
-        // host's addresses (driver `host`). With a driver like `loopback`, the interface belongs to another plugin.
+        // Check the addresses in prevResult only if they come from this driver: either it has created the interface
+        // `CNI_IFNAME`, or it is the driver `host`, whose result lists the host's addresses. With a driver like
+        // `loopback`, the interface and its addresses belong to another plugin.
         if scope == Scope::All && (endpoint.link.is_some() || D::ISOLATION == Isolation::Host) {
             check_addresses(session, owner, previous)?;
         }
@@ -124,10 +132,11 @@ fn check_addresses(session: &mut Session<'_>, owner: &Owner, previous: &AddResul
     }
 }
 
-/// Checks the list of foreign links in the alias of the veth `host_veth`. These are the network's links that cnm did
-/// not create, such as an administrator's bridge.
+/// Checks that the alias of the veth `host_veth` lists the network's *foreign* links correctly. These are the links
+/// that cnm did not create, such as an administrator's bridge.
 ///
-/// `cnm repair --watch` does not recreate the listed links. Earlier releases did not write the list.
+/// `cnm repair --watch` needs the list, because it must not recreate a foreign link that was deleted. A veth from
+/// before cnm 0.3.0 lacks the list until a repair adds it.
 fn check_foreign_links(session: &mut Session<'_>, host_veth: &str, network: &[SharedResource]) -> Result<(), Error> {
     let alias = session.link(Netns::Host, host_veth)?.unwrap_or_default().alias;
     let foreign = resources::link::foreign_links(session, network, &alias)?;

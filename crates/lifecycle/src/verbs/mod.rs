@@ -29,8 +29,8 @@ impl<'a, D> Verbs<'a, D> {
         Self { driver, ipam, request: None, scope: Scope::All }
     }
 
-    /// Sets the CNI request. It is needed, for example, to decide whether this network's default route may override
-    /// another network's ([`model::configuration::may_replace_gateway`]).
+    /// Gives the commands access to the CNI request. From the request they learn, for example, whether this network's
+    /// default route may override the default route of another network ([`model::configuration::may_replace_gateway`]).
     ///
     /// Without a request, the container keeps using the default route of its first network.
     #[must_use]
@@ -38,7 +38,7 @@ impl<'a, D> Verbs<'a, D> {
         Self { request: Some(request), ..self }
     }
 
-    /// Limits what CHECK compares and REPAIR restores.
+    /// Limits which objects CHECK and `cnm repair` examine, for example to the objects on the host.
     #[must_use]
     pub const fn with_scope(self, scope: Scope) -> Self {
         Self { scope, ..self }
