@@ -1,13 +1,17 @@
-//! Creates the problems that `cnm overlay` and the log show. `details` say how to correct a problem.
+//! Constructors for `Problem`. A `Problem` is a report to the administrator, which appears in the agent's log and in
+//! the output of `cnm overlay`.
+//!
+//! In each constructor, the parameter `details` is the advice on how to correct the fault.
 
 use agent_protocol::Vni;
 pub(crate) use problem::Problem;
 
-/// Creates a problem that concerns `host` as a whole, and no single network.
+/// Returns an error report about `host` as a whole, rather than about one of its networks.
 pub(crate) fn host_problem(host: &str, msg: impl Into<String>, details: impl Into<String>) -> Problem {
     Problem { host: Some(host.to_owned()), ..Problem::error(msg, details) }
 }
 
+/// Returns an error report about one network on `host`. `what` says what is wrong.
 pub(crate) fn network_problem(vni: Vni, network: &str, host: &str, what: &str, details: impl Into<String>) -> Problem {
     Problem { vni: Some(vni), ..host_problem(host, format!("network {network} (VNI {vni}): {what}"), details) }
 }

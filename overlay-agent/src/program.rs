@@ -1,4 +1,7 @@
 //! The entry point of `overlay-agent`: its command line, its log and systemd's watchdog.
+//!
+//! The agent runs on each host of an overlay network. It advertises this host's containers to the other hosts, and
+//! writes the kernel's FDB and neighbour entries for the other hosts' containers.
 
 use std::convert::Infallible;
 use std::io;
@@ -96,7 +99,9 @@ async fn notify_watchdog() -> Infallible {
     }
 }
 
-/// Passes `tracing` events, including chitchat's, to `system::log`, the log that cnm's other daemons use.
+/// A writer that passes `tracing` events to `system::log`, so that the agent logs in the same way as cnm's other
+/// daemons. The events include the messages of the gossip library chitchat. The field is the level at which an event is
+/// logged.
 struct Log(Level);
 
 impl MakeWriter<'_> for Log {

@@ -6,7 +6,8 @@
 use crate::quote::{quote, quote_list};
 use crate::{Code, Command, Error, Version};
 
-/// Returns the version of a call. `text` is the `cniVersion` of the configuration, or empty if it has none.
+/// Returns the CNI version that the configuration asks for, after checking that the plugin can run `command` in that
+/// version. `text` is the configuration's `cniVersion`, or empty if it has none.
 ///
 /// # Errors
 /// `Code::IncompatibleVersion` if this version does not have the command, or the plugin does not support the version.
@@ -66,6 +67,7 @@ fn parse_numbers(text: &str) -> Result<[i64; 3], Error> {
             use std::num::IntErrorKind::{NegOverflow, PosOverflow};
             let why =
                 if matches!(error.kind(), PosOverflow | NegOverflow) { "value out of range" } else { "invalid syntax" };
+            // Repeat libcni's message, which includes the error text of Go's `strconv.Atoi`.
             let part = quote(part);
             decoding(format!("failed to convert {name} version part {part}: strconv.Atoi: parsing {part}: {why}"))
         })?;

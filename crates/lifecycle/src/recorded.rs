@@ -1,9 +1,13 @@
-//! Reads prevResult: the result of ADD that the runtime has recorded, and passes to CHECK and DEL.
+//! Reads prevResult, the result of ADD. The container runtime records that result, and later passes it to CHECK and
+//! DEL.
+//!
+//! From prevResult, these commands learn the container's interface, its MAC address, and its network namespace (the
+//! *sandbox*).
 
 use cni::{AddResult, Code, Error, Interface};
 use model::{Driver, Isolation, Kernel, Mac, Netns, Owner, Resource};
 
-/// Returns prevResult. Fails if it is missing, unless the driver creates no link.
+/// Returns prevResult (`previous`). Fails if it is missing, unless the driver creates no link.
 pub(crate) fn require_prev_result<D: Driver>(
     driver: &D,
     owner: &Owner,
@@ -51,8 +55,11 @@ pub(crate) fn recorded_mac(interface: Option<&Interface>) -> Option<Mac> {
     interface?.mac.parse().ok()
 }
 
-/// Replaces the host-side veth's name in an endpoint's resources. This is needed if the reference plugins created the
-/// veth, because they name it differently.
+/// Replaces the host-side veth's name `from` with `to` in `resources`, which describe a container's addresses, routes
+/// and port settings.
+///
+/// The resources use the name that cnm would give to the veth. If a reference plugin has created the veth, its real
+/// name is different.
 pub(crate) fn replace_link_name(resources: &mut [Resource], from: &str, to: &str) {
     for resource in resources {
         if let Resource::Port { link, .. }

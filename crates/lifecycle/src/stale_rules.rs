@@ -1,13 +1,14 @@
-//! Finds and deletes *stale* firewall rules: rules whose owner does not exist, for example after a saved ruleset was
-//! restored.
+//! Finds and deletes stale firewall rules.
 //!
-//! A rule's *owner* is the network, endpoint, container or subnet for which the rule was created.
+//! Each rule has an *owner*, for which it was created: a network, a container, a subnet, or an *endpoint* (a
+//! container's interface in one network). A rule is *stale* if its owner does not exist any more. That happens, for
+//! example, when somebody restores a saved ruleset.
 //!
-//! An *endpoint* is a container's interface in one network. Whether it exists is read from the links:
+//! To find out whether an owner exists, this module examines the links:
 //!
-//! - Each of cnm's endpoints has a link group that identifies the network, and an alias that identifies
-//!   the endpoint.
-//! - Other projects' plugins set neither. Their endpoints are assumed to exist as long as the host has a link that
+//! - cnm marks each endpoint's link in two ways. The link group (`IFLA_GROUP`) identifies the network. The alias
+//!   (`IFLA_IFALIAS`) identifies the endpoint, and lists its IP addresses.
+//! - Other projects' plugins set neither mark. Their endpoints are assumed to exist as long as the host has a link that
 //!   could belong to them.
 
 use std::collections::{HashMap, HashSet};
@@ -21,17 +22,18 @@ use model::{
 
 use crate::errors::Failures;
 
-/// Selects in which networks cnm deletes firewall rules that look stale, but cannot be proved to be stale.
+/// Selects the networks in which cnm deletes *unproven* firewall rules. The container or network of such a rule seems
+/// to be gone, but cnm cannot be certain.
 ///
-/// The proof is missing if a reference plugin may have created the rule, or if the rule does not record the host
-/// interface that leads to its container.
+/// A rule is unproven if a reference plugin may have created it, or if it does not record the host interface that leads
+/// to its container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DeleteUnproven {
-    /// Rules that look stale without proof are deleted only if cnm has created links for their network, and the bridge
-    /// to which their container was attached still exists.
+    /// If cnm is not certain that a rule is stale, it deletes the rule only under two conditions: cnm has created links
+    /// for the rule's network, and the bridge to which the rule's container was attached still exists.
     InCnmNetworks,
-    /// Rules that look stale without proof are deleted in any network. ADD uses this when existing rules conflict with
-    /// its own.
+    /// cnm deletes every rule that seems stale, even if it is not certain. ADD uses this when existing rules conflict
+    /// with the rules that it wants to install.
     InAllNetworks,
 }
 
@@ -46,7 +48,8 @@ pub fn delete_stale_rules(kernel: &mut dyn LockableKernel) -> Result<Vec<RuleOwn
     delete(kernel, DeleteUnproven::InCnmNetworks)
 }
 
-/// Like `delete_stale_rules`, but deletes a rule only if `is_selected` returns true for its owner.
+/// Deletes the firewall rules of the networks, endpoints, containers and subnets that are gone, and for which
+/// `is_selected` returns true. Returns whose rules were deleted.
 pub fn delete_selected_stale_rules(
     kernel: &mut dyn LockableKernel,
     is_selected: &dyn Fn(&RuleOwnerId) -> bool,
@@ -71,8 +74,9 @@ fn delete_selected(
         return Ok(Vec::new());
     }
 
-    // Search again under the host-wide lock. The rules of a concurrent ADD cannot look stale then: ADD creates the
-    // container's link first, and holds the lock while it creates the rules.
+    // Search again under the host-wide lock, so that the new rules of a concurrent ADD are not mistaken for stale ones.
+    // ADD first creates the container's link, and then holds the lock while it creates the rules. So if this search
+    // sees the rules, it also sees the link.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let mut stale = find(lock.kernel(), delete_unproven)?;
     stale.retain(is_selected);
@@ -95,13 +99,15 @@ pub(crate) fn find(kernel: &mut dyn Kernel, delete_unproven: DeleteUnproven) -> 
     links.iter().for_each(|link| live_owners.add(link));
     rule_owners.retain(|rule_owner| !live_owners.has(&rule_owner.id));
 
-    // `rule_owners` lists a container or network once for each port and address. Its rules are stale only if all its
-    // entries are stale.
+    // The same container or network can occur several times in `rule_owners`, with different interfaces or addresses.
+    // Its rules are stale only if every occurrence is found to be stale.
     let mut is_stale: HashMap<RuleOwnerId, bool> = HashMap::new();
     for rule_owner in rule_owners {
         let device = find_device(kernel, &links, &rule_owner)?;
         let is_gone = device.is_none_or(|device| !may_be_attached_to(&links, device, &rule_owner));
-        // `is_traceable` means that cnm has certainly created the rules, and knows which link to look for.
+        // The rules count as managed by cnm in either of two cases:
+        // - cnm has certainly created them, and knows which link to look for (`is_traceable`).
+        // - `device` still exists, and cnm has created a link for the rules' network.
         let is_managed = rule_owner.is_traceable || (device.is_some() && live_owners.has_network_of(&rule_owner.id));
         let may_delete = is_managed || delete_unproven == DeleteUnproven::InAllNetworks;
         // Rules can count as stale only if their owner can be looked for. A network is found by link groups and
@@ -116,9 +122,9 @@ pub(crate) fn find(kernel: &mut dyn Kernel, delete_unproven: DeleteUnproven) -> 
         return Ok(Vec::new());
     }
 
-    // A macvlan or ipvlan container has no link on the host, so also collect the aliases and link groups in
-    // other namespaces. Skip veth, ifb and VXLAN devices: in another namespace, their aliases and groups can only come
-    // from a second cnm that runs there.
+    // A macvlan or ipvlan container has no link on the host, so its rules look stale so far. Search the other network
+    // namespaces for such links. Skip veth, ifb and VXLAN devices: if they have cnm's alias or link group, they belong
+    // to a separate instance of cnm, which uses that namespace as its host.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         if !matches!(other.link.kind, LinkKind::Veth | LinkKind::Ifb | LinkKind::Vxlan(_)) {
             live_owners.add(&other.link);
@@ -133,7 +139,8 @@ pub(crate) fn find(kernel: &mut dyn Kernel, delete_unproven: DeleteUnproven) -> 
     Ok(stale)
 }
 
-/// The endpoints and networks that exist according to the groups and aliases of links.
+/// The endpoints and networks that still have a link. cnm recognises their links by the link group (`IFLA_GROUP`) and
+/// the alias (`IFLA_IFALIAS`) that it has set on them.
 #[derive(Default)]
 struct LiveOwners {
     /// The tags in the links' aliases. A tag is a pair of hashes that identifies a network and an endpoint.
@@ -146,8 +153,8 @@ struct LiveOwners {
     /// The groups of all links. cnm derives three groups from a network's name: for its endpoints, for endpoints that
     /// DEL is removing (`leaving_group`), and for shared links such as the bridge.
     groups: HashSet<u32>,
-    /// The link groups of the VXLAN devices. Such a device shows that its overlay still needs firewall rules. With the
-    /// key `ingress` or `podNetwork`, that is the case even without containers.
+    /// The link groups of the VXLAN devices. An overlay needs its firewall rules as long as its VXLAN device exists. If
+    /// the overlay's configuration sets `ingress` or `podNetwork`, the device exists even without containers.
     overlays: HashSet<u32>,
 }
 
@@ -164,7 +171,8 @@ impl LiveOwners {
         }
     }
 
-    /// Whether the group or alias of any link shows that the network, endpoint or container `id` exists.
+    /// Whether the network, endpoint or container `id` still has a link that cnm has marked with a link group or an
+    /// alias. Always false for a subnet.
     fn has(&self, id: &RuleOwnerId) -> bool {
         match id {
             RuleOwnerId::Network(name) => {
@@ -191,8 +199,8 @@ impl LiveOwners {
     }
 }
 
-/// Returns the host link, usually a bridge, that leads to the container or subnet `rule_owner`. The link is found by
-/// the interface name or IP address in the firewall rules.
+/// Returns the host link, usually a bridge, that leads to the container or subnet for which some firewall rules exist.
+/// `rule_owner` has the interface name or IP address from these rules, by which the link is found.
 fn find_device<'a>(
     kernel: &mut dyn Kernel,
     links: &'a [Link],
@@ -200,8 +208,9 @@ fn find_device<'a>(
 ) -> Result<Option<&'a Link>, Error> {
     Ok(match (&rule_owner.id, &rule_owner.device, rule_owner.address) {
         // There is no link to examine in three cases:
-        // - The rules are for a whole network. Link groups and aliases already show whether the network exists.
-        // - The rules are for a subnet, and are redundant: newer rules accept the same subnet on the same interface.
+        // - The rules are for a whole network. The caller has already looked for the network's links.
+        // - The rules let a subnet through another program's firewall, but newer rules do the same (`is_replaced`). So
+        //   the old rules can be deleted even if the subnet is in use.
         // - The rules name neither an interface nor an address.
         (RuleOwnerId::Network(_) | RuleOwnerId::Subnet { is_replaced: true, .. }, ..) | (_, None, None) => None,
         (_, Some(name), _) => links.iter().find(|link| link.name == *name),
@@ -212,10 +221,10 @@ fn find_device<'a>(
     })
 }
 
-/// Whether a rule's container may still be attached to `device`, although no link's group or alias names that
-/// container.
+/// Whether the container or subnet of a firewall rule may still be attached to `device`, which is usually a bridge.
 ///
-/// For example, another project's plugin may have attached the container.
+/// The caller has found no link that cnm has marked as this container's. The container may exist nevertheless, for
+/// example if another project's plugin has attached it.
 fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> bool {
     let bridge = match &device.kind {
         LinkKind::Bridge { .. } => Some(device.index),
@@ -255,6 +264,8 @@ fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> 
         (RuleOwnerId::Container(owner), Some(alias)) => {
             Owner::of_alias(alias).is_none_or(|port_owner| port_owner.container == owner.container)
         }
+        // No port's alias lists the rule's address. The container may still be on a port that another project's plugin
+        // has created.
         _ => ports().any(may_be_foreign_endpoint),
     }
 }
@@ -273,6 +284,7 @@ fn may_be_foreign_endpoint(port: &Link) -> bool {
 /// so the fallback is the link whose subnet contains the address.
 fn find_link_to(kernel: &mut dyn Kernel, address: IpAddr) -> Result<Option<u32>, Error> {
     if let Some(route) = kernel.route_to(Netns::Host, address)? {
+        // `route_to` may have matched a default route. Recognise such a route by its link and gateway.
         let defaults = if route.gateway.is_some() { kernel.default_routes(Netns::Host)? } else { Vec::new() };
         if defaults.iter().all(|default| (default.link, default.gateway) != (route.link, route.gateway)) {
             return Ok(Some(route.link));

@@ -35,9 +35,9 @@ impl fmt::Display for Direction {
     }
 }
 
-/// A condition on a connection, which the kernel checks by one look-up in an nftables set.
+/// A condition that a pod's connection must meet to be allowed. The kernel checks it by one look-up in an nftables set.
 ///
-/// The peer is the other end of the filtered pod's connection. Ranges include their last value, and do not overlap.
+/// In `AddressRanges` and `PortRanges`, each range includes its last value, and the ranges do not overlap.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Condition {
     /// The other end of the connection is one of the pods or nodes that a policy selects. The string identifies the
@@ -45,8 +45,9 @@ pub enum Condition {
     Peers(String),
     /// The connection has this protocol, and goes to a named container port, such as `http`.
     ///
-    /// The string has the port's name and the selector of the pods that receive the connection: `http of pods […] …`.
-    /// For ingress, these are the pods to which the policy applies; for egress, the rule's destination pods.
+    /// The string names the port and the pods that receive the connection. In an ingress rule, these are the pods to
+    /// which the policy applies; in an egress rule, they are the rule's destination pods. An example is
+    /// `http of pods [app=web] in namespace shop []`, where the last brackets hold the namespace's label selector.
     ///
     /// Each pod can give the port a different number. [`Ruleset::members`] lists the pods' addresses and port numbers.
     NamedPort(Protocol, String),
@@ -56,7 +57,9 @@ pub enum Condition {
     PortRanges(Protocol, Vec<(u16, u16)>),
 }
 
-/// The address and port of a pod or node that a policy selects. The port is 0 except for [`Condition::NamedPort`].
+/// The IP address of a pod or node that matches a [`Condition`], and a port number.
+///
+/// For [`Condition::NamedPort`], the number is the pod's port with that name. For other conditions, it is 0.
 pub type Member = (IpAddr, u16);
 
 /// An allow rule that is derived from a NetworkPolicy. It allows the connections that meet all of its conditions.
@@ -91,8 +94,8 @@ pub struct Ruleset {
 
 /// How a [`Ruleset`] differs from its previous version.
 ///
-/// `added` covers only the conditions that the previous version already had. A new condition's addresses are in
-/// `Ruleset::members`.
+/// If a [`Condition`] is new in this version, `added` does not list the addresses that match it. Read them from
+/// [`Ruleset::members`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     /// Whether [`Ruleset::filters`] has changed.

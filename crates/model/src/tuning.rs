@@ -1,7 +1,8 @@
-//! Settings of a link for the plugin `tuning`, and the file with the previous settings that DEL restores.
+//! The settings that the plugin `tuning` applies to a container: sysctls, and attributes of its link, such as the MTU.
 //!
-//! The file has the format of the reference plugin, with one more key, `cnm`, which lets GC recognise the file's
-//! network. The reference plugin ignores that key.
+//! ADD saves the link's previous attributes in a file, from which DEL restores them. Each *attachment* (one container's
+//! connection to one network) has its own file. The file has the format of the reference plugin, with one more key,
+//! `cnm`, from which GC learns to which network the file belongs. The reference plugin ignores that key.
 
 use cni::Error;
 use cni::json::{Json, Node};
@@ -13,16 +14,16 @@ const TAG: &str = "cnm";
 /// The longest file name that Linux allows (`NAME_MAX`), in bytes.
 const LONGEST_NAME: usize = 255;
 
-/// Sysctls of a sandbox, and settings of its link.
+/// The sysctls to set in a container's network namespace (the *sandbox*), and the settings for the container's link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tuning {
-    /// The attachment. Its interface in the sandbox is the link that gets the settings.
+    /// The names of the network, the container and the container's interface. That interface gets the settings.
     pub owner: Owner,
     /// Sysctls of the sandbox: (path below `/proc/sys`, value).
     pub variables: Vec<(String, String)>,
     /// The new settings of the link.
     pub attributes: Attributes,
-    /// The directory with the files of previous settings.
+    /// The directory in which ADD saves the link's previous settings, so that DEL can restore them.
     pub directory: String,
 }
 
@@ -72,8 +73,8 @@ impl Attributes {
         }
     }
 
-    /// Returns the changes that give `link` these settings, in the order of the reference plugin. Settings that it has
-    /// already are left out.
+    /// Returns the changes that give `link` these settings. A setting that already has the right value is skipped. The
+    /// changes are in the order in which the reference plugin makes them.
     #[must_use]
     pub fn changes(&self, link: &Link) -> Vec<Change> {
         let name = || LinkName::Index(link.index);
@@ -107,18 +108,21 @@ impl Attributes {
     }
 }
 
-/// The file with the settings that a link had before `tuning` changed them.
+/// The settings that a link had before the plugin `tuning` changed them. ADD saves them in a file, and DEL restores
+/// them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SavedAttributes {
-    /// The hashes that identify the attachment; `None` if the reference plugin has written the file.
+    /// Identifies the network, container and interface to which the file belongs. `None` if the reference plugin has
+    /// written the file.
     pub tag: Option<OwnerTag>,
     /// The previous settings.
     pub attributes: Attributes,
 }
 
 impl SavedAttributes {
-    /// Returns the name of an attachment's file of saved settings, as in the reference plugin. If that name would be
-    /// too long, a name made of the attachment's hashes is used.
+    /// Returns the name of the file with an attachment's saved settings: `CONTAINER_INTERFACE.json`, as in the
+    /// reference plugin. If that is too long for a file name, the file is named after hashes of the network, container
+    /// and interface (`Owner::tag`).
     #[must_use]
     pub fn file_name(owner: &Owner) -> String {
         let name = format!("{}_{}.json", owner.container, owner.ifname);

@@ -1,4 +1,8 @@
-//! Finds statements in product code that do two things at once, or that hide a condition.
+//! Checks the project's Rust code, except tests, for three patterns that are hard to read:
+//!
+//! - One statement sets several unrelated values: `let (a, b) = (x, y);` or `(a, b) = (x, y);`.
+//! - An iterator method stands in for an `if`: `filter(|_| condition)`, or `extend(condition.then(…))`.
+//! - A call passes a literal `true` or `false` to one of the project's own functions, which should take an enum.
 
 use std::collections::BTreeSet;
 
@@ -133,7 +137,8 @@ impl Visit<'_> for Checker<'_> {
 
 /// Whether a `let` builds a tuple or an array only to take it apart: `let (a, b) = (x, y);`.
 ///
-/// With `else`, the statement tests its values together, which is one job.
+/// A `let … else` does not count. It needs the tuple to test several values at once, as in
+/// `let (Some(a), Some(b)) = (x, y) else { return };`.
 fn binds_separate_values(local: &Local) -> bool {
     let Some(init) = &local.init else { return false };
     let pattern = match &local.pat {

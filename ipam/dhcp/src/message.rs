@@ -1,4 +1,4 @@
-//! DHCP messages (RFC 2131), each in a UDP packet over IPv4.
+//! Builds and parses DHCP messages (RFC 2131), together with their UDP and IPv4 headers.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -14,6 +14,7 @@ use smoltcp::wire::{
 /// The values of DHCP options, by option number.
 pub(crate) type Options = BTreeMap<u8, Vec<u8>>;
 
+// The numbers of DHCP options.
 pub(crate) const SUBNET_MASK: u8 = 1;
 pub(crate) const ROUTERS: u8 = 3;
 pub(crate) const NAME_SERVERS: u8 = 6;
@@ -38,8 +39,10 @@ const MAGIC_NUMBER: u32 = 0x6382_5363;
 const HEADER: usize = 240;
 /// Messages are padded to this length, because some servers and relays ignore shorter ones (RFC 1542, section 2.1).
 const MIN_LENGTH: usize = 300;
-/// The header fields `file` and `sname`, which can carry further options, in parsing order. Each has its bit in option
-/// 52 (overload) and its byte range.
+/// The header fields `file` and `sname`, in the order in which they are parsed. A server may put further options into
+/// these fields, and then sets a bit for each such field in option 52 (overload).
+///
+/// Each element is (the field's bit in option 52, the field's byte range in the message).
 const OVERLOADED_FIELDS: [(u8, Range<usize>); 2] = [(1, 108..236), (2, 44..108)];
 const IP_HEADER: usize = 20;
 const UDP_HEADER: usize = 8;
@@ -64,7 +67,8 @@ pub(crate) struct ClientMessage<'a> {
     /// How long the client has been trying, in seconds.
     pub(crate) seconds: u16,
     pub(crate) mac: Mac,
-    /// The client's address, if it has one. Otherwise the server broadcasts its answer.
+    /// The client's current IP address (`ciaddr`). If it is `None`, the message asks the server to broadcast its
+    /// answer.
     pub(crate) address: Option<Ipv4Addr>,
     /// The server's address for a unicast message. `None` for a broadcast.
     pub(crate) to: Option<Ipv4Addr>,
@@ -76,7 +80,8 @@ impl ClientMessage<'_> {
     pub(crate) fn to_packet(&self) -> Vec<u8> {
         let source = self.address.unwrap_or(Ipv4Addr::UNSPECIFIED);
         let destination = self.to.unwrap_or(Ipv4Addr::BROADCAST);
-        // The 4 bytes are the end option (1 byte) and the message type option (3 bytes).
+        // The 4 bytes are the end option (1 byte) and the message type option (3 bytes). Every other option takes 2
+        // bytes for its number and length, plus its value.
         let length = HEADER + 4 + self.options.values().map(|value| 2 + value.len()).sum::<usize>();
         let length = length.max(MIN_LENGTH);
         let ip = Ipv4Repr {

@@ -34,7 +34,8 @@ pub(crate) fn read(path: &Path) -> Result<Option<Lease>, Error> {
     }
 }
 
-/// Reads all lease files. A damaged file is logged and kept, so that CHECK can report it; REPAIR replaces it.
+/// Reads all lease files. A damaged file is logged and skipped, but not deleted, so that CHECK can report it.
+/// `cnm repair` later requests the lease again, and replaces the file.
 pub(crate) fn read_all(socket: &Path) -> Vec<Lease> {
     let directory = leases_directory(socket);
     let names = file::file_names(&directory).unwrap_or_else(|error| {
@@ -44,6 +45,7 @@ pub(crate) fn read_all(socket: &Path) -> Vec<Lease> {
 
     let mut leases = Vec::new();
     for path in names.iter().map(|name| directory.join(name)) {
+        // Delete a temporary file that an interrupted `save` has left behind.
         if path.extension().is_some_and(|extension| extension == TEMPORARY_EXTENSION) {
             let _ = file::remove(&path);
             continue;

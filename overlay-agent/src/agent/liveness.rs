@@ -1,4 +1,7 @@
 //! Finds out by ping whether a host that sends no heartbeats is down, or whether only its agent has stopped.
+//!
+//! The agents of a cluster send each other heartbeats by gossip. If only a host's agent has stopped, its containers
+//! still run, and this host must keep sending packets to them.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -73,8 +76,8 @@ impl PingResult {
     /// Whether the pinged host counts as down: it still sends no heartbeats, and either ignores pings or has no valid
     /// key. If so, logs the reason.
     pub(super) fn finds_host_down(&self, members: &Members) -> bool {
-        // A ping reply alone does not keep a host in the cluster. Replacing the cluster key, which encrypts the gossip,
-        // must lock out a stolen machine, although that machine still answers pings.
+        // A ping reply alone does not keep a host in the cluster: the host must also have a valid cluster key. An
+        // administrator rotates that key to lock out a stolen machine, and such a machine still answers pings.
         let is_running = self.has_answered && members.may_have_key(self.host);
         let is_down = !is_running && members.others().any(|host| host.address == self.host && !members.is_alive(host));
         if is_down {

@@ -21,7 +21,8 @@ const MAX_REQUEST_BYTES: u64 = 16 * 1024;
 
 type Labels = Vec<(&'static str, String)>;
 
-/// Answers every HTTP request to `address` with the metrics. `client` fetches their values from the agent's main loop.
+/// Starts a task that answers every HTTP request to `address` with the metrics. `client` fetches their values from the
+/// agent's main loop.
 ///
 /// # Errors
 /// If the TCP port is in use.

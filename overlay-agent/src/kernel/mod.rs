@@ -1,8 +1,13 @@
-//! Reads and writes the forwarding and neighbour tables of the overlays in this host's kernel.
+//! Reads and writes the forwarding (FDB) and neighbour tables of the overlays in this host's kernel.
 //!
-//! [`OverlayTables::update`] reads the containers of this host, and writes what is needed to reach the other hosts:
-//! forwarding entries, neighbour entries, and the hosts from which the firewall accepts VXLAN packets.
-//! [`watch_overlays`] delivers the netlink notifications after which an update is needed.
+//! [`OverlayTables::update`] reads the containers of this host, and writes what is needed to reach the other hosts: FDB
+//! entries, neighbour entries, and the *senders*, which are the hosts from which the firewall accepts VXLAN packets.
+//! `update_local` and `update_endpoints` are cheaper, and handle only changed containers. [`watch_overlays`] delivers
+//! the netlink notifications after which an update is needed.
+//!
+//! The entries stay in the kernel when the agent restarts, but the new agent process learns the other hosts' containers
+//! (*endpoints*) only gradually. So during a *grace period* after the start, `update` keeps a host's old entries until
+//! that host's full list of endpoints has arrived.
 
 mod entry;
 mod host_tables;
@@ -36,9 +41,11 @@ pub(crate) use tunnel_addresses::TunnelAddresses;
 #[derive(Debug)]
 pub struct OverlayTables {
     host: Box<dyn HostTables>,
-    /// The end of the grace period after the agent's start. Until then, the agent keeps its previous process's entries
-    /// for hosts that are not yet in `complete_hosts`.
+    /// The end of the grace period after the agent's start. During that period, the agent may not know all containers
+    /// of another host yet, so it keeps the kernel's old entries for that host.
     grace_period_end: Instant,
+    /// The tunnel addresses of the hosts whose full list of endpoints has arrived. The grace period does not apply to
+    /// these hosts.
     complete_hosts: BTreeSet<IpAddr>,
     /// The tunnel addresses of each network's other hosts at the last update.
     remote_vteps: BTreeMap<Vni, BTreeSet<IpAddr>>,
@@ -53,7 +60,8 @@ pub struct OverlayTables {
     local_entries: Option<Vec<ListedEntry>>,
     /// The hosts from which the firewall accepts VXLAN packets in each network, as of the last update.
     senders: Vec<AllowedSenders>,
-    /// The nftables generation id at which the firewall's lists of allowed VXLAN senders were last restored.
+    /// The nftables generation id that [`OverlayTables::restore_senders`] saw last. A different id means that the
+    /// ruleset has changed, so the rules that check the senders of VXLAN packets may be gone.
     firewall_generation: Option<u32>,
 }
 
@@ -69,8 +77,9 @@ pub struct Update {
 impl OverlayTables {
     /// Opens the netlink sockets in the current network namespace, and upgrades the firewall rules of cnm 0.1.0-beta.
     ///
-    /// Entries that a previous process wrote for a host stay for `grace_period`, or until all endpoints of the host are
-    /// known ([`OverlayTables::add_complete_hosts`]).
+    /// After a restart of the agent, the kernel still has the FDB and neighbour entries for other hosts. The agent
+    /// keeps a host's old entries until it knows all endpoints of that host ([`OverlayTables::add_complete_hosts`]),
+    /// but at most for `grace_period`.
     ///
     /// # Errors
     /// If no netlink socket can be opened, or the kernel refuses the upgrade of the rules.
@@ -78,7 +87,8 @@ impl OverlayTables {
         Ok(Self::new(Box::new(KernelTables::open()?), grace_period))
     }
 
-    /// Like [`OverlayTables::open`], but with the given kernel, which may be simulated.
+    /// Creates an `OverlayTables` that accesses the kernel through `host`. Tests pass a simulated kernel.
+    /// [`OverlayTables::open`] explains `grace_period`.
     pub(crate) fn new(host: Box<dyn HostTables>, grace_period: Duration) -> Self {
         Self {
             host,
@@ -119,10 +129,12 @@ impl OverlayTables {
         Instant::now() < self.grace_period_end
     }
 
-    /// Reads the networks of this host. In the agent's own networks, makes the entries for other hosts match `remote`.
+    /// Reads this host's overlays from the kernel, and makes their FDB and neighbour entries match `remote`, which
+    /// lists the other hosts and their containers. Also makes the firewall accept each overlay's VXLAN packets from the
+    /// hosts in the VXLAN device's flood list.
     ///
-    /// In a network of another control plane, like FRR, updates only the firewall. The firewall then accepts VXLAN
-    /// packets from the hosts in the VXLAN device's flood list.
+    /// If another control plane, such as FRR, manages an overlay, this function leaves the overlay's entries alone, and
+    /// updates only the firewall.
     pub fn update(&mut self, remote: &RemoteNetworks) -> Result<Update, KernelError> {
         self.foreign_networks = self.host.foreign_overlays()?;
         let mut tables = self.read_all()?;
@@ -159,8 +171,11 @@ impl OverlayTables {
         Ok(Update { networks: managed.map(|overlay| (overlay.vxlan.vni, overlay.local_network())).collect(), problems })
     }
 
-    /// Updates this host's networks from the `received` notifications, without dumping all entries. Returns `None` if
-    /// anything other than local containers has changed; then call [`OverlayTables::update`].
+    /// Returns this host's networks with their current containers. Instead of dumping the kernel's FDB and neighbour
+    /// tables, it applies the netlink notifications in `received` to the cached entries.
+    ///
+    /// Returns `None` if that is not enough, for example because something other than local containers has changed. The
+    /// caller must then call [`OverlayTables::update`].
     pub fn update_local(
         &mut self,
         received: &Received,
@@ -189,11 +204,12 @@ impl OverlayTables {
         Ok(Some(networks))
     }
 
-    /// Restores the rules and sets that filter VXLAN senders if the ruleset has changed. Returns an error message for
-    /// each change that the kernel has refused.
+    /// Restores the nftables rules and sets that accept VXLAN packets only from an overlay's hosts. Does nothing if the
+    /// ruleset has not changed since the previous call. Returns an error message for each change that the kernel has
+    /// refused.
     ///
-    /// This function polls. A subscription to nftables events would slow down kube-proxy, because the kernel would then
-    /// send a notification for each of its rules.
+    /// The agent calls this function periodically, instead of subscribing to nftables events. A subscription would slow
+    /// down kube-proxy, because the kernel would then send a notification for each of kube-proxy's rules.
     pub fn restore_senders(&mut self) -> Vec<String> {
         if self.senders.is_empty() {
             return Vec::new();
@@ -211,8 +227,10 @@ impl OverlayTables {
         errors.map(|error| error.to_string()).collect()
     }
 
-    /// Changes only the entries for changed endpoints of other hosts, without reading the tables. Returns one error
-    /// message for each change that the kernel has refused.
+    /// Updates the FDB and neighbour entries after some containers on other hosts have changed, without reading the
+    /// kernel's tables. `endpoints` has these containers' previous state, and `remote` has their current state.
+    ///
+    /// Returns one error message for each change that the kernel has refused.
     pub fn update_endpoints(
         &mut self,
         endpoints: &EndpointChanges,
@@ -220,8 +238,9 @@ impl OverlayTables {
     ) -> Result<Vec<String>, KernelError> {
         let mut changes = Vec::new();
         for ((vni, mac), previous) in endpoints {
-            // Skip a network of another control plane, and a network whose devices are being created or deleted. The
-            // next full update handles it.
+            // Skip a network that is not in `self.devices`. Either another control plane, such as FRR, manages that
+            // network, or its devices are just being created or deleted. In the second case, the next call of `update`
+            // handles it.
             let Some(&devices) = self.devices.get(vni) else { continue };
             let current = remote.get(vni).and_then(|network| network.endpoints.get(mac));
             let [old, new]: [Vec<_>; 2] = [previous.as_ref(), current].map(|endpoint| {
@@ -242,6 +261,7 @@ impl OverlayTables {
         self.read_links(entries)
     }
 
+    /// Reads the links, addresses and routing rules, and combines them with the given FDB and neighbour `entries`.
     fn read_links(&mut self, entries: Vec<ListedEntry>) -> Result<Tables, KernelError> {
         Ok(Tables { links: self.host.links()?, addresses: self.host.addresses()?, rules: self.host.rules()?, entries })
     }

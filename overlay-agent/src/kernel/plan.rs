@@ -1,9 +1,16 @@
-//! Plans the changes of an overlay's forwarding (FDB) and neighbour tables. A remote endpoint needs these entries:
+//! Compares an overlay's forwarding (FDB) and neighbour tables with the wanted state, and lists the necessary changes.
+//!
+//! A *remote endpoint* is a container or gateway on another host. It needs these entries:
+//!
 //! - `Entry::Neighbour` maps the endpoint's IP address to its MAC address.
 //! - `Entry::Port`, in the bridge's FDB, maps the MAC address to the VXLAN device.
-//! - `Entry::Tunnel`, in the VXLAN device's FDB, maps the MAC address to the remote host's tunnel address.
+//! - `Entry::Tunnel`, in the VXLAN device's FDB, maps the MAC address to the remote host's tunnel address (`vtep`).
 //!
-//! A "broadcast entry" is an `Entry::Tunnel` with the all-zero MAC address. It floods frames to a remote host.
+//! Each remote host also needs a *broadcast entry*: an `Entry::Tunnel` with the all-zero MAC address (`BROADCAST`),
+//! which floods frames to that host.
+//!
+//! The agent writes all these entries with the flag `extern_learn` (`is_external`). The entries for this host's own
+//! containers are static, and ADD creates them.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
@@ -23,11 +30,15 @@ impl Overlay<'_> {
         self.entries.iter().map(|listed| (listed.entry.into(), *listed)).collect()
     }
 
-    /// Plans the changes that make the kernel's entries for other hosts match `remote`.
+    /// Returns the changes that make the kernel's entries match `remote`, which lists the other hosts and their
+    /// containers.
     ///
-    /// `previous_hosts` are the hosts that were in the network at the last call. After a restart of the agent, `remote`
-    /// is incomplete at first. So a host's entries are not deleted while `keeps_stale_entries` returns true for its
-    /// tunnel address.
+    /// `previous_hosts` has the tunnel addresses that `remote` had at the previous call. They help to find the entries
+    /// of hosts that have left since then.
+    ///
+    /// After a restart of the agent, `remote` is incomplete at first, so valid entries can look stale.
+    /// `keeps_stale_entries` protects them: if it returns true for a host's tunnel address, no entry for that host is
+    /// deleted.
     pub(super) fn plan_changes(
         &self,
         remote: &RemoteNetwork,
@@ -75,10 +86,11 @@ impl Overlay<'_> {
     ///
     /// Such entries have the flag `extern_learn`, but the flag is unreliable in two cases:
     ///
-    /// - The flag stays set when a container moves to this host, and ADD points its FDB entry to a local veth. So a
-    ///   flagged entry counts only if it is on the VXLAN device or on the bridge itself.
-    /// - The kernel reports the first broadcast entry's flags for all broadcast entries. So a broadcast entry counts
-    ///   even without the flag if its destination is in `previous_hosts`.
+    /// - When a container moves to this host, ADD points the container's FDB entry to a local veth, but the entry keeps
+    ///   the flag. So a flagged entry counts only if it is on the VXLAN device or on the bridge itself.
+    /// - The entries that flood broadcasts, one for each host, all have the all-zero MAC address. The kernel lists them
+    ///   all with the flags of the first one. So such an entry counts even without the flag if it leads to a host that
+    ///   was in the network at the previous update (`previous_hosts`).
     fn is_remote(&self, listed: &ListedEntry, previous_hosts: &BTreeSet<IpAddr>) -> bool {
         match listed.entry {
             Entry::Tunnel { mac: BROADCAST, vtep } if previous_hosts.contains(&vtep) => true,
@@ -86,10 +98,11 @@ impl Overlay<'_> {
         }
     }
 
-    /// Plans to restore local containers' FDB and neighbour entries after the agent has changed them by mistake.
+    /// Returns the changes that restore local containers' FDB and neighbour entries, if the agent has damaged them.
     ///
-    /// The mistake happens if a container moves to this host, and ADD creates its entries just after the agent has read
-    /// the kernel's tables. The agent then deletes or replaces these entries as if the container were still remote.
+    /// That happens in a race when a container moves to this host. The agent reads the kernel's tables, and just
+    /// afterwards ADD creates the container's entries. The agent then deletes or replaces these entries as if the
+    /// container were still remote.
     pub(super) fn plan_local_repairs(&self, existing: &EntriesByKey<'_>) -> Vec<Change> {
         let mut changes = Vec::new();
         // Restore the neighbour entries of local containers, which `static_ports` finds by their static FDB entries.
@@ -98,7 +111,7 @@ impl Overlay<'_> {
             changes.extend(missing.map(|ip| Change::SetLocal(self.bridge.index, Entry::Neighbour { ip, mac })));
         }
 
-        // Restore the FDB entries of local containers that wrongly lead to the VXLAN device.
+        // If a local container's FDB entry points to the VXLAN device, point it back to the container's bridge port.
         for port in self.ports.values() {
             for neighbour in port.addresses.iter().filter_map(|net| local_neighbour(net.addr(), existing)) {
                 if let Entry::Neighbour { mac, .. } = neighbour.entry
@@ -130,8 +143,10 @@ pub(super) fn endpoint_entries(
     forwarding.into_iter().chain(neighbours)
 }
 
-/// Whether an entry for another host must be created or replaced. Static entries of other programs and administrators
-/// stay.
+/// Whether the agent must write `entry`, an FDB or neighbour entry for another host, to the kernel.
+///
+/// The agent does not overwrite a static entry that another program or an administrator has created, unless that entry
+/// is unused.
 fn needs_write(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
     let Some(current) = existing.get(&entry.into()) else { return true };
     let is_right = current.link == link && current.entry == entry;
@@ -145,7 +160,8 @@ fn needs_write(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
     }
 
     let is_used = match current.entry {
-        // A neighbour entry whose MAC address is not in the bridge's FDB is unused: its container was deleted.
+        // If the bridge's FDB lacks the neighbour's MAC address, the container with that address was deleted. Its
+        // static neighbour entry may then be replaced.
         Entry::Neighbour { mac, .. } => existing.contains_key(&Key::Port(mac)),
         Entry::Tunnel { .. } | Entry::Port { .. } => true,
     };

@@ -1,30 +1,37 @@
-//! Limits the number of agent processes that the gossip library chitchat knows. Each start of an agent adds a process.
+//! Limits the number of agent processes that the gossip library chitchat knows.
 //!
-//! Most of chitchat's messages contain a list of all processes that ran lately. If the list exceeds one message,
-//! chitchat panics.
+//! chitchat treats each start of an agent as a new member of the cluster. This module calls such a member a *process*.
+//! Most of chitchat's messages list all known processes, including the ones that have recently ended. If this list does
+//! not fit into one message, chitchat panics.
+//!
+//! So the agent keeps a copy of the list, and drops an incoming message that would make the list too long.
 
 use std::collections::HashSet;
 
 use chitchat::{ChitchatId, Deserializable, Serializable};
 
-/// The maximum size of the process list, in bytes. A message holds 65,507 bytes, and needs room for changes, too.
+/// The maximum size of the list of agent processes in a gossip message, in bytes. A message holds 65,507 bytes, and
+/// must also have room for the state updates that follow the list.
 const MAX_LIST_BYTES: usize = 60_000;
-/// The bytes that follow each process id in the list: a heartbeat counter and two version numbers, 8 bytes each.
+/// The number of bytes that follow each agent process's id in a gossip message: a heartbeat counter and two version
+/// numbers, 8 bytes each.
 const COUNTERS_BYTES: usize = 3 * 8;
 /// The bytes before a gossip message's type: the magic number and the protocol version.
 const TYPE_OFFSET: usize = 3;
 /// The types of the chitchat messages that contain a process list: SYN and SYN-ACK.
 const TYPES_WITH_LIST: [u8; 2] = [0, 1];
 
-/// The processes that a chitchat instance knows.
+/// The agent processes that one instance of the gossip library chitchat knows, and so lists in its messages.
 #[derive(Default)]
 pub(super) struct ProcessList {
     processes: HashSet<ChitchatId>,
+    /// The number of bytes that `processes` takes in a message.
     size: usize,
 }
 
 impl ProcessList {
-    /// If the outgoing `message` lists agent processes, copies the list, to forget the processes that chitchat dropped.
+    /// Replaces this list with the list of agent processes in `message`, which the local gossip library is about to
+    /// send. This removes the processes that the library has forgotten. Does nothing if the message has no list.
     pub(super) fn replace(&mut self, message: &[u8]) {
         if let Some(processes) = parse(message) {
             self.size = processes.iter().map(size).sum();
@@ -48,12 +55,13 @@ impl ProcessList {
     }
 }
 
-/// Returns the bytes that a process takes in the list.
+/// Returns how many bytes an agent process's entry takes in a gossip message.
 fn size(process: &ChitchatId) -> usize {
     process.serialized_len() + COUNTERS_BYTES
 }
 
-/// Parses the list of processes in a message. Returns `None` if the message has none.
+/// Returns the agent processes that a serialized gossip message lists. Returns `None` if the message has no such list,
+/// or is malformed.
 fn parse(message: &[u8]) -> Option<Vec<ChitchatId>> {
     let (kind, mut rest) = message.get(TYPE_OFFSET..)?.split_first()?;
     if !TYPES_WITH_LIST.contains(kind) {

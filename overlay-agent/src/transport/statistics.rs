@@ -1,4 +1,7 @@
-//! Counts the sent, received and refused datagrams, and records their senders.
+//! Counts the traffic on the UDP port over which the agents gossip, and records who has sent the datagrams.
+//!
+//! The datagrams are encrypted with the cluster's key. The agent uses these records for its metrics, to report problems
+//! such as a host with the wrong key, and to know which hosts have a valid key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -9,7 +12,8 @@ use tokio::time::Instant;
 /// The maximum number of remembered senders. The limit bounds the memory, because source addresses can be spoofed.
 const MAX_SENDERS: usize = 1000;
 
-/// How long a sender is reported after its last refused datagram.
+/// How long the agent keeps reporting a problem with a sender, such as a wrong key, after it has last refused a
+/// datagram from that sender.
 const REPORT_TIME: Duration = Duration::from_secs(10);
 
 /// Why a datagram was refused.
@@ -31,7 +35,7 @@ pub(crate) enum Rejection {
     TooManyProcesses,
 }
 
-/// Counters of the UDP port.
+/// Traffic counters of the agent's UDP port for gossip, and what the agent has learnt about the senders.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Statistics {
     /// Bytes sent, without the headers of IP and UDP.

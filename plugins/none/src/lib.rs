@@ -1,7 +1,8 @@
 //! The CNI plugin `none`, Docker's network "none": the container has the interface `lo` only.
 //!
-//! `endpoint` describes the wanted state: `lo` is up, and there is no other interface. `join` describes the result of
-//! ADD, which lists `lo`. The crate `lifecycle` brings `lo` up, and compares the state in CHECK.
+//! This crate only describes the wanted state. The method `endpoint` says that `lo` must be the only interface that is
+//! up. The method `join` describes the result of ADD, which lists `lo`. The crate `lifecycle` brings `lo` up in ADD,
+//! and verifies the state in CHECK.
 
 #![forbid(unsafe_code)]
 

@@ -2,10 +2,8 @@
 //! `master`), with the parent's MAC address. The kernel allows only one interface per parent and VLAN id, so a network
 //! can have only one container on each host.
 //!
-//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
-//! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
-//! (`lease`). `owner` names the network, the container and the interface; the *sandbox* is the container's network
-//! namespace.
+//! This crate only describes the kernel objects that a container needs. The crate `lifecycle` creates, checks and
+//! deletes them.
 
 #![forbid(unsafe_code)]
 
@@ -59,6 +57,7 @@ Keys: master (required), vlanId (0 to 4094), linkInContainer, mtu, ipam, dns";
         self.ipam.as_deref()
     }
 
+    /// Describes what the network needs: an existing parent interface.
     fn network(&self) -> Network {
         let master = |Parent { name, netns }: &Parent| SharedResource::Parent {
             netns: *netns,
@@ -74,6 +73,8 @@ Keys: master (required), vlanId (0 to 4094), linkInContainer, mtu, ipam, dns";
         }
     }
 
+    /// Describes the VLAN interface in the container's network namespace (`Netns::Sandbox`). `owner` has the names of
+    /// the network, the container and the interface.
     fn endpoint(&self, owner: &Owner, _mac: Mac) -> Endpoint {
         let link = LinkSpec {
             netns: Netns::Sandbox,
@@ -85,6 +86,8 @@ Keys: master (required), vlanId (0 to 4094), linkInContainer, mtu, ipam, dns";
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
+    /// Describes the container's addresses and routes, and the result of ADD. `lease` is the IPAM plugin's result, and
+    /// `sandbox` is the path of the container's network namespace.
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
         let link = &owner.ifname;
         let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };

@@ -1,5 +1,5 @@
-//! The other hosts of an overlay, and the forwarding entries and neighbours that the kernel needs to reach their
-//! containers.
+//! Parses the configuration keys that say how this host finds the other hosts of an overlay (its *peers*). From these
+//! keys, it derives the FDB and neighbour entries that the kernel needs to reach the peers' containers.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ pub(crate) enum Peers {
     /// The configuration lists all containers. Nothing is flooded or learned, and the bridge answers ARP and neighbour
     /// discovery itself.
     Static {
-        /// The MAC addresses of the containers, and the addresses of their hosts (VTEP).
+        /// Each container's MAC address, with the IP address at which its host receives VXLAN packets (VTEP).
         fdb: Vec<(Mac, IpAddr)>,
         /// The IP and MAC addresses of the containers.
         neighbours: Vec<Neighbour>,
@@ -92,7 +92,7 @@ impl Peers {
         matches!(self, Self::Flood(_) | Self::Group(_))
     }
 
-    /// Returns which frames without a known destination are sent to the other hosts.
+    /// Returns the kinds of frames that the bridge floods to the VXLAN device, and so to the other hosts.
     pub(crate) const fn flood(&self) -> Flood {
         match self {
             Self::Flood(_) | Self::Group(_) => Flood::All,

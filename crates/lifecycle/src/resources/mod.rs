@@ -1,10 +1,15 @@
-//! One module for each kind of resource: how ADD creates it, and how CHECK compares it.
+//! Creates, checks and repairs the resources that a plugin asks for. Each kind of resource has its own submodule.
 //!
-//! A *resource* is a kernel object or setting that a plugin has described, such as an address, a route or a sysctl. It
-//! belongs to one endpoint, or is shared by all endpoints of a network.
+//! A *resource* is a kernel object or setting, such as an address, a route or a sysctl. A plugin only describes its
+//! resources, as values of two types:
+//!
+//! - A `Resource` belongs to one *endpoint*, which is a container's interface in a network.
+//! - A `SharedResource`, such as the bridge, serves all endpoints of a network.
 //!
 //! In the submodules, `ensure` creates a shared resource unless it exists, and `check` fails if a resource is missing
 //! or differs from its description.
+//!
+//! The `Session` gives access to the kernel. It caches links, and queues changes until `flush` sends them in a batch.
 
 pub(crate) mod address;
 pub(crate) mod bridge;
@@ -63,8 +68,10 @@ pub(crate) fn create_all(session: &mut Session<'_>, resources: &[Resource]) -> R
     session.flush()
 }
 
-/// Creates a network's missing shared resources, in order. Existing objects are reused. Every ADD runs this, so it
-/// avoids netlink dumps where it can.
+/// Creates the resources that all containers of a network share, such as the bridge, in the order of `resources`. A
+/// resource that exists is reused.
+///
+/// Every ADD calls this function, so it avoids netlink dumps where it can.
 pub(crate) fn ensure_all(
     session: &mut Session<'_>,
     network: &str,
@@ -88,7 +95,8 @@ pub(crate) fn ensure_all(
             SharedResource::Up { link } => up::ensure(session, link)?,
             SharedResource::Sysctl(sysctl) => sysctl::ensure(session, sysctl)?,
             SharedResource::IpForwarding { family } => ip_forwarding::ensure(session, *family)?,
-            // No lookup is needed: `flush` ignores EEXIST for rules and routes.
+            // Add the rule or route without checking whether it exists. If it does, `session.flush()` ignores the
+            // kernel's EEXIST.
             SharedResource::Rule(rule) => session.queue(Netns::Host, Change::AddRule(rule.clone())),
             SharedResource::Unreachable(route) => session.queue(Netns::Host, Change::AddRoute(route.clone())),
             SharedResource::Fdb { link, entries, floods_only_to_listed } => {
@@ -154,7 +162,8 @@ pub(crate) fn check_all_shared(session: &mut Session<'_>, resources: &[SharedRes
     Ok(())
 }
 
-/// Restores the resources of an endpoint that differ from their description, in order. Intact ones are not changed.
+/// Checks an endpoint's resources, such as its addresses and routes, one after the other. Restores each resource that
+/// is missing or wrong, and leaves the intact ones alone.
 pub(crate) fn repair_all(session: &mut Session<'_>, resources: &[Resource]) -> Result<(), Error> {
     for resource in resources {
         let single = slice::from_ref(resource);
@@ -173,8 +182,10 @@ pub(crate) fn repair_all(session: &mut Session<'_>, resources: &[Resource]) -> R
     Ok(())
 }
 
-/// Restores a network's shared resources, in order. Unlike ADD, also restores the master, MTU, VLANs and subnet routes
-/// of links that exist.
+/// Restores the resources that all containers of a network share, such as the bridge, in the order of `resources`.
+///
+/// Like [`ensure_all`], it creates what is missing. It also corrects the master, MTU, VLANs and subnet routes of
+/// existing links.
 pub(crate) fn repair_all_shared(
     session: &mut Session<'_>,
     network: &str,
@@ -185,6 +196,7 @@ pub(crate) fn repair_all_shared(
         let single = slice::from_ref(resource);
         session.clear_cache();
         match resource {
+            // First correct the settings of an existing link. The code after this `match` creates what is missing.
             SharedResource::Link(spec) => link::repair(session, spec)?,
             SharedResource::Vlans { link, vlans, keep_default } if is_different(check_all_shared(session, single))? => {
                 vlans::set(session, link, vlans, *keep_default)?;
@@ -195,7 +207,8 @@ pub(crate) fn repair_all_shared(
 
         session.clear_cache();
         if let SharedResource::Address { link, address, force: _ } = resource {
-            // Ignore `forceAddress`: a repair must not delete other addresses.
+            // A repair must not delete the link's other addresses. So fail on a conflicting address, even if the
+            // configuration key `forceAddress` (`force`) lets ADD replace it.
             address::ensure(session, link, *address, OnConflict::Fail)?;
             address::repair(session, Netns::Host, link, *address)?;
         } else {

@@ -1,4 +1,4 @@
-//! Writes and checks sysctls.
+//! Writes and checks sysctls, on the host and in the container's network namespace (the *sandbox*).
 
 use cni::Error;
 use model::{Change, LinkName, Netns, Sysctl};
@@ -19,8 +19,10 @@ pub(super) fn enable_arp_notify(session: &mut Session<'_>, link: &str) -> Result
     Ok(())
 }
 
-/// Enables IPv6 on a link and on lo where it is disabled. Reading the state by netlink first costs less than writing a
-/// file below `/proc/sys`, for which the kernel searches the links of all namespaces.
+/// Enables IPv6 on the container's interfaces `link` and `lo`.
+///
+/// A write below `/proc/sys` is slow, because the kernel searches the links of all namespaces for it. So this function
+/// asks by netlink whether IPv6 is disabled, and writes `disable_ipv6` only if it is.
 pub(super) fn enable_ipv6(session: &mut Session<'_>, link: &str) -> Result<(), Error> {
     for name in ["lo", link] {
         let link = session.kernel.link(Netns::Sandbox, &LinkName::Name(name.to_owned()))?;
@@ -32,6 +34,7 @@ pub(super) fn enable_ipv6(session: &mut Session<'_>, link: &str) -> Result<(), E
     Ok(())
 }
 
+/// Writes a sysctl unless it already has the value. Skips an optional sysctl that does not exist.
 pub(super) fn ensure(session: &mut Session<'_>, sysctl: &Sysctl) -> Result<(), Error> {
     let actual = session.kernel.sysctl(sysctl.netns, &sysctl.key)?;
     if actual.as_deref() == Some(sysctl.value.as_str()) || (actual.is_none() && sysctl.optional) {
@@ -40,6 +43,7 @@ pub(super) fn ensure(session: &mut Session<'_>, sysctl: &Sysctl) -> Result<(), E
     session.write_sysctl(sysctl)
 }
 
+/// Fails if a sysctl of the host has the wrong value. A sysctl that does not exist is not an error.
 pub(super) fn check(session: &mut Session<'_>, sysctl: &Sysctl) -> Result<(), Error> {
     let actual = session.kernel.sysctl(Netns::Host, &sysctl.key)?;
     match actual {

@@ -6,7 +6,8 @@ use crate::errno::{EACCES, EOPNOTSUPP, EPERM};
 
 /// The error of a request to the kernel, or to a program like iptables.
 ///
-/// It is printed as `create address 10.1.2.3/24 on eth0: File exists (os error 17): <message of the kernel>`.
+/// `Display` joins the three fields with colons, for example
+/// `create address 10.1.2.3/24 on eth0: File exists (os error 17): <message of the kernel>`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct KernelError {
     /// The request, as verb and object: `create address 10.1.2.3/24 on eth0`.

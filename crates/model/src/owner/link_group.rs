@@ -28,16 +28,18 @@ pub fn leaving_group(network: &str) -> u32 {
     network_group(network) & GROUP_HASH_MASK | LEAVING_GROUPS
 }
 
-/// Returns the link group (`IFLA_GROUP`) of links that cnm has created for all endpoints of `network`, like a bridge.
+/// Returns the link group (`IFLA_GROUP`) of a network's *shared links*. These are the links that cnm creates once for
+/// the whole network, such as the bridge.
 ///
-/// A link's alias also shows that the link is cnm's, but the alias needs a second netlink message. The group is set
-/// together with the link, so it identifies the link even if ADD was killed between the two messages.
+/// A link's alias also shows that the link is cnm's, but setting the alias takes a second netlink message. The group is
+/// set in the message that creates the link. So it identifies the link even if ADD was killed between the two messages.
 #[must_use]
 pub fn shared_group(network: &str) -> u32 {
     network_group(network) & GROUP_HASH_MASK | SHARED_GROUPS
 }
 
-/// Returns whether a link group marks the shared links, such as the bridge, of any network ([`shared_group`]).
+/// Returns whether `group` is the [`shared_group`] of some network. cnm gives that group to the links that all
+/// containers of the network share, such as the bridge.
 #[must_use]
 pub const fn is_shared_group(group: u32) -> bool {
     group & !GROUP_HASH_MASK == SHARED_GROUPS

@@ -1,4 +1,4 @@
-//! Addresses and routes, as the kernel takes them.
+//! Routes (`ip route`) and the IP addresses of links (`ip address`), with their netlink attributes.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ const IP6_RT_PRIO_USER: u32 = 1024;
 /// An address of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Address {
-    /// Address and prefix length of the subnet.
+    /// The IP address, with its subnet's prefix length, for example `10.1.2.3/24`.
     pub net: IpNet,
     /// `IFA_F_NODAD`: skip duplicate address detection of IPv6.
     pub nodad: bool,
@@ -49,7 +49,7 @@ impl Address {
     }
 }
 
-/// A route as the kernel takes it.
+/// A route in one of the kernel's routing tables (`ip route`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
     /// Destination; host bits are ignored.
@@ -112,8 +112,8 @@ impl Route {
     }
 }
 
-/// Returns the metric that identifies a network's routes of last resort. It is at least 2^31, so routes of the
-/// kernel and of administrators take precedence.
+/// Returns the metric of a network's `unreachable` routes ([`Route::unreachable`]). The metric also shows to which
+/// network such a route belongs. It is at least 2^31, so routes of the kernel and of administrators take precedence.
 fn last_resort_metric(network: &str) -> u32 {
     // `network_group` serves as a hash of the network's name.
     network_group(network) | 1 << 31

@@ -1,4 +1,4 @@
-//! Resources of bridges: port flags, VLANs, FDB entries and neighbour entries.
+//! Creates and checks the settings of bridges and their ports: port flags, VLANs, FDB entries and neighbour entries.
 
 pub(crate) mod entries;
 pub(super) mod fdb;

@@ -1,7 +1,8 @@
 //! Enables IP forwarding on the host.
 //!
-//! With IPv6 forwarding, the kernel ignores router advertisements unless a link has `accept_ra` 2. So this module also
-//! sets that value on the *uplinks*, the interfaces with a default route.
+//! While IPv6 forwarding is enabled, the kernel ignores router advertisements unless a link has `accept_ra` 2. So this
+//! module also sets that value on the *uplinks*, the interfaces with a default route. It also finds the uplinks that
+//! appear later, so that `cnm repair` can set the value on them.
 
 use cni::Error;
 use model::{Family, Kernel, Link, LinkKind, LinkName, Netns, Sysctl};
@@ -32,9 +33,11 @@ pub(crate) fn ensure(session: &mut Session<'_>, family: Family) -> Result<(), Er
     session.write_sysctl(&sysctl)
 }
 
-/// The link on which cnm sets `accept_ra` to 2 as a marker that cnm has enabled IPv6 forwarding. The value has no other
-/// effect on `lo`. Without the marker, cnm leaves new uplinks alone: an administrator who enabled forwarding may want
-/// them to ignore router advertisements.
+/// The link that carries a marker: when cnm enables IPv6 forwarding, it sets this link's `accept_ra` to 2. The value
+/// has no other effect on `lo`.
+///
+/// When a new uplink appears, `cnm repair` makes it accept router advertisements only if the marker is set. Without the
+/// marker, an administrator has enabled forwarding, and may want uplinks to ignore the advertisements.
 const MARKED_LINK: &str = "lo";
 
 /// Sets `accept_ra` to 2 on the uplinks, so that the host keeps its IPv6 routes when forwarding is enabled. With
@@ -50,6 +53,7 @@ fn keep_accepting_advertisements(session: &mut Session<'_>) -> Result<(), Error>
 /// Returns the uplinks that have appeared since cnm has enabled IPv6 forwarding. They still have `accept_ra` 1, with
 /// which a forwarding host ignores router advertisements.
 pub fn uplinks_without_advertisements(kernel: &mut dyn Kernel) -> Result<Vec<Link>, Error> {
+    // Return no uplinks unless cnm has enabled IPv6 forwarding (see `MARKED_LINK`), and forwarding is still on.
     for Sysctl { key, value, .. } in [accept_advertisements(MARKED_LINK), sysctl(Family::V6)] {
         if kernel.sysctl(Netns::Host, &key)? != Some(value) {
             return Ok(Vec::new());
