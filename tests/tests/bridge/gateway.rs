@@ -80,6 +80,18 @@ fn force_address_replaces_the_bridges_address() {
     assert_eq!(host.address_texts("br-web"), ["10.9.9.1/24"]);
 }
 
+#[test]
+fn force_address_keeps_the_bridges_address_if_the_new_subnet_is_refused() {
+    let host = Host::new();
+    host.ip_batch(&["link add lan up type bridge", "address add 10.9.9.5/24 dev lan"]);
+    let _running = host.attach(&ipv4_network().with("isGateway", true), "one");
+    let before = host.address_texts("br-web");
+
+    let other = Conf::bridge("web").with("name", "other").with("isGateway", true).with("forceAddress", true);
+    host.add(&other.subnet("10.9.9.0/24"), &host.sandbox("two")).fails_with(7, &["would lose its connection"]);
+    assert_eq!(host.address_texts("br-web"), before);
+}
+
 /// The kernel deletes the other addresses of a subnet with the first one, unless `promote_secondaries` is set.
 #[test]
 fn force_address_replaces_an_address_of_the_same_subnet() {

@@ -74,31 +74,35 @@ fn resolve_conflicts(
 ) -> Result<(), Error> {
     let link = session.link(Netns::Host, name)?.unwrap_or_default();
     let net = address.net;
-    for other in session.kernel.addresses(Netns::Host, link.index)? {
-        if other == net || !are_competing(net, other) {
-            continue;
-        }
-        if on_conflict == OnConflict::Fail {
-            return Err(different_address(name, net, other));
-        }
-        let delete = Change::DeleteAddress(LinkName::Index(index), Address::with_dad(other));
-        // The last argument lists the errors to ignore: the address may be deleted already.
-        apply_all(session.kernel, Netns::Host, &[delete], &[EADDRNOTAVAIL])?;
+    let mut old_addresses = session.kernel.addresses(Netns::Host, link.index)?;
+    old_addresses.retain(|old| *old != net && are_competing(net, *old));
+    if on_conflict == OnConflict::Fail
+        && let Some(old) = old_addresses.first()
+    {
+        return Err(different_address(name, net, *old));
     }
+
+    // Compare with the other links before deleting anything, so that a refused ADD leaves running containers their
+    // gateway. If this plugin call has created the link, `ensure` has made that comparison already.
+    let is_new_link = session.has_created(name);
+    if !is_new_link {
+        refuse_conflict(session.kernel, name, net)?;
+    }
+
     if on_conflict == OnConflict::Replace {
+        for old in old_addresses {
+            let delete = Change::DeleteAddress(LinkName::Index(index), Address::with_dad(old));
+            // The last argument lists the errors to ignore: the address may be deleted already.
+            apply_all(session.kernel, Netns::Host, &[delete], &[EADDRNOTAVAIL])?;
+        }
         // Add the new address again, because the loop may have deleted it indirectly: when the primary address of a
         // subnet is deleted, the kernel also deletes the link's other addresses in that subnet.
         apply_all(session.kernel, Netns::Host, &[Change::AddAddress(LinkName::Index(index), address)], &[EEXIST])?;
     }
-    // Skip the remaining steps if this plugin call has created the link: `ensure` has already checked the address for
-    // conflicts, and the link was created with a fixed MAC address.
-    if session.has_created(name) {
-        return Ok(());
-    }
-    refuse_conflict(session.kernel, name, net)?;
+
     // Pin the bridge's MAC address. Otherwise the bridge takes the lowest MAC address of its ports, and all zeros after
-    // the last port is deleted.
-    if matches!(link.kind, LinkKind::Bridge { .. }) {
+    // the last port is deleted. A new bridge was created with a fixed MAC address.
+    if !is_new_link && matches!(link.kind, LinkKind::Bridge { .. }) {
         let mac = link.mac.filter(|mac| mac.is_assignable()).unwrap_or_else(|| session.kernel.random_mac());
         session.apply(Netns::Host, Change::Mac(LinkName::Index(index), mac))?;
     }
