@@ -366,7 +366,9 @@ impl Ingress {
         self.firewall.set_ingress_hosts(&plan::hosts(networks))?;
 
         let generation = self.firewall.generation().ok();
-        if ports != self.balanced_ports || self.balanced_ports_generation.take() != generation {
+        // Forget the saved generation first, so that the next call writes the ports again if this write fails.
+        let previous_generation = self.balanced_ports_generation.take();
+        if ports != self.balanced_ports || previous_generation != generation {
             let previous = std::mem::take(&mut self.balanced_ports);
             self.firewall.set_ingress_ports(&previous, &ports)?;
         }
