@@ -105,6 +105,23 @@ fn the_advice_for_ptp_works() {
     host.cnm("status web");
 }
 
+/// Nomad lists the plugin `loopback` before the network's driver.
+#[test]
+fn status_reports_dropped_packets_of_a_network_that_begins_with_loopback() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    let ipam = json!({"type": "host-local", "subnet": "10.80.0.0/24"});
+    let bridge = json!({"type": "bridge", "isDefaultGateway": true, "ipMasq": true, "ipam": ipam});
+    host.add_network("web", "1.0.0", json!([{"type": "loopback"}, bridge, {"type": "firewall"}]));
+    host.run(&format!("{NEW_FIREWALL} ; {}", OUTPUTS[0]));
+    let container = host.sandbox("one");
+    host.cnm("connect web one");
+    container.assert_cannot_reach(OUTSIDE[0]);
+
+    follow_advice(&host, "web");
+    container.assert_reaches(OUTSIDE[0]);
+}
+
 /// Earlier releases added their accept rules to kill switch tables, too.
 #[test]
 fn upgrade_deletes_the_accept_rules() {
