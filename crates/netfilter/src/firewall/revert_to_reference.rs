@@ -1,8 +1,8 @@
 //! Helps to hand a running container over from cnm to the CNI reference plugins.
 //!
-//! The reference plugins do not know `table inet cnm`, so their DEL would leave the container's rules behind. The
-//! caller uses these methods to replace those rules by iptables rules in the reference plugins' format. `owner` is the
-//! container's attachment.
+//! The reference plugins do not know `table inet cnm`, so their DEL would leave the container's rules in that table.
+//! With the methods in this file, the caller replaces those rules by iptables rules in the reference plugins' format.
+//! The parameter `owner` identifies the container's attachment.
 
 use ipnet::IpNet;
 use model::{KernelError, Owner};

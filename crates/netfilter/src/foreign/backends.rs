@@ -1,10 +1,15 @@
-//! ADD, CHECK and DEL of the plugin `firewall` for its backends nftables, iptables and firewalld. CHECK and DEL also
-//! handle rules that the reference plugin has created.
+//! ADD, CHECK, DEL and GC of the plugin `firewall`, for its backends nftables, iptables and firewalld. CHECK and DEL
+//! also handle rules that the reference plugin has created.
 //!
-//! - An *intent* is a plugin's request to the firewall. This plugin's [`Intent::Forward`] holds a `Forwarding`.
-//! - `owner` identifies the container's interface. The rules' comments contain its hashed form, an `OwnerTag`.
-//! - *Accept rules* let the containers' packets through other programs' firewalls.
-//! - A *record* is an empty chain in `inet cnm`. Its name says which accept rules a subnet needs.
+//! The plugin creates *accept rules*, which let a container's forwarded packets through other programs' firewalls. It
+//! describes the rules that it wants in a `Forwarding`, and passes that to this crate as an *intent*
+//! ([`Intent::Forward`]).
+//!
+//! DEL and GC must find the rules even without the network's configuration. So ADD leaves two hints in the kernel:
+//!
+//! - A rule's comment contains an `OwnerTag`: hashes that identify the endpoint (`owner`) or its whole network.
+//! - An empty *marker chain* in `inet cnm` serves as a note. For example, the name `accept-cni0-10.1.2.0/24` means that
+//!   this subnet on the bridge `cni0` needs accept rules. The code calls such chains `records`.
 
 use std::collections::HashSet;
 
@@ -27,16 +32,18 @@ use crate::nftables::features::forward_filter::FIREWALL_OWNERS;
 use crate::nftables::ruleset::{self, OwnerFilter};
 use crate::wire::{Nft, Reply, Request, Step};
 
+/// Returns the settings of the plugin `firewall` that `intents` contains.
 pub(crate) fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
     intents.iter().filter_map(|intent| if let Intent::Forward(forwarding) = intent { Some(forwarding) } else { None })
 }
 
-/// Returns the `firewall` plugin's requests for the iptables backend. `install_nftables` handles the other backends.
+/// Returns the settings of the plugin `firewall` from `intents`, but only if they select the backend iptables.
 fn forwardings_by_iptables(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
     forwardings(intents).filter(|forwarding| forwarding.forwarding_backend == ForwardingBackend::Iptables)
 }
 
-/// Returns the addresses that the reference plugin adds to a zone of firewalld.
+/// Returns the container's addresses in the form in which the reference plugin adds them to a firewalld zone: as single
+/// addresses (/32 or /128), not as subnets.
 fn single_addresses(known: &[&Forwarding]) -> Vec<Member> {
     known.iter().flat_map(|known| &known.addresses).map(|address| Member::Source(address.addr().into())).collect()
 }
@@ -77,8 +84,11 @@ impl HostFirewall {
         }
     }
 
-    /// Whether cnm may have to run `iptables-save` and `iptables-restore` to change the accept rules. The caller then
-    /// needs the exclusive host lock, so that no other plugin changes the rules between the two commands.
+    /// Whether cnm may have to run `iptables-save` and `iptables-restore` to let the containers' packets through
+    /// iptables.
+    ///
+    /// If so, the caller must hold cnm's host-wide lock exclusively, so that no other plugin changes the rules between
+    /// the two commands.
     pub(crate) fn may_run_iptables_binaries(&mut self, intents: &[Intent]) -> bool {
         if !has_accept_rules(intents) {
             return false;
@@ -90,10 +100,11 @@ impl HostFirewall {
             || accepts.iter().any(|accept| has_legacy_table(accept.family(), "filter"))
     }
 
-    /// Updates a network's accept rules in other programs' firewalls to match the `firewall` plugin's key
-    /// `acceptPublishedPorts`.
+    /// Applies the `firewall` plugin's key `acceptPublishedPorts` to all accept rules that a network has in other
+    /// programs' firewalls.
     ///
-    /// This includes the accept rules of the main plugin, such as `bridge`, which cannot see the key.
+    /// The network's main plugin, such as `bridge`, also creates accept rules. It does so without knowing the key,
+    /// which is only in the `firewall` plugin's configuration. So this function corrects the main plugin's rules, too.
     pub(crate) fn correct_accepts_of_network(&mut self, forwarding: &Forwarding) -> Result<(), KernelError> {
         let nft = self.required_nft()?;
         let mut in_iptables = Vec::new();
@@ -101,8 +112,8 @@ impl HostFirewall {
             let generation = nft.generation()?;
             let mut records = records_of(nft, forwarding.device.as_deref())?;
             let mut steps = other_tables::plan_correction(nft, &accepts(&records))?;
-            // `iptables_accept::create` writes rules for whole subnets. Skip the containers with `backend: iptables`,
-            // which have separate iptables rules for each address.
+            // Containers with `backend: iptables` already have iptables rules for each of their addresses. Omit their
+            // marker chains, or `iptables_accept::create` would add rules for their whole subnets.
             records.retain(|record| record.kind.prefix != ACCEPT_BESIDE_IPTABLES.prefix);
             in_iptables = accepts(&records);
             let replies = nft.ask(&iptables_accept::requests(&in_iptables))?.replies;
@@ -117,21 +128,22 @@ impl HostFirewall {
         )
     }
 
-    /// Installs the forwarding rules of the iptables backend. `install_nftables` has already handled the other
-    /// backends.
+    /// Installs the `firewall` plugin's rules if its backend is iptables. The rules for the other backends are
+    /// installed by `install_nftables`.
     pub(crate) fn install_forwarding(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         for forwarding in forwardings_by_iptables(intents) {
             cni_forward::install(self.nft()?, owner, forwarding)?;
             if let Some(nft) = self.nft()? {
-                // Other programs' nftables tables and firewalld can still drop the packets, so they need accept rules,
-                // too. First create the empty chains in `inet cnm` whose names say which accept rules are needed.
+                // A packet that iptables accepts can still be dropped by firewalld or another program's nftables table,
+                // so cnm must open those firewalls, too. First note this need in `inet cnm`, by creating an empty
+                // marker chain with a name like `nftaccept-cni0-10.1.2.0/24`.
                 let required = RequiredObjects::beside_iptables(owner, forwarding);
                 let findings = ruleset::install(nft, &required)?;
                 let accepts = required.accepts();
                 let replies = nft.ask(&[setting_requests(&accepts), vec![FIREWALLD_REQUEST]].concat())?.replies;
-                // Remember any sign that the network's configuration has changed, such as another value of
-                // `acceptPublishedPorts`. `Firewall::install` then deletes the chains that contradict the new
-                // configuration.
+                // The existing chains may stem from an earlier configuration of the network, for example with another
+                // value of `acceptPublishedPorts`. Set the flags that make `Firewall::install` look for such outdated
+                // chains and delete them.
                 self.has_changed_accept_setting |= has_other_accept_setting(&accepts, &replies);
                 self.remember_findings(findings);
                 self.restore_in_other_tables(&accepts)?;
@@ -148,8 +160,9 @@ impl HostFirewall {
         for forwarding in forwardings_by_iptables(intents) {
             differences.extend(cni_forward::compare(self.nft()?, forwarding)?);
             if let Some(nft) = self.nft()? {
-                // COMPAT(0.1.0-beta): compare only the accept rules in other programs' tables. ADD also creates empty
-                // chains in `inet cnm` whose names describe these rules, but 0.1.0-beta did not.
+                // COMPAT(0.1.0-beta): that version did not create the empty marker chains (`nftaccept-…`) in
+                // `inet cnm`. So do not require these chains, and compare only the accept rules in other programs'
+                // tables.
                 let accepts = RequiredObjects::beside_iptables(owner, forwarding).accepts();
                 differences.extend(other_tables::compare(nft, &accepts)?);
                 let is_configured = forwarding.accepts_published.is_some();
@@ -159,7 +172,8 @@ impl HostFirewall {
                 differences.extend(self.compare_zone(intents, &accepts)?);
             }
         }
-        // A container that the reference plugin has connected lacks cnm's rules, but that plugin's rules are enough.
+        // If the reference plugin has connected the container, cnm's rules are missing. That is no fault as long as the
+        // reference plugin's own rules are complete.
         if !differences.is_empty() && self.is_forwarded_by_reference(intents)? {
             differences.clear();
         }
@@ -190,8 +204,8 @@ impl HostFirewall {
     /// Deletes an endpoint's forwarding rules from every backend. Rules for the whole network stay until its last
     /// endpoint is deleted.
     ///
-    /// `known` holds the requests that ADD has made for the endpoint, and is empty if DEL cannot reconstruct them. The
-    /// reference plugin's rules are found by the addresses in these requests.
+    /// `known` describes the rules that ADD has created, including the container's addresses. It is empty if DEL lacks
+    /// this information. The addresses are needed to find the reference plugin's rules.
     pub(crate) fn remove_forwarding(&mut self, owner: &Owner, known: &[Intent]) -> Result<(), KernelError> {
         let tag = owner.tag();
         let known = self.resolve_auto_backends(known);
@@ -202,9 +216,9 @@ impl HostFirewall {
             Some(nft) => nft.ask(&[&[Request::Element(&element)], &cni_forward::REQUESTS[..]].concat())?.replies,
             None => vec![Reply::Absent],
         };
-        let has_elements = replies.remove(0).exists();
+        let has_own_chains = replies.remove(0).exists();
         let programs = cni_forward::find_programs_with_rules(self.nft()?, &replies, &known)?;
-        self.delete_forwarding(&owner.network, has_elements, &programs, &known, &|candidate| *candidate == tag)
+        self.delete_forwarding(&owner.network, has_own_chains, &programs, &known, &|candidate| *candidate == tag)
     }
 
     /// Deletes, from every backend, the forwarding rules of `network`'s endpoints that are not in `valid`.
@@ -217,50 +231,54 @@ impl HostFirewall {
         let shared = OwnerTag::shared(network);
         let select = |tag: &OwnerTag| tag.network == shared.network && *tag != shared && !valid.contains(tag);
 
-        let (has_elements, replies) = match self.nft()? {
+        let (has_own_chains, replies) = match self.nft()? {
             Some(nft) => {
-                let has_elements = nft
+                let has_own_chains = nft
                     .elements(&[&FIREWALL_OWNERS])?
                     .iter()
                     .any(|element| ruleset::has_selected_owner(element, &select));
-                (has_elements, nft.ask(&cni_forward::REQUESTS)?.replies)
+                (has_own_chains, nft.ask(&cni_forward::REQUESTS)?.replies)
             }
             None => (false, Vec::new()),
         };
         let programs = cni_forward::find_programs_with_rules(self.nft()?, &replies, &[])?;
-        self.delete_forwarding(network, has_elements, &programs, &[], &select)
+        self.delete_forwarding(network, has_own_chains, &programs, &[], &select)
     }
 
     /// Deletes the forwarding rules of the endpoints that `select` matches.
     ///
-    /// `has_elements` says whether any of these endpoints has set elements in the table `inet cnm`. `programs` lists
-    /// the iptables variants (nft, legacy) to search for rules.
+    /// - `has_own_chains` says whether any of these endpoints is in the nftables set `firewall_owners`. The set lists
+    ///   the endpoints that have their own chains in `inet cnm`, instead of sharing their network's.
+    /// - `programs` lists the iptables variants (nft, legacy) to search for rules.
+    /// - `known` has the container's addresses, if they are known. They identify the reference plugin's rules.
     fn delete_forwarding(
         &mut self,
         network: &str,
-        has_elements: bool,
+        has_own_chains: bool,
         programs: &[Program],
         known: &[&Forwarding],
         select: OwnerFilter<'_>,
     ) -> Result<(), KernelError> {
         let mut errors = Errors::default();
-        if has_elements || !programs.is_empty() {
+        if has_own_chains || !programs.is_empty() {
             let _lock = lock_host(LockMode::Exclusive)?;
             errors.add(cni_forward::remove(self.nft()?, programs, known, select));
             if let Some(nft) = self.nft()?
-                && has_elements
+                && has_own_chains
             {
                 errors.add(ruleset::delete_owners(nft, select, &delete_accepts(network)));
             }
         }
 
         if let Some(nft) = self.nft()?
-            && has_elements
+            && has_own_chains
         {
+            // Remove the unused subnets from their firewalld zone. So far, they have only been queued for removal.
             errors.add(zones::remove_leaving(nft, network));
             if errors.is_empty() {
-                // Delete the endpoints from the set `firewall_owners` last, and only on success. After a failure, the
-                // next DEL or GC learns from this set that rules remain.
+                // The set `firewall_owners` tells DEL and GC which endpoints still have chains to delete. So remove the
+                // endpoints from it last, and only if everything else has succeeded. Otherwise no later call would
+                // retry.
                 errors.add(ruleset::delete_elements(nft, &[&FIREWALL_OWNERS], select));
             }
         }
@@ -272,10 +290,11 @@ impl HostFirewall {
     }
 }
 
-/// Returns the callback with which DEL and GC delete unused accept rules.
+/// Returns the callback with which DEL and GC delete the accept rules of subnets that have become unused.
 ///
-/// The callback builds the steps of an nf_tables transaction. The steps delete the rules from iptables, and mark the
-/// rules' subnets for removal from firewalld.
+/// The callback deletes the rules from iptables-legacy at once. It returns the remaining changes as steps for the
+/// caller's nf_tables transaction. These steps delete the rules from iptables-nft, and queue the subnets for removal
+/// from their firewalld zone. [`zones::remove_leaving`] performs that removal later.
 pub(crate) fn delete_accepts(network: &str) -> impl Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     move |nft, accepts| {
         let mut steps = iptables_accept::delete(nft, accepts)?;

@@ -1,7 +1,8 @@
-//! Reports on the chains of other programs that drop forwarded packets by default.
+//! Lists other programs' firewall chains that drop forwarded packets by default.
 //!
-//! Such a chain has the policy `drop`, or a rule that refuses every packet. It blocks published ports unless a rule
-//! accepts their connections. `cnm status` and `cnm upgrade` use this list to show where cnm has added such rules.
+//! Such a chain has the policy `drop`, or a catch-all rule that drops or rejects every packet. It blocks published
+//! ports unless an earlier rule accepts their connections. `cnm status` and `cnm upgrade` show the list, with the
+//! subnets for which cnm has added accept rules to each chain.
 
 use ipnet::IpNet;
 use model::{Family, KernelError};
@@ -24,8 +25,8 @@ pub struct DefaultDropChain {
     pub family: Family,
     /// Whether the chain is `FORWARD` of iptables, and ufw is active.
     pub has_ufw: bool,
-    /// The container subnets for whose published ports cnm has accept rules in this chain. An earlier rule, such as a
-    /// ban, can still drop a packet.
+    /// The container subnets whose published ports cnm has opened in this chain, by adding accept rules. An earlier
+    /// rule in the chain, such as the ban of a client's address, can still drop a packet.
     pub opened_subnets: Vec<IpNet>,
 }
 
@@ -54,14 +55,17 @@ impl HostFirewall {
     }
 }
 
+/// Lists the forward chains in other programs' nftables tables that drop packets by default.
 fn list_in_nftables(nft: &mut Nft) -> Result<Vec<DefaultDropChain>, KernelError> {
     let mut chains = Vec::new();
     for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.can_hold_native_rules()) {
         for family in Family::BOTH.into_iter().filter(|family| chain.handles_family(*family)) {
             let (rules, default) = chain.read(nft, family)?;
             if default.refuses && !chain.is_table_excluded(nft, family)? {
-                // A subnet's accept rules all have the same comment. Two rules accept outgoing packets and their
-                // responses. A third rule exists only if the published ports are open.
+                // Find the subnets whose published ports are open by counting cnm's accept rules, which precede the
+                // chain's catch-all rule or policy. All rules for a subnet have the same comment. Each subnet has two
+                // rules, for outgoing packets and for the responses. It has a third only if its published ports are
+                // open.
                 let by_subnet = rules[..default.start].chunk_by(|rule, next| rule.comment == next.comment);
                 let with_open_ports = by_subnet.filter(|rules| rules.len() > RULES_WITHOUT_INBOUND);
                 let accepts = with_open_ports.filter_map(|rules| parse_comment(&rules[0].comment));

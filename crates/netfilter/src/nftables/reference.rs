@@ -1,5 +1,7 @@
 //! Finds and deletes the nftables rules of the reference plugins (containernetworking/plugins), for containers that
 //! were started before cnm replaced these plugins. The module `iptables` handles their iptables rules.
+//!
+//! The parameter `owner` identifies an attachment. Its rules are recognised by their comments.
 
 use std::collections::HashSet;
 
@@ -21,7 +23,8 @@ const PORT_TABLES: [Table; 2] = [
 /// The chains of [`PORT_TABLES`] in which the comment of a rule is the container id.
 const PORT_CHAINS: [&str; 3] = ["hostports", "hostip_hostports", "masquerading"];
 
-/// Returns the transaction steps that delete each rule of `chain` for whose comment `select` returns true.
+/// Returns the transaction steps that delete some rules of `chain`. `select` gets each rule's comment, and returns true
+/// if the rule is to be deleted.
 fn plan_rule_deletions(
     nft: &mut Nft,
     table: Table,
@@ -42,7 +45,7 @@ fn commit(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
     steps.chunks(DELETIONS_PER_TRANSACTION).try_for_each(|chunk| nft.commit(chunk))
 }
 
-/// Returns the steps that delete an attachment's masquerading.
+/// Returns the transaction steps that delete the reference plugin's masquerading rules for an attachment.
 fn plan_masquerade_deletion(nft: &mut Nft, owner: &Owner) -> Result<Vec<Step>, KernelError> {
     // The tag is the attachment's hash, which the reference plugin writes into each rule's comment.
     let tag = owner.tag();
@@ -55,11 +58,11 @@ pub(crate) fn has_masquerading(nft: &mut Nft, owner: &Owner) -> Result<bool, Ker
     plan_masquerade_deletion(nft, owner).map(|steps| !steps.is_empty())
 }
 
-/// Deletes an attachment's masquerading and `macspoofchk` rules.
+/// Deletes the masquerading and `macspoofchk` rules that the reference `bridge` has created for an attachment.
 pub(crate) fn delete(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
     let id = format!("{}-{}", owner.container, owner.ifname);
-    // The reference plugin has two `macspoofchk` chains per attachment. The first jumps to the second, so it must be
-    // deleted first.
+    // The reference plugin has two `macspoofchk` chains per attachment, and the first jumps to the second. Delete them
+    // in this order, because the kernel refuses to delete the target of a jump.
     let chains = [format!("cni-br-iface-{id}"), format!("cni-br-iface-{id}-mac")];
     let [first, second] = chains.each_ref().map(|chain| Request::Chain(SPOOF_CHECK_TABLE, chain));
     let replies = nft.ask(&[Request::Table(MASQUERADE_TABLE), first, second])?.replies;
@@ -77,8 +80,9 @@ pub(crate) fn delete(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
     commit(nft, &steps)
 }
 
-/// Deletes the masquerading of `network`'s attachments that are not `valid`. GC leaves the `macspoofchk` chains,
-/// because they do not say which network they belong to.
+/// For GC, deletes the reference plugin's masquerading rules in `network`, except for the attachments in `valid`.
+///
+/// The reference plugin's `macspoofchk` chains stay, because they do not say which network they belong to.
 pub(crate) fn remove_invalid(nft: &mut Nft, network: &str, valid: &HashSet<OwnerTag>) -> Result<(), KernelError> {
     let network = OwnerTag::network_hash(network);
     let is_invalid = |tag: OwnerTag| tag.network == network && !valid.contains(&tag);
@@ -105,7 +109,7 @@ pub(crate) fn has_ports(nft: &mut Nft, owner: &Owner) -> Result<bool, KernelErro
     plan_port_deletion(nft, owner).map(|steps| !steps.is_empty())
 }
 
-/// Deletes the published ports of a container.
+/// Deletes the rules with which the reference `portmap` has published a container's ports.
 pub(crate) fn delete_ports(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
     let steps = plan_port_deletion(nft, owner)?;
     commit(nft, &steps)

@@ -1,14 +1,16 @@
 //! Maps intents (a plugin's requests, such as "masquerade this subnet") to the chains, sets and elements that they need
-//! in cnm's tables.
+//! in cnm's tables. The result is a [`RequiredObjects`]; nothing in this file changes the kernel.
 //!
-//! A new firewall feature gets a module that describes its objects, and entries in [`BASES`], [`KINDS`] and
+//! Each firewall feature has a `Base`: its sets and base chains, which exist once per host. A `SharedChain` holds the
+//! feature's rules for one bridge or subnet. The map `chain_users` lists the networks and endpoints that use each
+//! shared chain, so that the chain can be deleted with its last user. An `Owner` is the attachment for which the plugin
+//! runs.
+//!
+//! Some shared chains are empty, and serve only as notes. For example, the name `accept-cni0-10.1.2.0/24` means that
+//! this subnet needs accept rules in other programs' firewalls. The module [`records`] defines these *marker chains*.
+//!
+//! To add a firewall feature, describe its objects in a new module, and add entries to [`BASES`], [`KINDS`] and
 //! [`RequiredObjects::for_intents`].
-//!
-//! A `Base` holds a feature's sets and base chains, which exist once per host. A `SharedChain` holds the rules for one
-//! bridge or subnet. An `Owner` is the attachment for which the plugin runs.
-//!
-//! A *record* is an empty chain, such as `accept-cni0-10.1.2.0/24`. Its name says which accept rules a subnet needs in
-//! other programs' firewalls.
 
 use std::ptr;
 
@@ -82,15 +84,17 @@ pub(super) fn endpoint_elements(owner: &Owner, intents: &[Intent]) -> Vec<Elemen
 pub(crate) struct RequiredObjects {
     pub(crate) bases: Vec<&'static Base>,
     pub(crate) chains: Vec<SharedChain>,
-    /// The set elements to create:
-    /// - Elements of the map `chain_users`, which records the networks and endpoints that use each chain.
-    /// - Elements for a single endpoint, for example for `macspoofchk`.
+    /// The set elements to create. There are two kinds:
+    ///
+    /// - Elements of the map `chain_users`, which lists the networks and endpoints that use each chain.
+    /// - Elements that belong to one endpoint, such as its permitted MAC address for `macspoofchk`.
     pub(crate) elements: Vec<Element>,
 }
 
 impl RequiredObjects {
-    /// Returns the objects that an attachment (`owner`) needs for a plugin's requests (`intents`). Omits published
-    /// ports and VXLAN senders, which have their own modules.
+    /// Returns the chains, sets and elements that an attachment (`owner`) needs for a plugin's requests (`intents`).
+    ///
+    /// Other modules handle published ports and the filter for incoming VXLAN packets, so the result omits both.
     pub(crate) fn for_intents(owner: &Owner, intents: &[Intent]) -> Self {
         let mut required = Self::default();
         for intent in intents {
@@ -114,8 +118,9 @@ impl RequiredObjects {
                     required.add_inbound(owner, device, *address, *mode, trusted);
                 }
                 Intent::Ingress { device, family } => {
-                    // The routing mesh gives each container on another host an alias address from the range
-                    // `addresses`. Like a subnet, this range needs accept rules in other programs' firewalls.
+                    // The routing mesh reaches containers on other hosts through stand-in addresses from a reserved
+                    // range (240.0.0.0/4 for IPv4). Like a container subnet, this range needs accept rules in other
+                    // programs' firewalls.
                     let addresses = ingress_addresses(*family);
                     required.add_network_chain(owner, SharedChain::of_subnet(&records::ACCEPT_ALL, device, addresses));
                     required.add_network_chain(owner, ingress::addresses_chain(device, *family));
@@ -143,7 +148,8 @@ impl RequiredObjects {
         records::accepts(&self.chains)
     }
 
-    /// Removes the records of accept rules from `self`, with their elements in the map `chain_users`.
+    /// Stops requiring accept rules in other programs' firewalls: removes the empty marker chains that stand for these
+    /// rules (`accept-…`) from `self`, and their elements of the map `chain_users`.
     pub(crate) fn remove_accepts(&mut self) {
         for record in self.chains.extract_if(.., |chain| records::accept_of(chain).is_some()) {
             self.elements.retain(|owner_element| owner_element.target() != Some(&record.name()));
@@ -158,14 +164,16 @@ impl RequiredObjects {
         self.bases.len() < count
     }
 
-    /// Returns the base chains and sets in `bases`, and the base chains and sets that they depend on.
+    /// Returns a value that requires only the base chains and sets of some firewall features (`bases`), and of the
+    /// features that they depend on.
     pub(super) fn of_bases(bases: &[&'static Base]) -> Self {
         let mut required = Self::default();
         bases.iter().for_each(|base| required.add_base(base));
         required
     }
 
-    /// Requires a feature's base chains and sets, including the features that it depends on.
+    /// Adds a firewall feature's base chains and sets to the required objects. If the feature depends on another
+    /// feature, adds that feature's base chains and sets, too.
     pub(super) fn add_base(&mut self, base: &'static Base) {
         if ptr::eq(base, &masquerade::BASE) || ptr::eq(base, &port_maps::BASE) {
             self.add_base(&forward_filter::BASE);
@@ -180,8 +188,10 @@ impl RequiredObjects {
         }
     }
 
-    /// Returns the nftables objects for subnets that iptables masquerades. With them, cnm's chain `firewall-forward`
-    /// drops invalid packets and clamps the MSS for these subnets, too.
+    /// Returns the chains and sets that a subnet needs in `inet cnm` if its masquerading is done by iptables.
+    ///
+    /// cnm's chain `firewall-forward` drops invalid packets and clamps the MSS for masqueraded subnets. The returned
+    /// objects make it do so for these subnets, too.
     pub(crate) fn filter_beside_iptables(owner: &Owner, intents: &[Intent]) -> Self {
         let mut required = Self::default();
         for intent in intents {
@@ -193,7 +203,8 @@ impl RequiredObjects {
         required
     }
 
-    /// Requires `chain`, and lists the endpoint's network as an owner of the chain in the map `chain_users`.
+    /// Adds `chain` to the required objects. Also adds an element of the map `chain_users`, which lists `owner`'s
+    /// network as a user of the chain.
     fn add_network_chain(&mut self, owner: &Owner, chain: SharedChain) {
         self.add_chain(chain.network_owner_element(&owner.network), chain);
     }
@@ -208,8 +219,8 @@ impl RequiredObjects {
 
     /// Adds the chains that control which connections from outside may reach a subnet (Docker's "gateway mode").
     ///
-    /// The chain from `gateway_mode` filters these connections. The chain from `records` is empty: its name says which
-    /// accept rules the subnet needs in other programs' firewalls.
+    /// There are up to two chains. One filters these connections in cnm's table. The other is an empty marker chain,
+    /// whose name says which accept rules the subnet needs in other programs' firewalls.
     fn add_inbound(&mut self, owner: &Owner, device: &str, address: IpNet, mode: Inbound, trusted: &[String]) {
         let only_host_ports = mode == Inbound::HostPorts && trusted.is_empty();
         let accept = if only_host_ports { &records::ACCEPT } else { &records::ACCEPT_ALL };
@@ -217,7 +228,8 @@ impl RequiredObjects {
 
         if !only_host_ports && mode != Inbound::Everything {
             // In the gateway mode `routed` or with `trustedInterfaces`, clients may connect directly to a container's
-            // address, but only to a published port. The rules for that need the sets of published ports.
+            // address, but only to a published port. The filter looks such connections up in the sets of published
+            // ports, so these sets must exist.
             self.add_base(&port_maps::BASE);
         }
         if let Some(chain) = gateway_mode::chain(device, mode, Family::of(address.addr()), trusted) {
@@ -225,7 +237,7 @@ impl RequiredObjects {
         }
     }
 
-    /// Returns the objects that an attachment with the iptables backend needs in cnm's table.
+    /// Returns the chains, sets and elements that the plugin `firewall` needs in `inet cnm` if its backend is iptables.
     pub(crate) fn beside_iptables(owner: &Owner, forwarding: &Forwarding) -> Self {
         let mut required = Self::default();
         required.add_forwarding_chains(owner, forwarding, records::chains_beside_iptables(forwarding));
@@ -238,12 +250,14 @@ impl RequiredObjects {
         }
     }
 
-    /// Requires the `chains` of the plugin `firewall`, and records who needs them:
+    /// Adds the `chains` of the plugin `firewall` to the required objects, and lists their user in the map
+    /// `chain_users`.
     ///
-    /// - The network, if a cnm plugin has created the container's interface (`forwarding.shared`). That plugin deletes
-    ///   the chains with the network's last endpoint.
-    /// - Otherwise the endpoint. It is also listed in the set `firewall_owners`, which makes its DEL search for the
-    ///   chains.
+    /// If a cnm plugin has created the container's interface (`forwarding.shared`), the user is the whole network. That
+    /// plugin deletes the chains together with the network's last endpoint.
+    ///
+    /// Otherwise the user is the endpoint. The endpoint is then also added to the set `firewall_owners`, because DEL
+    /// searches for an endpoint's own chains only if the endpoint is in that set.
     fn add_forwarding_chains(&mut self, owner: &Owner, forwarding: &Forwarding, chains: Vec<SharedChain>) {
         self.add_base(&forward_filter::MINIMAL_BASE);
         for chain in chains {

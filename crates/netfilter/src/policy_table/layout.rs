@@ -20,10 +20,12 @@ pub(super) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-po
 /// The chain that counts and drops what no policy allows.
 pub(super) const REFUSE: &str = "refuse";
 
-/// Maps the host-side interface of a pod to the chain that enforces its NetworkPolicies, one map per direction.
+/// Maps the host-side interface of a pod to the chain with the ingress rules of the pod's NetworkPolicies.
 ///
-/// Unlike an address, an interface name is known before the pod is connected, cannot be forged, and is not reused.
+/// The key is an interface name and not an address, because the name is known before the pod is connected, cannot be
+/// forged, and is not reused.
 static INGRESS: Set = Set { table: TABLE, ..map("ingress_filters", &[DataType::Ifname]) };
+/// Maps the host-side interface of a pod to the chain with the egress rules of the pod's NetworkPolicies.
 static EGRESS: Set = Set { table: TABLE, ..map("egress_filters", &[DataType::Ifname]) };
 /// Recognises packets that a pod sends to itself, for example through a service.
 ///
@@ -33,7 +35,10 @@ static SAME_POD: Set = Set { table: TABLE, ..set("same_pod", &[DataType::Ifname;
 /// The sets and maps whose keys are the interfaces of pods.
 pub(super) static LINK_SETS: [&Set; 3] = [&INGRESS, &EGRESS, &SAME_POD];
 
-/// Returns the elements that send a pod's packets to `chain`. `link` is the name of the pod's host-side interface.
+/// Returns the two set elements that enable filtering for a pod in one `direction`. `link` is the name of the pod's
+/// host-side interface.
+///
+/// The first element sends the pod's packets to `chain`. The second exempts the packets that the pod sends to itself.
 pub(super) fn link_elements(direction: Direction, link: &str, chain: &str) -> [Element; 2] {
     let map = if direction == Direction::Ingress { &INGRESS } else { &EGRESS };
     [
@@ -50,13 +55,16 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
     let rule = Rule::default;
     let accept = |rule: Rule, reason| rule.verdict(Verdict::Accept).comment(reason);
     let established = accept(rule().established(), "policies decide only about new connections");
+    // Jump to the egress rules of the pod that has sent the packet, if it has any.
     let egress = rule().lookup(&[Selector::IIFNAME], &EGRESS).comment("the client's policies");
 
     let refuse = vec![
+        // Count the refused connections. cnm reports this counter as a metric.
         rule().new_connection().then([Expression::Counter]).comment("for the metrics"),
         rule().verdict(Verdict::Drop).comment("no NetworkPolicy allows it"),
     ];
 
+    // A pod's source address is forged if the node's route to that address does not lead back to the pod's interface.
     let forged = rule().is(Selector::IIFGROUP, link_group.to_ne_bytes()).not_by_reverse_path();
     let prerouting = vec![forged.verdict(Verdict::Drop).comment("a pod must use its own address")];
 
@@ -67,14 +75,16 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
     }
     input.push(egress.clone());
 
-    // Unlike `input`, `postrouting` needs no rule for IPv6 neighbour discovery. The node's discovery packets have the
-    // pod's interface as both input and output here, so the rule with `SAME_POD` accepts them.
+    // Unlike `input`, `postrouting` needs no rule for IPv6 neighbour discovery. When the node sends a discovery packet
+    // to a pod, the kernel reports the pod's interface as both `iifname` and `oifname`. So the rule for a pod's packets
+    // to itself (`SAME_POD`) accepts that packet, too.
     let postrouting = vec![
         established,
         accept(rule().lookup(&[Selector::IIFNAME, Selector::OIFNAME], &SAME_POD), "a pod always reaches itself"),
         // A packet that the node itself sends has the input interface index 0.
         accept(rule().is(Selector::IIF, [0; 4]).saddr_local(), "a node always reaches its pods"),
         egress,
+        // Jump to the ingress rules of the pod that receives the packet, if it has any.
         rule().lookup(&[Selector::OIFNAME], &INGRESS).comment("the server's policies"),
     ];
 

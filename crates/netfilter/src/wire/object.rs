@@ -8,7 +8,7 @@ use netlink::{Batch, read_text};
 
 use crate::wire::attributes::*;
 
-/// `NFPROTO_*`.
+/// The address family of an nftables table. The values are the kernel's `NFPROTO_*` numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum TableFamily {
     /// IPv4 and IPv6.
@@ -24,7 +24,7 @@ impl TableFamily {
         self as u8
     }
 
-    /// Returns the family of a table that sees IP packets. `None` for other families.
+    /// Converts an `NFPROTO_*` number to the family `inet`, `ip` or `ip6`. Returns `None` for all other families.
     pub(crate) fn of_ip(number: u8) -> Option<Self> {
         [Self::Inet, Self::Ipv4, Self::Ipv6].into_iter().find(|family| family.number() == number)
     }
@@ -204,9 +204,10 @@ pub(super) fn comment_data(comment: &str) -> Vec<u8> {
     user_data(COMMENT_TYPE, &[comment.as_bytes(), &[0]].concat())
 }
 
-/// The type number of a marker that cnm puts into the user data of set elements.
+/// The type of an empty user data entry with which cnm marks set elements that it has written.
 ///
-/// Saving and restoring a ruleset with nft(8) loses the marker. This is how cnm recognises restored elements.
+/// nft(8) loses this entry when it saves and restores a ruleset. So cnm recognises a restored element, which may be
+/// outdated, by the missing entry.
 pub(super) const WRITER_MARK: u8 = 0xc3;
 
 /// Returns the value with the type `wanted` from an nftables object's user data, which is a list of type-length-value

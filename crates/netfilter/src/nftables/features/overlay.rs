@@ -11,6 +11,7 @@ static CHAINS_BY_INPUT: Set = map("overlay_from", &[DataType::Ifname]);
 /// The bridges of all overlays.
 static OVERLAY_BRIDGES: Set = set("overlays", &[DataType::Ifname]);
 
+/// The sets and the base chain `overlays-forward`, which all overlays of the host share.
 pub(crate) static BASE: Base = Base {
     table: INET,
     sets: &[&CHAIN_OWNERS, &CHAINS_BY_INPUT, &OVERLAY_BRIDGES],
@@ -28,6 +29,8 @@ pub(crate) static OVERLAY: ChainKind = ChainKind {
     base: &BASE,
     rules: |chain| {
         vec![
+            // Let a packet pass if it leaves through the same bridge. The next rule would drop it, because
+            // `OVERLAY_BRIDGES` contains this bridge, too.
             Rule::default().oifname(&chain.device).verdict(Verdict::Return).comment("inside of the overlay"),
             Rule::default()
                 .lookup(&[Selector::OIFNAME], &OVERLAY_BRIDGES)

@@ -1,17 +1,20 @@
 //! Drops frames with a forged source MAC address: `macspoofchk` ([`Intent::SpoofCheck`](model::Intent)).
 //!
-//! ADD puts the container's bridge port (the host's end of its veth pair) into two sets. The first rule lets a frame
-//! pass if its port and source address are in `ALLOWED_SOURCES`. The second rule drops all other frames from the ports
-//! in `CHECKED_PORTS`. Each element's comment names the attachment (`owner`), so that DEL and GC find the element.
+//! One chain with two rules serves all containers. The first rule lets a frame pass if its bridge port and source
+//! address are in the set `ALLOWED_SOURCES`. The second rule drops all other frames from the ports in the set
+//! `CHECKED_PORTS`.
+//!
+//! ADD puts the container's bridge port (the host's end of its veth pair) into both sets. Each element's comment
+//! identifies the attachment (`owner`), so that DEL and GC find the element.
 
 use model::{Mac, Owner};
 
 use crate::nftables::definition::{BRIDGE, Base, Chain};
 use crate::wire::{DataType, Element, Hook, Key, Rule, Selector, Set, Value, Verdict};
 
-/// Bridge port and the only source address that it may use.
+/// Pairs of a bridge port and the only source MAC address that frames from this port may have.
 static ALLOWED_SOURCES: Set = bridge_set("macspoofchk_sources", &[DataType::Ifname, DataType::Ether]);
-/// Bridge ports that are checked.
+/// The bridge ports of the containers with `macspoofchk`. Frames from other ports may have any source MAC address.
 static CHECKED_PORTS: Set = bridge_set("macspoofchk_ports", &[DataType::Ifname]);
 
 const fn bridge_set(name: &'static str, key: &'static [DataType]) -> Set {
@@ -21,6 +24,7 @@ const fn bridge_set(name: &'static str, key: &'static [DataType]) -> Set {
 /// The two sets of `macspoofchk`. Each element belongs to one attachment, and is deleted with that attachment.
 pub(crate) const SETS: [&Set; 2] = [&ALLOWED_SOURCES, &CHECKED_PORTS];
 
+/// The sets and the base chain of `macspoofchk`, which all containers of the host share.
 pub(crate) static BASE: Base = Base {
     table: BRIDGE,
     sets: &SETS,
@@ -40,12 +44,14 @@ pub(crate) static BASE: Base = Base {
     },
 };
 
+/// Returns the set elements that restrict the bridge port `port` to the source address `mac`.
 pub(crate) fn elements(owner: &Owner, port: &str, mac: Mac) -> [Element; 2] {
     let source = Key::default().ifname(port).bytes(&mac.0);
     [Element { comment: owner.comment(), ..Element::new(&ALLOWED_SOURCES, source) }, port_element(owner, port)]
 }
 
-/// Returns the element that enables the check for a bridge port. It does not depend on the MAC address.
+/// Returns the set element that enables `macspoofchk` for a bridge port. Its key is only the port's name, so DEL can
+/// look it up without knowing the container's MAC address.
 pub(crate) fn port_element(owner: &Owner, port: &str) -> Element {
     Element { comment: owner.comment(), ..Element::new(&CHECKED_PORTS, Key::default().ifname(port)) }
 }

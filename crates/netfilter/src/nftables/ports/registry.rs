@@ -1,8 +1,13 @@
 //! Reads from the kernel which attachments publish which host ports, and plans the changes of the map elements.
 //!
-//! The map `publishers` lists each attachment's port ranges. The maps `published4` and `published6` list each host
-//! port's holders: the attachments that publish it. Both lists are stored as one element per index (a slot), counted
-//! from 0, so they can be read by key without dumping the map.
+//! cnm stores two kinds of lists in nftables maps:
+//!
+//! - For each attachment, the map `publishers` lists the port ranges that it publishes.
+//! - For each host port, the map `published4` or `published6` lists the attachments that publish it (its *holders*).
+//!
+//! Each list item is a map element whose key ends with the item's index (a *slot*). For example, the holders of port 80
+//! have the keys `tcp . 80 . 0`, `tcp . 80 . 1` and so on. So a list can be read by looking up its keys until one is
+//! missing, without dumping the whole map.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -16,9 +21,10 @@ use crate::nftables::ruleset::{self, Snapshot};
 use crate::redirection::HostPort;
 use crate::wire::{Element, Nft, Reply, Request, Step};
 
-/// How many port ranges per attachment, and how many attachments per host port, the first netlink batch asks for.
-/// Longer lists are rare, and need further requests.
+/// How many of an attachment's port ranges the first netlink batch asks for. The rare attachment with more ranges needs
+/// further requests.
 const PREFETCHED_RANGES: usize = 4;
+/// For each host port, how many of the attachments that publish it the first netlink batch asks for.
 const PREFETCHED_HOLDERS: usize = 2;
 
 /// For each host port, the attachments that publish it, in order of precedence.
@@ -27,21 +33,26 @@ pub(super) type Entries = BTreeMap<HostPort, Vec<Entry>>;
 /// What the nftables maps say about published ports: which ports one attachment publishes, and which attachments
 /// publish certain host ports.
 pub(super) struct Registry {
-    /// Which of the required chains exist, and the ruleset's generation at the time of reading.
+    /// Which of the `required` chains that were passed to `read` exist in the kernel. Also has the generation
+    /// (transaction counter) of nf_tables at the time of reading.
     pub(super) snapshot: Snapshot,
     /// The host port ranges that the attachment publishes, except the ranges that `read` was told to skip.
     pub(super) ranges: Vec<PortRange>,
     /// Whether the attachment publishes ports that the `portmap` keys `conditionsV4` or `conditionsV6` restrict.
     pub(super) has_conditions: bool,
+    /// For each host port that was passed to `read`, the attachments that publish it.
     pub(super) entries: Entries,
 }
 
 impl Registry {
-    /// Reads three things from the kernel, usually in one netlink round trip: which `required` objects exist, the port
-    /// ranges of the attachment `tag`, and which attachments publish `ports`.
+    /// Reads three things from the kernel, usually in one netlink round trip:
     ///
-    /// Skips the ranges before index `first_range_index`: ADD and DEL handle many ports in chunks, and need not reread
-    /// all ranges for each chunk.
+    /// - which of the `required` chains and elements exist;
+    /// - the port ranges that one attachment publishes, which `tag` identifies;
+    /// - which attachments publish `ports`.
+    ///
+    /// The attachment's ranges before index `first_range_index` are skipped. ADD and DEL split a long list of ports
+    /// into several transactions, and need not read all ranges again for each transaction.
     pub(super) fn read(
         nft: &mut Nft,
         required: &RequiredObjects,
@@ -52,6 +63,7 @@ impl Registry {
         let range_slot = |index: usize| PortRange::slot(tag, first_range_index + index);
         let mut slots: Vec<Element> = (0..PREFETCHED_RANGES).map(range_slot).collect();
         slots.extend(ports.iter().flat_map(|port| (0..PREFETCHED_HOLDERS).map(|index| slot(*port, index))));
+        // This chain exists only if the attachment has ports with `conditionsV4` or `conditionsV6`.
         let conditional = conditions::chain_name(tag);
         let mut requests = vec![Request::Chain(INET, &conditional)];
         requests.extend(slots.iter().map(Request::Element));
@@ -93,6 +105,7 @@ fn read_slots(
         if list.len() < asked {
             return Ok(list);
         }
+        // All requested elements exist, so the list may be longer. Double the number of requested elements.
         let slots: Vec<Element> = (asked..asked * 2).map(slot).collect();
         replies = look_up_elements(nft, slots.iter())?;
     }
@@ -121,10 +134,10 @@ pub(super) fn derive_elements(entries: &Entries) -> Vec<Element> {
     all
 }
 
-/// Returns the steps that replace the set elements `before` with `after`.
+/// Returns the steps of an nf_tables transaction that replaces the set elements `before` with `after`.
 ///
-/// Pass `is_uncertain` if another program may have changed the sets. The function then asks the kernel which elements
-/// really exist.
+/// Set `is_uncertain` if another program may have changed the sets. The function then does not trust `before`, but asks
+/// the kernel which elements really exist.
 pub(super) fn plan_replacement(
     nft: &mut Nft,
     before: Vec<Element>,
