@@ -27,7 +27,7 @@ use crate::listener::Sockets;
 use crate::redirection::delete_rules;
 use crate::upstream::DNS_PORT;
 
-/// How long the running resolver may need for a response.
+/// How long to wait for the running resolver's response to the request `version`.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the inherited sockets on port 53 stay open, to respond to the queries that are already queued.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
@@ -70,8 +70,10 @@ pub(crate) fn drain_port_53(gateway: IpAddr, inherited: &mut InheritedSockets, h
 /// Replaces this process with `binary` if that is the resolver of 0.1.0. Does nothing for other versions. `sandboxes`
 /// has the paths of the containers' network namespaces.
 ///
-/// First deletes the DNS redirection rules that 0.1.0 does not know: the host's rules for port 53 of the gateway
-/// addresses, and the containers' rules that rewrite packets without conntrack.
+/// First deletes two kinds of firewall rules that redirect DNS queries, because 0.1.0 does not know them:
+///
+/// - On the host, the rules for port 53 of the gateway addresses.
+/// - In the containers, the stateless rules, which rewrite each packet's addresses instead of using DNAT.
 ///
 /// No sockets are passed on: 0.1.0 cannot reuse them, and they would occupy the ports that it binds.
 pub(crate) fn downgrade_if_0_1_0(binary: &NewBinary, sandboxes: impl Iterator<Item = String>) -> io::Result<()> {

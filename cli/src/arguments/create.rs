@@ -1,4 +1,4 @@
-//! The arguments of `create`, which match `docker network create` and `podman network create`.
+//! The arguments of `cnm network create`, which match `docker network create` and `podman network create`.
 
 use std::convert::Infallible;
 use std::net::IpAddr;

@@ -21,7 +21,9 @@ use crate::sysctl;
 
 /// Makes an IPv4 route lookup report the table of the route. Without this flag, the reply always says `main`.
 const RTM_F_LOOKUP_TABLE: u32 = 0x1000;
+/// Marks an entry of the kernel's route cache, as opposed to a configured route.
 const RTM_F_CLONED: u32 = 0x200;
+/// The flag of a rule with `not`, which applies to the packets that its selectors do not match.
 const FIB_RULE_INVERT: u32 = 2;
 
 /// A packet that the host sends or forwards.
@@ -145,7 +147,8 @@ impl RoutingTable {
         self.0.dump(Netns::Host, "list routes", |batch| batch.list(RTM_GETROUTE, &header), parse_main_route)
     }
 
-    /// Describes a packet's route for a message, with the rule that selects its table. `link` is the name of the output
+    /// Formats a packet's route in the syntax of `ip route`, for an error or a warning. If the route is not in the
+    /// table `main` or `local`, also names the policy rule that selects its table. `link` is the name of the output
     /// link.
     pub fn describe(&mut self, packet: Packet<'_>, route: &ChosenRoute, link: &str) -> Result<String, KernelError> {
         let via = route.gateway.map(|gateway| format!(" via {gateway}")).unwrap_or_default();
@@ -165,6 +168,7 @@ impl RoutingTable {
             Some(source) if source.address.is_ipv4() && source.link_index.is_some() => source.link_name,
             _ => return Ok("a missing route".into()),
         };
+        // The kernel returns `EXDEV` if rp_filter rejects the source address, and `EINVAL` for a martian address.
         let is_source_invalid = self.look_up(packet)?.is_err_and(|refusal| matches!(refusal.errno, EINVAL | EXDEV));
         if is_source_invalid {
             for link in [link, "all"] {
@@ -194,6 +198,7 @@ impl RoutingTable {
             if let Some(action) = reject_type_name(rule.action) {
                 return Ok(Some(format!("the rule {} ({action}) of `ip rule`", rule.priority)));
             }
+            // If the rule looks up a table, check whether the table's most specific route for the packet rejects it.
             let of_table = routes.iter().filter(|route| rule.action == FR_ACT_TO_TBL && route.table == rule.table);
             let Some(route) = of_table.max_by_key(|route| route.dst.prefix_len()) else { continue };
             if let Some(action) = reject_type_name(route.kind) {
@@ -225,6 +230,8 @@ impl RoutingTable {
     }
 }
 
+/// Names a route in an error or a warning. `text` is the route in the syntax of `ip route`. Unless `table` is `main` or
+/// `local`, the result also names the table, and the first of the `rules` that looks it up.
 fn describe_route(text: &str, table: u32, rules: &[Rule]) -> String {
     if [RT_TABLE_MAIN, RT_TABLE_LOCAL].map(u32::from).contains(&table) {
         return format!("the route `{text}`");
@@ -289,7 +296,7 @@ fn parse_route(message: &Message<'_>) -> Option<ChosenRoute> {
 fn parse_main_route(message: &Message<'_>) -> Vec<Route> {
     let Some((header, attributes)) = message.parts(RTM_NEWROUTE, HEADER) else { return Vec::new() };
     let Some(CommonFields { dst, table, .. }) = parse_common(header, attributes) else { return Vec::new() };
-    // The kernel also lists its cache of path MTUs, as cloned routes.
+    // Skip cloned routes: they are entries of the kernel's cache of path MTUs, not configured routes.
     let is_cloned = read_u32(&header[offset::FLAGS..]) & RTM_F_CLONED != 0;
     if is_cloned || table != u32::from(RT_TABLE_MAIN) {
         return Vec::new();

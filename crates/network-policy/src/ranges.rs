@@ -1,4 +1,5 @@
-//! Turns `ipBlock`s and ports into ranges that do not overlap, because the kernel's sets refuse overlaps.
+//! Turns the `ipBlock`s and ports of NetworkPolicies into ranges that do not overlap, because nftables sets refuse
+//! overlapping ranges.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -20,7 +20,8 @@ use crate::process::{self, Call, Limits, own_path, prepare_child};
 use crate::programs;
 use crate::user_namespace::is_in_user_namespace;
 
-/// How long a daemon may need to start. With 1,000 containers, the DNS server `cnm-resolver` needs half a second.
+/// The timeout for the start of a daemon. For comparison, the DNS server `cnm-resolver` starts in half a second on a
+/// host with 1,000 containers.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a starting daemon is polled for readiness.
 const READY_INTERVAL: Duration = Duration::from_millis(1);
@@ -50,7 +51,7 @@ pub struct Daemon<'a> {
     pub program: &'a Path,
     /// The daemon's command line arguments.
     pub arguments: &'a [&'a str],
-    /// The daemon's log file, which is used unless it runs as a systemd service.
+    /// The file that receives the daemon's output. A daemon that runs as a systemd service logs to the journal instead.
     pub log: &'a Path,
 }
 
@@ -97,6 +98,7 @@ impl Daemon<'_> {
                 std::process::id()
             )
         } else if is_in_user_namespace() {
+            // The caller is rootless, so use the user's instance of systemd.
             "--user --scope".to_owned()
         } else {
             "--scope".to_owned()
@@ -130,7 +132,7 @@ pub(crate) fn detach() -> io::Result<()> {
     // Ignore errors: only a privileged process may lower its OOM score.
     let _ = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY, Mode::empty())
         .and_then(|score| nix::unistd::write(score, b"0"));
-    // Keep only the descriptors 0 to 2. With `None`, the child is not killed when its parent exits.
+    // Let exec close all descriptors except 0 to 2. Pass no parent PID, so that the child outlives its parent.
     prepare_child(None)
 }
 

@@ -1,10 +1,11 @@
 //! Lets a short-lived process exit without waiting for the kernel's RCU grace periods.
 //!
-//! After a link or a firewall rule is deleted, the kernel waits 10 to 30 ms before it frees the memory. This blocks the
-//! system call that deletes the link, or the close(2) of the netfilter socket. There are two ways to avoid the wait:
+//! After a link or a firewall rule is deleted, the kernel waits 10 to 30 ms before it frees the memory. For a link,
+//! this wait blocks the send(2) of the netlink request. For a rule, it blocks the close(2) of the netfilter socket.
+//! This module lets somebody else make the blocking call:
 //!
-//! - [`send_in_child`] lets a forked child send the netlink message that deletes the link.
-//! - [`ParkedSocket::new`] lets a kernel thread close the netfilter socket.
+//! - With [`send_in_child`], a forked child sends the request that deletes the link.
+//! - With [`ParkedSocket::new`], a kernel thread closes the netfilter socket.
 //!
 //! If either function returns `None`, the caller has to make the blocking call itself.
 
@@ -35,11 +36,12 @@ pub fn enable_background_waits() {
     IS_ENABLED.store(true, Ordering::Relaxed);
 }
 
-/// Sends a message from a forked child, so that the child blocks in send(2) instead of the caller. Returns a pidfd that
-/// becomes readable when the child has exited, whether it has sent the message or not. After `None`, the caller must
-/// send the message itself.
+/// Sends a message from a forked child, so that the child blocks in send(2) instead of the caller.
 ///
-/// The child closes all other descriptors first, so it holds no lock, and no pipe of the container runtime.
+/// Returns a pidfd that becomes readable when the child has exited, whether it has sent the message or not. If the
+/// result is `None`, the caller must send the message itself.
+///
+/// The child closes all descriptors except `socket` first, so it holds no lock, and no pipe of the container runtime.
 #[must_use]
 pub fn send_in_child(socket: BorrowedFd<'_>, message: &[u8]) -> Option<OwnedFd> {
     if !IS_ENABLED.load(Ordering::Relaxed) || !are_orphans_reaped() {
@@ -56,9 +58,10 @@ pub fn send_in_child(socket: BorrowedFd<'_>, message: &[u8]) -> Option<OwnedFd> 
             return pidfd(u32::try_from(child).ok()?);
         }
 
-        // The child must die with the parent. The parent's locks protect the change that the message requests, and they
-        // are released when the parent exits.
-        // Moving the socket to descriptor 0 lets one close_range(2) close all other descriptors.
+        // `prepare_child` makes the kernel kill the child when the parent exits. Otherwise the child could send the
+        // request after the parent's locks have been released.
+        //
+        // Then move the socket to descriptor 0, so that one close_range(2) can close all other descriptors.
         if prepare_child(Some(parent)).is_ok()
             && libc::dup2(socket, 0) == 0
             && libc::syscall(libc::SYS_close_range, 1, libc::c_uint::MAX, 0) == 0
@@ -79,10 +82,16 @@ fn are_orphans_reaped() -> bool {
         && fs::read_to_string("/proc/1/comm").is_ok_and(|name| REAPERS.contains(&name.trim_end()))
 }
 
-/// An extra reference to a socket. It leaves the slow final close to the kernel's garbage collector for Unix sockets.
+/// Makes the kernel close a socket in the background, because closing it would block for an RCU grace period.
 ///
-/// `new` queues two descriptors (`SCM_RIGHTS`) on a Unix socket, `receiver`: the parked socket, and `receiver` itself.
-/// After this value is dropped, `receiver` is referenced only by its own queue, so the collector closes both sockets.
+/// Only the close(2) of a socket's last reference blocks. This type arranges for the kernel's garbage collector for
+/// Unix sockets to release the last reference:
+///
+/// 1. `new` creates a pair of Unix sockets, `sender` and `receiver`. It sends two descriptors to `receiver`
+///    (`SCM_RIGHTS`): the socket that is slow to close, and `receiver` itself. This message is never read.
+/// 2. The caller closes its own descriptor of the slow socket. That is fast, because the message still refers to it.
+/// 3. Dropping this value closes the pair. Only the message in its own queue then keeps `receiver` alive. The garbage
+///    collector detects this cycle, and frees `receiver` and the slow socket.
 ///
 /// Since Linux 6.9, the collector runs in a kernel thread. Earlier kernels run it in the process that drops this value.
 #[derive(Debug)]
@@ -91,10 +100,13 @@ pub struct ParkedSocket {
 }
 
 impl ParkedSocket {
-    /// Keeps a second reference to `socket`, which a kernel thread closes after the result is dropped.
+    /// Takes a second reference to `socket`. When the `ParkedSocket` is dropped, a kernel thread releases this
+    /// reference.
     ///
-    /// Close `socket` before dropping the result. Otherwise `socket` may be the last reference, and closing it blocks
-    /// for an RCU grace period. Returns `None` if background waits are not enabled, or a system call fails.
+    /// Close `socket` before dropping the `ParkedSocket`. Otherwise `socket` may be the last reference, and closing it
+    /// blocks for an RCU grace period.
+    ///
+    /// Returns `None` if [`enable_background_waits`] has not been called, or if a system call fails.
     #[must_use]
     pub fn new(socket: BorrowedFd<'_>) -> Option<Self> {
         if !IS_ENABLED.load(Ordering::Relaxed) {
@@ -104,8 +116,9 @@ impl ParkedSocket {
         let (receiver, sender) = UnixDatagram::pair().ok()?;
         let rights = ControlMessage::ScmRights(&[socket.as_raw_fd(), receiver.as_raw_fd()]);
         sendmsg::<()>(sender.as_raw_fd(), &[], &[rights], MsgFlags::MSG_DONTWAIT, None).ok()?;
-        // The tuple's order closes `receiver` first. Closing `sender` then starts the kernel's garbage collector for
-        // Unix sockets, which can free `receiver` and its queued descriptors only if `receiver` is already closed.
+        // `receiver` must come first, because a tuple's fields are dropped in order. Closing `sender` starts the
+        // kernel's garbage collector for Unix sockets, which frees `receiver` and its queued descriptors only if
+        // `receiver` is already closed.
         Some(Self { _pair: (receiver, sender) })
     }
 }

@@ -1,7 +1,12 @@
-//! Reads and changes a network's reservations under its lock, for ADD, DEL, CHECK and GC.
+//! Reads and changes a network's address reservations under the network's lock, for ADD, DEL, CHECK and GC.
 //!
-//! A *reservation* is a file that is named after an address. It names its *owner*, the container interface that has the
-//! address. The *index* is a cache that saves reading all these files.
+//! Each network has a directory. A *reservation* is a file in it that is named after an address. The file contains its
+//! *owner*: the container id and interface name that have the address.
+//!
+//! The *index* is a cache of all reservations, so that a call need not read every file. It stores the directory's
+//! modification time, and is valid only while the directory still has that time.
+//!
+//! A *range set* is one entry of `ipam.ranges`. A container gets one address from each range set.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -39,15 +44,16 @@ pub(crate) struct LockedStore<'a, F: FileSystem> {
     store: &'a Store<F>,
     directory: Stat,
     pub(crate) index: Index<'a, F>,
-    /// The errors from reading or deleting reservation files. After any error, the index is not written, so that the
-    /// next process reads all files again.
+    /// The errors from reading or deleting reservation files. After any error, the index (the cache of these files) is
+    /// not saved, so that the next process reads all files again.
     pub(crate) errors: Vec<Error>,
     _lock: File,
 }
 
 impl<F: FileSystem> Store<F> {
     /// Releases the reservations that predate the last boot, and rebuilds the index (the cache of the reservation
-    /// files). The first call after a boot always gets here, because an index from an earlier boot is invalid.
+    /// files). This always happens when a network is first locked after a boot, because an index from an earlier boot
+    /// is invalid.
     ///
     /// A reservation predates the boot in any of these cases:
     ///
@@ -62,7 +68,7 @@ impl<F: FileSystem> Store<F> {
         let now = wall_clock();
         let mut earlier = Index::open_from_earlier_boot(files, &paths.index, directory, boot);
         self.retain(&mut |reservation, modified| {
-            // Returning true keeps the file.
+            // Keep every file that does not name a container.
             let Reservation::Container { id, .. } = reservation else { return true };
             let predates_boot = modified < cutoff
                 || earlier.as_mut().is_some_and(|earlier| {
@@ -114,8 +120,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         let (index, errors) = match Index::open(files, &paths.index, &directory, boot) {
             Some(index) => (index, Vec::new()),
             None => {
-                // Delete the temporary file that a killed process may have left. The file can exist only if the index
-                // is outdated, because creating a file in the directory invalidates the index.
+                // A process that was killed in `replace` may have left its temporary file. Deleting it only in this
+                // branch is enough: creating that file has changed the directory, and so has invalidated the index.
                 let _missing = files.delete(&paths.temporary);
                 store.release_earlier_boot(&directory)?
             }
@@ -157,12 +163,14 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         }
     }
 
-    /// Returns the function that detects addresses that are in use without a reservation.
+    /// Returns the function that checks whether a given address belongs to the host or its router. Such an address has
+    /// no reservation, but must not be given to a container.
     pub(crate) fn lan_user_finder(&self) -> FindLanUser {
         self.store.find_lan_user
     }
 
-    /// Returns the machine that uses `address` without a reservation, such as `the host`. `None` if none is known.
+    /// Checks whether the host or its router has `address`. Returns "the host" or "the host's router" for an error
+    /// message, or `None` if neither has it.
     pub(crate) fn find_lan_user(&self, address: Address) -> Result<Option<&'static str>, cni::Error> {
         (self.store.find_lan_user)(address.into())
     }
@@ -201,23 +209,23 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         }
     }
 
-    /// Rebuilds the index from the reservation files.
+    /// Reads all reservation files again, and rebuilds their cache (the index).
     pub(crate) fn rebuild_index(&mut self) -> Result<(), Error> {
         self.retain(&mut |_, _| true)
     }
 
-    /// Reads all files again, and deletes the reservations for which `keep` returns false. `keep` also gets the
-    /// modification time of the file, in nanoseconds since 1970.
+    /// Reads all reservation files, deletes the reservations for which `keep` returns false, and rebuilds the cache
+    /// (the index). The second argument of `keep` is the file's modification time, in nanoseconds since 1970.
     pub(crate) fn retain(&mut self, keep: &mut dyn FnMut(Reservation<'_>, i64) -> bool) -> Result<(), Error> {
         (self.index, self.errors) = self.store.retain(keep).inspect_err(|_| self.index.is_damaged = true)?;
         Ok(())
     }
 
     /// Tries to free addresses in an exhausted range: reads all reservation files, and deletes the reservations from
-    /// before the last boot.
+    /// before the last boot. Returns whether it has read the files.
     ///
-    /// Skips this scan and returns `false` if the previous scan was less than a minute ago and left no reservation from
-    /// before the boot.
+    /// The files are not read if that is unlikely to help: they were read less than a minute ago, and all remaining
+    /// reservations were made after the boot.
     pub(crate) fn release_old_reservations(&mut self) -> Result<bool, Error> {
         let cutoff = self.store.boot.stale_cutoff();
         if self.index.oldest_mtime >= cutoff && wall_clock().abs_diff(self.index.built_at) < REREAD_INTERVAL {
@@ -228,7 +236,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         Ok(true)
     }
 
-    /// Reads the address that was reserved last in a range set.
+    /// Reads the address that was reserved last in a range set. `set` is the range set's position in `ipam.ranges`.
     pub(crate) fn last_reserved(&self, set: usize) -> LastReserved {
         let files = &self.store.files;
         let file = files.open_to_update(&self.store.paths.last_reserved(set)).ok();
@@ -236,8 +244,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         LastReserved { set, file, content }
     }
 
-    /// Writes the address that was reserved last in a range set. It only decides where the next search begins, so
-    /// errors are ignored.
+    /// Saves `address` as the last reserved address of a range set (an entry of `ipam.ranges`). Errors are ignored,
+    /// because the saved address only decides where the next search for a free address begins.
     pub(crate) fn set_last_reserved(&self, last: &LastReserved, address: Address) {
         let text = address.to_string();
         let _ignored = match &last.file {
@@ -248,7 +256,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         };
     }
 
-    /// Whether the index lists an address as free.
+    /// Whether an address is free according to the index, the cache of the reservation files.
     pub(crate) fn is_free(&mut self, address: Address) -> bool {
         self.index.next_free(address, address).is_some()
     }
@@ -260,8 +268,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
 
     /// Replaces the file that says which container had each address last.
     pub(crate) fn write_holders(&mut self, content: &str) -> io::Result<()> {
-        // `replace` creates a temporary file in the network's directory, which changes the directory's modification
-        // time. Have the index (the cache of reservations) saved again, or it would look outdated.
+        // `replace` changes the modification time of the network's directory, which invalidates the saved index (the
+        // cache of the reservation files). Mark the index as changed, so that `drop` saves it with the new time.
         self.index.is_changed = true;
         self.replace(&self.store.paths.holders, content)
     }
@@ -285,8 +293,9 @@ impl<F: FileSystem> Drop for LockedStore<'_, F> {
         // Give the directory a new modification time, and save the same time in the index. The index is valid only
         // while the two times are equal.
         //
-        // That test is unsafe on a file system with coarse timestamps, where a later change could get the same time. So
-        // make the nanoseconds odd: such a file system rounds them, and the index is never valid there.
+        // On a file system with coarse timestamps, a later change of the directory could get the same time and go
+        // unnoticed. So the index must never be valid there. `| 1` ensures this: such a file system cannot store an odd
+        // number of nanoseconds, so the two times always differ.
         let directory = Stat { modified: wall_clock() | 1, ..self.directory };
         // Ignore errors: the next process rebuilds the index.
         let _unwritten = files
@@ -295,7 +304,7 @@ impl<F: FileSystem> Drop for LockedStore<'_, F> {
     }
 }
 
-/// The file with the last address that was reserved in a range set.
+/// The file `last_reserved_ip.N`, with the address that was reserved last in entry number N of `ipam.ranges`.
 #[derive(Debug)]
 pub(crate) struct LastReserved {
     set: usize,

@@ -1,4 +1,6 @@
 //! Removes what cnm has created on a host, for `cnm uninstall`: networks, links, firewall tables and state.
+//!
+//! [`check_unused`] first makes sure that no container or engine still needs cnm. [`clear_host`] then does the removal.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -35,7 +37,10 @@ pub const STATE_DIRECTORIES: [&str; 6] = [
     "/run/docker/plugins",
     "/run/netns",
 ];
-/// The state files and directories that only cnm uses. Lock files and the cluster's files are deleted separately.
+/// The state files and directories that only cnm uses, and that `cnm uninstall` deletes.
+///
+/// The list omits the lock files in [`LOCK_FILES`]. It also omits the files of the host's cluster membership, which are
+/// deleted when the host leaves the cluster.
 const OWN_STATE: [&str; 7] = [
     "/var/lib/cnm",
     "/run/cnm-repaired",
@@ -66,15 +71,18 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
     let mut attachments = runtime.attachments()?;
     let locator = Locator::default();
     let networks = store::networks(runtime)?;
+    // Keep only the attachments that prevent the uninstallation: running containers that depend on cnm.
     attachments.retain(|attachment| {
         let endpoint = locator.locate(attachment);
-        // `Foreign`: another project's plugin has connected the container, or its link could not be examined.
+        // The link state is `Foreign` if another project's plugin has connected the container, or if the link could not
+        // be examined.
         let is_foreign = endpoint.link_state == LinkState::Foreign || attachment.is_loopback();
         endpoint.is_in_use && !(is_foreign && works_without_cnm(runtime, &networks, attachment))
     });
     let mut connected: Vec<String> =
         attachments.iter().map(|saved| format!("{} in {}", container::describe(saved), saved.network)).collect();
-    // Also search the kernel's links, for containers of any network (`None`) that have no saved result.
+    // A container that has no saved result is missing from `attachments`. Find such containers by their links in the
+    // kernel, in all networks.
     for endpoint in lifecycle::connected_endpoints(&mut Linux::open(None)?, None)? {
         if attachments.iter().all(|saved| saved.container_id != endpoint.container) {
             connected.push(format!("{} in {}", endpoint.container, endpoint.network));
@@ -177,6 +185,7 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     }
 
     let mut host = Linux::open(None)?;
+    // Collect the networks that still have links or saved results, and delete their stale state.
     let mut stale_networks: BTreeSet<String> = lifecycle::networks_with_links(&mut host)?.into_iter().collect();
     let attachments = runtime.attachments()?;
     let locator = Locator::default();
@@ -191,13 +200,13 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
             runtime
                 .warn(format!("{error}; the uninstallation continues, but stale state of network {name} may remain"));
         }
-        // Delete the network's host links explicitly. With the option `ingress` (the routing mesh), GC keeps them even
-        // if no container is left.
+        // Delete the network's links on the host, such as its bridge. Pruning is not enough: it keeps the links of a
+        // network with the option `ingress` (the routing mesh), even if no container is left.
         lifecycle::delete_unused_links(&mut host, &name)?;
     }
 
     if has_built_in_bridge {
-        // Delete the built-in network's address reservations from host-local's default directory (`None`).
+        // Delete the built-in network's address reservations. `None` selects host-local's default `dataDir`.
         host_local::delete_network(None, default_bridge::NAME)?;
     }
     Ok(removed)
@@ -206,9 +215,9 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
 /// Deletes the WireGuard device of encrypted networks and its routing rules, which outlive `overlay-agent`.
 fn delete_tunnels(host: &mut dyn Kernel) -> Result<(), Error> {
     let host_rules = host.rules()?;
-    // Work out which routing rules `overlay-agent` has created. They depend on the subnet inside the WireGuard tunnels,
-    // so first read that subnet from the rules whose input interface is the WireGuard device. Skip the rules for all
-    // destinations (prefix length 0).
+    // To recognise the routing rules of `overlay-agent`, compute them again with `of_tunnels`. That needs the subnet of
+    // the hosts' addresses inside the WireGuard tunnels, which can be read from the existing rule
+    // `iif DEVICE to SUBNET`. The device's other rules apply to all destinations (prefix length 0).
     let subnets = host_rules.iter().filter(|rule| rule.iif == ENCRYPTED_UNDERLAY).map(|rule| rule.dst);
     let tunnel_rules: Vec<RoutingRule> = subnets
         .filter(|subnet| subnet.prefix_len() > 0)

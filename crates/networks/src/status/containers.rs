@@ -1,5 +1,8 @@
 //! The part of `cnm status` that checks that connected containers match their configuration, and that their published
 //! ports do not conflict.
+//!
+//! A container is checked by a dry run of `cnm repair`. A `HeldPort` is a published port together with its *holder*,
+//! the attachment that publishes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +68,8 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
         findings.add(network_problem(network, Error::config(msg).with_details(advice)));
     }
     let unchecked = unchecked_by_reason.values().sum();
-    // `cnm status` lists what it has examined. Add to that list only if some container was really checked.
+    // `cnm status` prints a list of the checks that it has run. List this check only if it has covered at least one
+    // container.
     if has_intact || !broken.is_empty() {
         findings.record_check("the links, addresses and firewall rules of containers", Ok(()));
     }
@@ -73,7 +77,8 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
         let containers = if count == 1 { "container was" } else { "containers were" };
         findings.not_examined.push(format!("network {network}: {count} {containers} not checked: {reason}"));
     }
-    // Report containers that are not isolated, because another project's plugin has ignored a key like `internal`.
+    // Another project's plugin may have ignored a key like `internal`. Report the containers that therefore lack
+    // isolation.
     ignored_keys::examine_containers(findings, runtime, &running);
     routes::examine(findings, network, &not_broken);
     unchecked
@@ -95,7 +100,8 @@ pub(super) fn examine_port_conflicts(
     let examined = examine_ports_of_exited_containers(findings, runtime, attachments, &held, only_network);
     findings.record_check(SUBJECT, examined);
 
-    // Group by host port, protocol and IP family. `target.0` is the container's address.
+    // Only ports with the same number, protocol and IP family can conflict, so group the ports by these. `target` is
+    // the container's address and port.
     let mut by_port: BTreeMap<_, Vec<&HeldPort<'_>>> = BTreeMap::new();
     for held_port in &held {
         let key = (held_port.port.port, held_port.port.protocol, held_port.port.target.ip().is_ipv6());
@@ -144,13 +150,14 @@ fn examine_ports_of_exited_containers(
         let port = exited.port.port;
         let protocol = exited.port.protocol;
         let target = exited.port.target.ip();
-        // If a running container has reused the exited container's address, the port's rules may belong to the running
-        // container.
+        // Skip the port if a running container has reused the exited container's address. The rules that forward the
+        // port to that address may then belong to the running container.
         if held.iter().any(|held_port| held_port.port.target.ip() == target) {
             continue;
         }
-        // Of the containers that publish the same port, the first gets the connections, and later ones wait.
-        // `saved_at`, the time of a container's saved result, shows which came first.
+        // If several containers publish the same port, the one that was connected first gets all connections, and the
+        // others must wait for its DEL. So look for a running container that was connected after the exited one.
+        // `saved_at`, the time at which a container's result was saved, gives the order.
         let is_waiting = |held_port: &&HeldPort<'_>| {
             (held_port.port.port, held_port.port.protocol) == (port, protocol)
                 && held_port.collides_at(exited.port.host)

@@ -1,7 +1,7 @@
-//! Finds out which pod is behind each veth of this node, because the rules for NetworkPolicies match interface names.
+//! Finds out which pod each veth of this node belongs to, because the rules for NetworkPolicies match interface names.
 //!
-//! During ADD, cnm's plugin writes a *record*: the file `/run/cnm/pod-INTERFACE` with the pod's `NAMESPACE/NAME/UID`.
-//! The pod's addresses are taken from the node's /32 and /128 routes through that interface.
+//! During ADD, cnm's plugin writes the pod's `NAMESPACE/NAME/UID` to the file `/run/cnm/pod-INTERFACE`. The code calls
+//! this file a *record*. The pod's addresses are taken from the node's /32 and /128 routes through that interface.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,6 +16,7 @@ use model::pod_admission::{NETWORK, RECORD_PREFIX, RECORDS};
 use model::{ALL_LINKS, Kernel, Netns, network_group};
 use network_policy::{Cluster, ObjectName, PodId, Sandbox};
 
+/// The pod sandboxes that [`find`] has found on this node.
 pub(super) struct Sandboxes {
     /// The sandboxes by the name of their interface on the node.
     pub(super) by_link: BTreeMap<String, Sandbox>,
@@ -24,7 +25,8 @@ pub(super) struct Sandboxes {
     pub(super) with_foreign_plugin: Option<ObjectName>,
 }
 
-/// Lists this node's pods with their interfaces and addresses. `cluster` has the result of the previous call.
+/// Lists this node's pods with their interfaces and addresses. `cluster` supplies the pods in the Kubernetes API, and
+/// the sandboxes that the previous call has found.
 pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
     let mut addresses_by_link: BTreeMap<u32, Vec<IpAddr>> = BTreeMap::new();
     for route in RoutingTable::open()?.main_routes()? {
@@ -35,12 +37,13 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
     }
     let links = Linux::open(None)?.links(Netns::Host, ALL_LINKS)?;
 
-    // The plugin writes the file that names an interface's pod (its record) before it creates the interface. So read
-    // the records after listing the links: then no new link is seen without its record.
+    // Read the files `/run/cnm/pod-INTERFACE` only after listing the links. cnm's plugin writes a pod's file before it
+    // creates the pod's link, so this order finds the file even for a link that has just been created.
     let mut sandboxes = Sandboxes { by_link: read_records()?, with_foreign_plugin: None };
     for link in links.into_iter().filter(|link| link.name.starts_with("veth")) {
-        // Also keep the addresses that are already known. If another program has deleted a pod's route, the address
-        // would otherwise count as released, and the pod's conntrack entries would be deleted.
+        // Add the addresses that the previous call of `find` has seen, in case another program has deleted a pod's
+        // route. Otherwise cnm would conclude that the pod has given up the address, and would delete the pod's
+        // conntrack entries.
         let mut addresses = addresses_by_link.remove(&link.index).unwrap_or_default();
         addresses.extend(cluster.sandbox(&link.name).into_iter().flat_map(|known| &known.addresses));
         addresses.sort_unstable();
@@ -50,12 +53,14 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
             continue;
         }
 
-        // The interface has no file `/run/cnm/pod-INTERFACE`, because cnm 0.3.0 or another project's plugin created it.
-        // Identify the pod by its IP address in the Kubernetes API. A pod can still run after its deletion from the
-        // API, so fall back to the pod that the previous scan found for this interface.
+        // The interface has no file `/run/cnm/pod-INTERFACE`, because cnm 0.3.0 or another project's plugin has created
+        // it. So search the Kubernetes API for a pod with the interface's address. A pod can still run after its
+        // deletion from the API. In that case, use the pod that the previous call of `find` has found for this
+        // interface.
         let in_api = addresses.iter().find_map(|address| cluster.local_pod_with(*address));
         let Some(pod) = in_api.or(cluster.sandbox(&link.name).map(|sandbox| &sandbox.pod)) else { continue };
-        // cnm's plugin puts each veth into the first of these link groups, and moves it to the second during DEL.
+        // cnm's veths are in the link group `network_group`, or in `leaving_group` during DEL. A veth in any other
+        // group was created by another project's plugin.
         if ![network_group(NETWORK), model::leaving_group(NETWORK)].contains(&link.group) {
             sandboxes.with_foreign_plugin = Some(pod.name.clone());
         }
@@ -70,8 +75,8 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
     Ok(sandboxes)
 }
 
-/// Deletes the file that names the pod behind `link`, after that pod has ended without a DEL of cnm's plugin. A recent
-/// file stays, because the pod's ADD may still be in progress.
+/// Deletes the file `/run/cnm/pod-INTERFACE` for the interface `link`. The file is left over if a pod has ended without
+/// a DEL of cnm's plugin. A recent file is kept, because the pod's ADD may still be in progress.
 fn delete_abandoned_record(link: &str) -> std::io::Result<()> {
     const MIN_AGE: Duration = Duration::from_secs(300);
     let path = Path::new(RECORDS).join(format!("{RECORD_PREFIX}{link}"));
@@ -85,10 +90,11 @@ fn is_gateway(cluster: &Cluster, address: IpAddr) -> bool {
     cluster.gateways().contains_key(&address)
 }
 
+/// Reads the files `/run/cnm/pod-INTERFACE`, and returns each interface's pod. The sandboxes have no addresses yet.
 fn read_records() -> std::io::Result<BTreeMap<String, Sandbox>> {
     let mut sandboxes = BTreeMap::new();
     for file in system::file::file_names(Path::new(RECORDS))? {
-        // A name with a dot is the temporary file of a record that is being written.
+        // Skip names with a dot: these are temporary files that the plugin is still writing.
         let Some(link) = file.strip_prefix(RECORD_PREFIX).filter(|link| !link.contains('.')) else { continue };
         let record = match fs::read_to_string(Path::new(RECORDS).join(&file)) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,

@@ -1,6 +1,7 @@
-//! Tests for `cnm status` whether another machine could reach the published ports.
+//! The part of `cnm status` that tests whether another machine could reach the published ports.
 //!
-//! Each test packet (a probe) is injected on this host, with a made-up outside address as its source.
+//! For each port, cnm injects a test packet (a *probe*) on this host, with a made-up outside address as its source. It
+//! then observes whether the routes and firewall rules would deliver the probe to a container.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -17,11 +18,13 @@ use super::{ProbedConnection, ProbedPorts, Prober, inconclusive};
 use crate::default_drop::forwarded_ports;
 use crate::trace::routed::examine_output;
 
-/// The maximum number of ports to probe. It is small, because a firewall's rate limit counts the probes like real
-/// connections.
+/// The maximum number of ports to probe. It is small, because each probe uses up part of a firewall's rate limit, like
+/// a real connection.
 const MAX_PORTS: usize = 20;
 
 impl Prober<'_> {
+    /// Probes the published ports that `selection` asks for, at most [`MAX_PORTS`], and adds the outcomes to
+    /// `self.results`.
     pub(super) fn probe_ports(&mut self, networks: &[NetworkConfig], selection: ProbedPorts) -> Result<(), Error> {
         if selection == ProbedPorts::None {
             return Ok(());
@@ -36,8 +39,9 @@ impl Prober<'_> {
         let mut ports = forwarded_ports(&mut HostFirewall::new(linux::is_own_address))?;
         ports.retain(|port| selection == ProbedPorts::All || network_of(port).is_some());
         ports.sort_by_key(|port| (port.port, port.protocol, port.target));
-        // Only the first `MAX_PORTS` ports are probed. So begin with one port of each network, then one port of each
-        // container. The first port of each gets the key `false`, which sorts before `true`.
+        // Only the first `MAX_PORTS` ports are probed, and they should cover as many networks and containers as
+        // possible. So move each network's first port to the front, followed by each other container's first port. The
+        // sort key is (network seen before, container seen before), and `false` sorts first.
         let mut seen_networks = HashSet::new();
         let mut seen_containers = HashSet::new();
         ports.sort_by_cached_key(|port| {
@@ -62,7 +66,8 @@ impl Prober<'_> {
         Ok(())
     }
 
-    /// Probes a published port. Returns `None` for SCTP, and if the host has no uplink for the port's family.
+    /// Probes a published port. Returns `None` if the port cannot be probed: its protocol is SCTP, or the host has no
+    /// route to the outside in the port's IP family.
     fn probe_port(&mut self, port: &Redirection, network: Option<&str>) -> Result<Option<ProbedConnection>, Error> {
         let protocol = match port.protocol {
             model::Protocol::Tcp => Protocol::Tcp,
@@ -74,12 +79,13 @@ impl Prober<'_> {
             return Ok(None);
         };
         let published = SocketAddr::new(port.host.unwrap_or(uplink_address), port.port);
-        // If the port is published at an address that is not the uplink's, the firewall may admit only clients from
-        // that address's LAN. So also try a source address from that LAN.
+        // The port may be published on an interface other than the one that leads to the internet, for example on a
+        // private LAN. The firewall may then admit only clients from that LAN, so also try a source address in it.
         if self.host.link_with(published.ip()) != self.host.link_with(uplink_address) {
             outside_addresses.extend(find_lan_address(self.host, published.ip()));
         }
 
+        // The port is reachable if the probe from any of the addresses passes. Otherwise report the first failure.
         let mut first_failure = None;
         for outside_address in outside_addresses {
             let cause = match self.sender()?.probe_inbound(protocol, outside_address, published) {
@@ -95,7 +101,8 @@ impl Prober<'_> {
         Ok(first_failure)
     }
 
-    /// Returns why the probe of a published port would not have reached a container.
+    /// Evaluates what has happened to the probe of a published port. Returns `None` if the probe was on its way to a
+    /// container, and otherwise the cause of the failure.
     fn find_cause(&self, port: &Redirection, observation: Observation) -> Option<Cause> {
         let (address, nat_rule_text, output) = match observation {
             Observation::Passed { destination, redirection, output } => (destination.ip(), redirection, output),
@@ -107,7 +114,8 @@ impl Prober<'_> {
             // Check that the packet leaves through the link that leads to this container.
             return examine_output(self.host, server, output);
         }
-        // `ingress_addresses` is the range of virtual addresses that stand for containers on other hosts.
+        // The probe has also passed if it was redirected to the port's target, or to a container on another host. The
+        // routing mesh reaches such containers through stand-in addresses in the range `ingress_addresses`.
         if address == port.target.ip() || ingress_addresses(Family::of(address)).contains(&address) {
             return None;
         }
