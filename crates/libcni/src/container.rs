@@ -1,5 +1,7 @@
-//! Finds a container by the name or id that a user types, and names containers in messages. Both use the CNI results
-//! that podman, nerdctl and other runtimes save in `/var/lib/cni/results`.
+//! Finds a container by the name or id that a user types, and names containers in messages.
+//!
+//! The names and ids come from the CNI results that podman, nerdctl and other runtimes save in `/var/lib/cni/results`.
+//! Each result describes an [`Attachment`]: one container's connection to one network.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +15,8 @@ use crate::sandbox::short_name;
 
 /// The `CNI_ARGS` key in which `cnm` passes a sandbox's name to the plugins. podman uses the same key.
 pub const POD_NAME: &str = "K8S_POD_NAME";
-/// The `CNI_ARGS` key with the id of a Kubernetes sandbox. cnm also uses the key for the id of a Docker container,
-/// because with Docker, `CNI_CONTAINERID` holds the id of the endpoint instead.
+/// The `CNI_ARGS` key with the id of a Kubernetes sandbox. cnm's driver for Docker passes the container's id in this
+/// key, because it uses `CNI_CONTAINERID` for Docker's endpoint id.
 pub const ENGINE_ID: &str = "K8S_POD_INFRA_CONTAINER_ID";
 
 /// Returns the value of a key in an attachment's `CNI_ARGS`.
@@ -39,12 +41,15 @@ pub fn engine_id(attachment: &Attachment) -> Option<&str> {
     cni_arg(attachment, ENGINE_ID)
 }
 
-/// The name of an attachment's container, or of its sandbox.
+/// Returns the name of an attachment's container. If the container has no name, returns the name or path of its sandbox
+/// (network namespace).
 pub fn name_or_sandbox(attachment: &Attachment) -> String {
     unique_name(attachment).unwrap_or_else(|| short_name(&attachment.netns).to_owned())
 }
 
-/// The name or id of an attachment's container, and the interface: `web (eth0)`.
+/// Describes an attachment for a message by its container and interface, like `web (eth0)`.
+///
+/// If the container has no name, the name of its network namespace in `/run/netns` is used, or else the container's id.
 pub fn describe(attachment: &Attachment) -> String {
     let sandbox = short_name(&attachment.netns);
     let is_named_netns = !sandbox.contains('/');
@@ -87,6 +92,7 @@ pub fn find<'a>(attachments: &'a [Attachment], argument: &str) -> Result<Option<
         matching.into_iter().partition(|attachment| locator.netns_state(attachment) == NetnsState::Exists);
     let candidates = if existing.is_empty() { deleted_or_unknown } else { existing };
 
+    // A container has one attachment for each of its networks, so count the different ids and not the attachments.
     let ids: BTreeSet<&str> =
         candidates.iter().map(|attachment| engine_id(attachment).unwrap_or(&attachment.container_id)).collect();
     if ids.len() > 1 {

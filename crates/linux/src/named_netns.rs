@@ -1,4 +1,5 @@
-//! Named network namespaces: bind mounts in `/run/netns`, as `ip netns` creates and lists them.
+//! Creates, lists and removes named network namespaces. As with `ip netns`, such a namespace is bind-mounted on a file
+//! in `/run/netns`, and the file's name is the namespace's name.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -19,11 +20,14 @@ use crate::netns::{NSFS_MAGIC, THREAD_NETNS};
 
 /// The directory of named network namespaces.
 pub const DIRECTORY: &str = "/run/netns";
-/// In cnm's Kubernetes pod, [`DIRECTORY`] is a symbolic link to this path: the same directory, as the node sees it.
+/// The path at which cnm's Kubernetes pod reaches the node's `/run/netns`, if the node's `/proc/1` is mounted at
+/// `/node-init`. In that case, the pod's [`DIRECTORY`] is a symbolic link to this path.
 pub const DIRECTORY_OF_NODE: &str = "/node-init/root/run/netns";
 
-/// Returns the directory in which this process creates namespaces. cnm's pod uses its own directory, because it cannot
-/// mount anything in the node's mount namespace.
+/// Returns the directory in which this process creates namespaces, normally [`DIRECTORY`].
+///
+/// In cnm's Kubernetes pod, [`DIRECTORY`] can be a symbolic link into the node's mount namespace. The pod cannot mount
+/// anything there, so it uses a directory of its own.
 fn directory() -> &'static str {
     let is_in_pod = fs::read_link(DIRECTORY).is_ok_and(|target| target == Path::new(DIRECTORY_OF_NODE));
     if is_in_pod { "/run/pod/netns" } else { DIRECTORY }
@@ -89,9 +93,11 @@ pub fn remove(name: &str) -> io::Result<()> {
     fs::remove_file(path)
 }
 
-/// Returns the names of all files in [`DIRECTORY`], sorted. Empty if the directory does not exist.
+/// Returns the sorted names of all files in the directory of named namespaces. The list is empty if the directory does
+/// not exist.
 ///
-/// A file may be no namespace, because unmounting a namespace leaves an empty file behind; see [`is_namespace`].
+/// Not every file is a namespace, because unmounting a namespace leaves an empty file behind. [`is_namespace`] tells
+/// the difference.
 pub fn list() -> io::Result<Vec<String>> {
     file_names(Path::new(directory()))
 }
@@ -116,16 +122,16 @@ pub fn wait_for_namespace(path: &Path, timeout: Duration) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Creates [`DIRECTORY`] and makes it a shared mount, so that unmounting a name also unmounts it in the mount
-/// namespaces of containers.
+/// Creates the directory of named namespaces, and makes it a shared mount. When a network namespace is later unmounted
+/// from this directory, the unmount then propagates to the mount namespaces of containers.
 ///
-/// The lock keeps two concurrent processes from both bind-mounting the directory.
+/// The directory is locked meanwhile, so that two concurrent processes do not both bind-mount it.
 fn prepare_directory() -> io::Result<()> {
     fs::create_dir_all(directory())?;
     let locked_directory = File::open(directory())?;
     lock_file(&locked_directory)?;
     let share = || mount(None::<&str>, directory(), None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>);
-    // EINVAL: the directory is not a mount point yet.
+    // Only a mount point can be shared. EINVAL means that the directory is not one yet, so bind-mount it on itself.
     if share() == Err(Errno::EINVAL) {
         mount(Some(directory()), directory(), None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
         share()?;

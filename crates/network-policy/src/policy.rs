@@ -28,7 +28,8 @@ pub(crate) struct Policy {
     pub(crate) selected_pods: PodSelector,
     /// What the policy allows, for each direction in which it isolates its pods.
     pub(crate) permits: BTreeMap<Direction, Vec<Permit>>,
-    /// For each condition in `permits` that uses an address set: the set's definition, such as "pods with this label".
+    /// The definitions of the address sets that `permits` refer to, such as "the pods with the label `app=web`". The
+    /// key is the condition that matches the set.
     pub(crate) groups: BTreeMap<Condition, Group>,
     /// A message for each part of the policy that cannot be parsed. Such a part allows nothing.
     pub(crate) errors: Vec<String>,
@@ -49,6 +50,7 @@ enum Ports {
 }
 
 impl Policy {
+    /// Parses the `spec` of a NetworkPolicy. An invalid part allows nothing, and is reported in `errors`.
     pub(crate) fn parse(name: &ObjectName, spec: &Value) -> Self {
         let mut policy = Self { full_name: format!("{}/{}", name.namespace, name.name), ..Self::default() };
         policy.selected_pods.namespace = Some(name.namespace.clone());
@@ -106,12 +108,14 @@ impl Policy {
         Ok(())
     }
 
+    /// Stores the definition of an address set in `groups`, and returns the condition that matches the set.
     fn add_group(&mut self, group: Group) -> Condition {
         let condition = group.condition();
         self.groups.insert(condition.clone(), group);
         condition
     }
 
+    /// Parses the `from` list of an ingress rule, or the `to` list of an egress rule. An empty list allows every peer.
     fn parse_peers(&self, direction: Direction, rule: &Value) -> anyhow::Result<Vec<PolicyPeer>> {
         let entries = items(&rule[if direction == Direction::Ingress { "from" } else { "to" }]);
         if entries.len() == 0 {
@@ -142,8 +146,8 @@ impl Policy {
             let blocks = ranges::merge(blocks);
             peers.push(PolicyPeer::Ranges(blocks.clone()));
             if direction == Direction::Ingress {
-                // A node's packets to pods on other nodes come from its gateway address, the first address of its
-                // `podCIDR`. So if the blocks contain a node's address, also allow that node's gateway address.
+                // When a node connects to a pod on another node, the source is the node's gateway address: the first
+                // address of its `podCIDR`. So if an `ipBlock` allows a node's address, also allow its gateway address.
                 peers.push(PolicyPeer::Group(Group::Gateways(blocks)));
             }
         }
@@ -166,6 +170,7 @@ fn directions(spec: &Value) -> Vec<Direction> {
     directions
 }
 
+/// Parses the `ports` list of a rule. An empty list allows every port.
 fn parse_ports(list: &Value) -> anyhow::Result<Vec<Ports>> {
     if items(list).len() == 0 {
         return Ok(vec![Ports::Any]);

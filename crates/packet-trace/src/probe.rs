@@ -1,8 +1,9 @@
 //! Builds the test packet (probe) of a trace, and the byte patterns by which the trace's nftables rules recognise the
 //! probe and its reply.
 //!
-//! NAT may change every address and port. So a probe carries a random id where NAT leaves it alone, and where a reply
-//! repeats it: in TCP's sequence number, in the data of an echo request, or in the name of a DNS query.
+//! NAT may change every address and port, so the patterns match a random id instead. A probe carries this id in a field
+//! that NAT does not change, and that shows up in the reply: TCP's sequence number, the data of an echo request, or the
+//! name in a DNS query.
 
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -14,6 +15,7 @@ use netfilter::tracer::{Headers, Pattern, Stop};
 
 use crate::packet::{ICMP, ICMPV6, TCP, UDP, UDP_HEADER_LENGTH, ip_packet, udp_packet};
 
+// TCP flags.
 pub(crate) const SYN: u8 = 0x02;
 pub(crate) const RST: u8 = 0x04;
 pub(crate) const ACK: u8 = 0x10;
@@ -37,8 +39,9 @@ const DNS_FIRST_LABEL: u32 = 21;
 /// The offset of the inner IP packet in a VXLAN packet: the length of the UDP, VXLAN and Ethernet headers.
 const VXLAN_INNER_PACKET: u32 = 8 + 8 + 14;
 
-/// The first byte of the flags in a recursive DNS query, and in its response.
+/// The first byte of the flags in a recursive DNS query.
 const DNS_QUERY: u8 = 0x01;
+/// The first byte of the flags in the response to a recursive DNS query.
 const DNS_RESPONSE: u8 = 0x81;
 /// The base of a TCP probe's window size. The window's lower bits carry `Probe::number`, which tells successive
 /// probes apart.
@@ -93,9 +96,9 @@ pub(crate) struct Probe {
     /// A serial number that distinguishes TCP or UDP probes with the same `id`. Probes share an `id` so that the same
     /// nftables rules match them all.
     ///
-    /// A UDP probe stores the number in ARCOUNT of its DNS query, so any number but 0 makes the query invalid. No
-    /// server sees such a query: `cnm trace` always uses 0, and the numbered probes of `cnm status` are dropped on the
-    /// way.
+    /// A UDP probe stores the number in the field ARCOUNT of its DNS query, so any number but 0 makes the query
+    /// invalid. This does no harm: only `cnm status` uses such numbers, and it drops its probes before they reach a
+    /// server. `cnm trace` always uses 0.
     pub(crate) number: u16,
     /// The length to which a UDP or ICMP packet is padded.
     pub(crate) size: u16,
@@ -119,7 +122,8 @@ impl Probe {
             Protocol::Udp => self.dns_packet(DNS_QUERY),
             Protocol::Icmp => {
                 let id = self.id.to_be_bytes();
-                // After type, code and checksum, `id` fills the identifier and sequence number, and then the data.
+                // The first four bytes are the type, code and checksum. `id` follows twice: once in place of the
+                // identifier and sequence number, and once as the data.
                 let echo = [[self.echo_request_type(), 0, 0, 0], id, id].concat();
                 ip_packet(self.source.ip(), self.destination.ip(), self.icmp_protocol(), self.pad(echo, 0))
             }
@@ -130,7 +134,8 @@ impl Probe {
     pub(crate) fn reply_to(&self, headers: &Headers) -> Vec<u8> {
         let reversed = Self { source: headers.destination, destination: headers.source, size: 0, ..*self };
         match self.protocol {
-            // The server's sequence number is `!id`, so that the reply does not match the request's pattern.
+            // The trace recognises the request by its sequence number, `id`. The reply needs a different sequence
+            // number, so invert the bits of `id`.
             Protocol::Tcp => reversed.tcp_packet(!self.id, self.id.wrapping_add(1), SYN | ACK),
             _ => reversed.dns_packet(DNS_RESPONSE),
         }
@@ -157,8 +162,8 @@ impl Probe {
         headers.transport[offset..offset + 2] == self.encoded_number()
     }
 
-    /// Returns the byte patterns that identify this probe, and every packet that it can cause: replies, ICMP
-    /// errors, TCP resets and enclosing VXLAN packets.
+    /// Returns the byte patterns by which the trace recognises this probe and the packets that result from it. These
+    /// packets are replies, ICMP errors, TCP resets, and VXLAN packets that carry the probe or its reply.
     pub(crate) fn signatures(&self) -> Vec<Signature> {
         let id = self.id.to_be_bytes().to_vec();
         let next_sequence = self.id.wrapping_add(1).to_be_bytes().to_vec();
@@ -172,8 +177,8 @@ impl Probe {
                 pattern(self.icmp_protocol(), [(ICMP_DATA, id.clone()), (ICMP_TYPE, vec![self.echo_request_type()])])
             }
         };
-        // For UDP and ICMP, the reply's pattern also matches the request. The first matching pattern decides a packet's
-        // role, so `signatures` must list the request's pattern before this one.
+        // For UDP and ICMP, this pattern for the reply also matches the request. The first matching pattern decides a
+        // packet's role, so the returned list must have `request` before `reply`.
         let reply = match self.protocol {
             Protocol::Tcp => pattern(TCP, [(TCP_ACKNOWLEDGEMENT, next_sequence.clone())]),
             Protocol::Udp => pattern(UDP, [(DNS_FIRST_LABEL, self.dns_label()), (DNS_ID, self.dns_id())]),
@@ -191,6 +196,7 @@ impl Probe {
         for (role, error_role, pattern) in
             [(Role::Request, Role::IcmpError, request), (Role::Reply, Role::Abort, reply)]
         {
+            // An ICMP error quotes the packet that has caused it, so it contains that packet's pattern.
             signatures.push(plain(error_role, self.enclose(&pattern, self.icmp_protocol(), ICMP_DATA)));
             signatures.push(Signature {
                 role,
@@ -200,6 +206,7 @@ impl Probe {
             signatures.push(plain(role, pattern));
         }
         if self.protocol == Protocol::Tcp {
+            // The client's TCP reset in response to the server's SYN-ACK has the sequence number `id + 1`.
             signatures.push(plain(Role::Abort, pattern(TCP, [(TCP_SEQUENCE, next_sequence)])));
         }
         signatures
@@ -222,13 +229,14 @@ impl Probe {
         segment.extend([HEADER_WORDS << 4, flags]);
         // The window size carries the probe's serial number.
         segment.extend(self.encoded_number());
-        // The checksum and the urgent pointer.
+        // Zeros for the checksum, which `ip_packet` fills in, and for the urgent pointer.
         segment.extend([0; 4]);
         segment.extend(MSS);
         ip_packet(self.source.ip(), self.destination.ip(), TCP, segment)
     }
 
-    /// Builds a DNS message with the question `ID.invalid IN A`.
+    /// Builds a UDP packet with a DNS message about the A record of a name like `1a2b3c4d.invalid`. The first label is
+    /// the probe's `id` in hexadecimal.
     fn dns_packet(&self, flags: u8) -> Vec<u8> {
         let mut message = self.dns_id();
         // The flags, QDCOUNT 1, ANCOUNT 0 and NSCOUNT 0. The next field, ARCOUNT, carries the probe's serial number.
@@ -249,6 +257,8 @@ impl Probe {
         data
     }
 
+    /// Returns the probe's serial number as it appears in the packet: in TCP's window size, or in the DNS field
+    /// ARCOUNT.
     fn encoded_number(&self) -> [u8; 2] {
         let number = if self.protocol == Protocol::Tcp { BASE_WINDOW | self.number } else { self.number };
         number.to_be_bytes()

@@ -1,7 +1,11 @@
-//! Computes and installs the routes, neighbours, FDB entries and WireGuard peers that lead to other nodes.
+//! Computes and installs the routes, neighbours, FDB entries and WireGuard peers that lead to the pods of other
+//! Kubernetes nodes. These nodes are called *peers*.
 //!
-//! A node's gateway address is the first address of its `podCIDR`. With VXLAN, it is the next hop of the route to that
-//! `podCIDR`. A neighbour entry maps it to a MAC address, and an FDB entry maps the MAC address to the node.
+//! A peer's *gateway address* is the first address of its `podCIDR`. With VXLAN, three entries lead to a peer:
+//!
+//! 1. A route to the peer's `podCIDR`, whose next hop is the peer's gateway address.
+//! 2. A neighbour entry, which maps the gateway address to the MAC address of the peer's VXLAN device.
+//! 3. An FDB entry, which maps that MAC address to the peer's underlay address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -122,6 +126,7 @@ impl Entries {
         entries
     }
 
+    /// Adds the entries that lead to `subnet`, a `podCIDR` of `peer`.
     fn add_path(&mut self, links: Links, peer: &Peer, subnet: IpNet, path: Path) {
         let (Some(node_address), Some(gateway)) = (peer.address, first_address(subnet)) else {
             self.add_unreachable_route(subnet);

@@ -1,5 +1,7 @@
-//! Reports why this node cannot reach the pods of other nodes: conflicting addresses or modes, or other programs'
-//! routes.
+//! Reports why this Kubernetes node cannot reach the pods of other nodes (its *peers*).
+//!
+//! Either the two nodes have conflicting settings, such as their addresses or tunnel modes, or another program's route
+//! overrides cnm's route.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +14,10 @@ use crate::entries::{NO_LINK, overrides_pod_route};
 use crate::node::{Node, TUNNEL_ADDRESS_ANNOTATION};
 use crate::peer::Peer;
 
-/// Reports the unreachable nodes as one problem per severity. Each problem describes the first such node, and counts
-/// the others. A peer's `obstacle` is the conflict of addresses or modes that makes the peer unreachable.
+/// Reports the other nodes (`peers`) that this node cannot reach, for example because their addresses or tunnel modes
+/// conflict with this node's.
+///
+/// Returns at most one problem per severity. The problem describes the first affected node, and counts the others.
 pub(crate) fn unreachable_peers(peers: &BTreeMap<String, Peer>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for severity in [Severity::Critical, Severity::Error] {

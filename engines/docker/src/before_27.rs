@@ -23,8 +23,10 @@ use networks::connect::attach::Connector;
 use networks::store::docker::START_TIMEOUT;
 use serde_json::{Value, json};
 
-/// The digit that Docker appends to the interface name prefix from the `Join` response: `cnm` becomes `cnm0`. Docker
-/// counts per prefix, and the driver uses each prefix only once in a container.
+/// The digit that Docker appends to the interface name prefix from the `Join` response: `cnm` becomes `cnm0`.
+///
+/// Docker numbers a container's interfaces separately for each prefix. The driver uses each prefix only once in a
+/// container, so the number is always 0.
 const IFNAME_SUFFIX: char = '0';
 /// How often to check, while waiting for a container's namespace, that Docker has not deleted the endpoint.
 const ENDPOINT_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,7 +46,8 @@ pub(crate) fn free_ifname(attachments: &[Attachment], netns: &str) -> String {
 /// Runs ADD on a temporary namespace, and moves the new interface to the host, where Docker picks it up. Returns the
 /// response to `Join`.
 ///
-/// The saved attachment has the path of the namespace that Docker will create for the container.
+/// `attachment.netns` is the path at which Docker will create the container's namespace. On success, the attachment is
+/// saved with that path.
 ///
 /// # Errors
 /// If any step fails. The completed steps are then undone.
@@ -73,14 +76,17 @@ pub(crate) fn connect(
         remove_temporary_netns(container_id)?;
         runtime.cache.write(&Attachment { result: Some(result), ..temporary.clone() }.with_netns(&attachment.netns))
     });
+    // Remove the temporary namespace even if connecting has failed.
     connected.and(remove_temporary_netns(container_id))?;
     Ok(json!({"InterfaceName": {"SrcName": name, "DstPrefix": prefix}}))
 }
 
-/// With Docker before version 27, waits for a container's network namespace, and makes cnm's DNS resolver listen in it.
+/// Waits for a container's network namespace, and then makes cnm's DNS resolver listen in it. Only Docker before
+/// version 27 needs this.
 ///
-/// ADD has opened the resolver's sockets in a temporary namespace. They must move before the container starts, or its
-/// first DNS queries fail. Docker does not wait for the move, but needs much longer to start the container.
+/// With such a Docker, the CNI plugins have run on a temporary namespace, so the resolver's sockets are still there.
+/// The sockets must move before the container starts, or its first DNS queries fail. Docker does not wait for this
+/// function, but starting the container takes much longer than moving the sockets.
 pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
     let Attachment { network, container_id, ifname, netns, .. } = attachment;
     let start = Instant::now();

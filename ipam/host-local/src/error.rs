@@ -1,6 +1,8 @@
-//! host-local's errors, and their CNI error codes.
+//! The errors of the IPAM plugin `host-local`, and their CNI error codes.
 //!
 //! Errors that the reference plugin also reports keep its wording, because container runtimes match on these strings.
+//!
+//! A *range set* is one entry of the configuration key `ranges`. A container gets one address from each range set.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -38,6 +40,7 @@ pub(crate) enum Error {
     Io { action: &'static str, path: String, source: io::Error },
     #[error("{path}: {reason}")]
     Broken { path: String, reason: &'static str },
+    /// Wraps another error, and adds the index of the range set in which that error has occurred.
     #[error("failed to allocate for range {set_index}: {source}")]
     InSet { set_index: usize, source: Box<Error> },
 }

@@ -1,4 +1,5 @@
-//! The system calls on files that host-local makes, as a trait, so that tests can make each of them fail.
+//! The file operations of the plugin `host-local`, which stores each reserved address in a file. The operations form a
+//! trait, so that tests can make each of them fail.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -122,7 +123,7 @@ pub(crate) trait FileSystem {
         fs::remove_file(path)
     }
 
-    /// Calls `each` with every name in a directory that is valid UTF-8.
+    /// Calls `each` with the name of every entry in a directory. Skips names that are not valid UTF-8.
     fn list(&self, directory: &Path, each: &mut dyn FnMut(&str)) -> io::Result<()> {
         for entry in fs::read_dir(directory)? {
             if let Some(name) = entry?.file_name().to_str() {

@@ -1,4 +1,5 @@
-//! Queueing disciplines, classes and filters of links, `tc` (`linux/pkt_sched.h`, `linux/pkt_cls.h`).
+//! Traffic control: reads and changes the queueing disciplines, classes and filters of links over netlink, as tc(8)
+//! does. The kernel defines the messages in `linux/pkt_sched.h` and `linux/pkt_cls.h`.
 
 mod change;
 mod message;

@@ -55,7 +55,8 @@ const fn minor(handle: u32) -> u16 {
     (handle & 0xffff) as u16
 }
 
-/// Returns the rate of a `struct tc_ratespec`. A rate of more than 32 bits is in the attribute `rate64` instead.
+/// Returns the rate from the `struct tc_ratespec` at the start of `parameters`. If the rate needs more than 32 bits,
+/// the kernel sends it in a separate netlink attribute in `options`. `rate64` is the type of that attribute.
 fn rate(options: Attributes<'_>, parameters: &[u8], rate64: u16) -> u64 {
     let rate64 = options.find(rate64).and_then(|value| value.try_into().ok()).map(u64::from_ne_bytes);
     rate64.unwrap_or_else(|| field(parameters, RATESPEC_RATE).into())
@@ -102,8 +103,8 @@ pub(super) fn parse_class(message: &Message<'_>) -> Option<HtbClass> {
 /// Parses a filter.
 pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
     let (kind, options) = kind_and_options(message, RTM_NEWTFILTER)?;
-    // Skip the entries of the dump that are not filters. The kernel lists one for each priority, and one for each u32
-    // hash table. The lowest 12 bits of their handles are 0.
+    // Besides the filters, the kernel's dump has an entry for each filter priority and for each u32 hash table. Skip
+    // these entries, which are recognised by a handle whose lowest 12 bits are 0.
     if field(message.payload, TCM_HANDLE).trailing_zeros() >= 12 {
         return None;
     }
@@ -122,6 +123,7 @@ pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
     }
     // The lower half of `tcm_info` is the protocol in network byte order.
     let protocol = u16::from_be(minor(field(message.payload, TCM_INFO)));
+    // The class must belong to the root qdisc. The upper half of a class id is the handle of its qdisc.
     let class = options.find(TCA_U32_CLASSID).map(read_u32).filter(|class| class & 0xffff_0000 == ROOT_HANDLE);
     match (parse_subnet(protocol, &keys), class) {
         (Some((subnet, address)), Some(class)) => {
@@ -166,6 +168,7 @@ fn parse_subnet(protocol: u16, keys: &[U32Key]) -> Option<(IpNet, PacketAddress)
         mask |= u128::from(key.mask) << shift;
         value |= u128::from(key.value) << shift;
     }
+    // The mask describes a subnet only if all of its 1 bits are at the start.
     let prefix = u8::try_from(mask.leading_ones()).ok().filter(|ones| mask.count_ones() == u32::from(*ones))?;
     if protocol == ETH_P_IP {
         let address = u32::try_from(value >> 96).ok()?;

@@ -1,5 +1,7 @@
-//! The CNI plugins that cnm recognises by a configuration's `type`, for example to know whether a network gives its
-//! containers a link.
+//! The CNI plugins that cnm recognises by the key `type` of a plugin's configuration.
+//!
+//! A network's *main plugin*, such as `bridge`, connects the container. Its kind shows, for example, whether the
+//! network gives its containers a link.
 
 /// A known plugin or IPAM plugin, identified by the key `type`. The executable may be cnm's or another project's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,7 +57,8 @@ pub enum PluginKind {
 }
 
 impl PluginKind {
-    /// Returns the kind for a value of `type`. The value is a file name, so it is case-sensitive.
+    /// Returns the kind of the plugin `name`, as written in the configuration key `type`. The name is case-sensitive,
+    /// because it is the file name of the plugin's executable.
     #[must_use]
     pub fn from_name(name: &str) -> Self {
         match name {

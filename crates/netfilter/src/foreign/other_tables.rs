@@ -1,12 +1,13 @@
-//! Maintains cnm's accept rules in other programs' nftables chains that drop forwarded packets by default. For the
-//! chains of iptables, see `iptables_accept`.
+//! Maintains cnm's accept rules in other programs' nftables chains that drop forwarded packets by default. The accept
+//! rules let the packets of a container subnet through (see `accept_rules`). For the chains of iptables, see
+//! `iptables_accept`.
 //!
 //! A chain's *default* is its first rule that refuses every packet, or else its policy. cnm's rules belong just before
 //! the default, so that the host's explicit rules decide first.
 //!
-//! The accept rules let a container subnet's packets through (see `accept_rules`). cnm keeps them out of a table that
-//! also drops the host's own outgoing packets by default. Such a table is probably a VPN's *kill switch*, which
-//! containers must not bypass. `allowedTables` and `forbiddenTables` in `cnm-firewall.json` override this guess.
+//! cnm adds no rules to a table that also drops the host's own outgoing packets by default. Such a table is probably a
+//! VPN's *kill switch*, which containers must not bypass. The lists `allowedTables` and `forbiddenTables` in
+//! `cnm-firewall.json` override this guess.
 
 use firewall_settings::FirewallSettings;
 use model::{Family, KernelError};
@@ -62,10 +63,11 @@ impl ForwardChain {
         read_chain(nft, self.table, &self.name, family, self.has_policy_drop)
     }
 
-    /// Whether cnm must keep its rules out of the chain's table.
+    /// Whether the chain's table is excluded from getting cnm's accept rules.
     ///
-    /// False for the tables of iptables and firewalld. For other tables, `allowedTables` and `forbiddenTables` decide.
-    /// A table in neither list is left alone if it looks like a VPN's kill switch.
+    /// A table is excluded if `cnm-firewall.json` lists it in `forbiddenTables`, or if it looks like a VPN's kill
+    /// switch and is not listed in `allowedTables`. The result is always false for the chains of iptables and
+    /// firewalld, which other modules handle.
     pub(crate) fn is_table_excluded(&self, nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
         if !self.can_hold_native_rules() {
             return Ok(false);
@@ -87,16 +89,18 @@ impl ForwardChain {
         Ok(false)
     }
 
-    /// Whether the chain can get native nftables rules from cnm: it belongs to neither iptables nor firewalld.
+    /// Whether cnm can add rules to the chain directly through nftables. This is not the case for:
     ///
-    /// Newer versions of firewalld let no other program add rules to their table, so cnm uses a zone instead.
-    /// firewalld's second table, `firewalld_policy_drop`, is meant to drop everything during a reload and in panic
-    /// mode.
+    /// - The chain `FORWARD` of iptables, which the module `iptables_accept` handles.
+    /// - The table `firewalld`. Newer versions of firewalld let no other program add rules to it, so cnm adds its
+    ///   subnets to a firewalld zone instead.
+    /// - The table `firewalld_policy_drop`. firewalld uses it to drop all packets on purpose, during a reload and in
+    ///   panic mode.
     pub(crate) fn can_hold_native_rules(&self) -> bool {
         !self.table.name.starts_with(FIREWALLD.name) && !self.belongs_to_iptables()
     }
 
-    /// Whether packets of a family pass the chain.
+    /// Whether the chain sees the packets of this address family.
     pub(crate) fn handles_family(&self, family: Family) -> bool {
         self.table.family != if family.is_v6() { TableFamily::Ipv4 } else { TableFamily::Ipv6 }
     }
@@ -106,6 +110,7 @@ impl ForwardChain {
     }
 }
 
+/// Lists a chain's rules, and finds out what the chain does with packets of `family` that no explicit rule matches.
 fn read_chain(
     nft: &mut Nft,
     table: Table,
@@ -120,8 +125,8 @@ fn read_chain(
     Ok((rules, default))
 }
 
-/// How many accept rules a subnet has in a chain if `acceptPublishedPorts` is false: one for outgoing packets, and one
-/// for their responses.
+/// The number of accept rules that cnm adds to a chain for a subnet that must not get inbound connections
+/// (`acceptPublishedPorts` is false). One rule accepts outgoing packets, and the other accepts their responses.
 pub(crate) const RULES_WITHOUT_INBOUND: usize = 2;
 
 /// Compares cnm's accept rules with the rules that `accepts` requires. Returns a message for each difference, and the
@@ -140,6 +145,7 @@ fn compare_and_plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<Str
             let (chain_rules, default) = chain.read(nft, accept.family())?;
             let is_forbidden = chain.is_table_excluded(nft, accept.family())?;
             let wanted = if is_forbidden { Vec::new() } else { accept_rules(accept, table.family) };
+            // cnm recognises its rules for this subnet by their comment.
             let accept_indexes =
                 Vec::from_iter((0..chain_rules.len()).filter(|index| chain_rules[*index].comment == accept.comment));
 
@@ -201,10 +207,10 @@ pub(crate) fn plan_deletion(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<
     Ok(steps)
 }
 
-/// Returns the rules that accept a subnet's outgoing packets and their responses. Unless `acceptPublishedPorts` is
-/// false, they also accept new connections to the subnet.
+/// Returns the accept rules for a subnet. They always accept the subnet's outgoing packets and their responses.
 ///
-/// `ct status dnat` matches connections to published ports.
+/// Unless `acceptPublishedPorts` is false, they also accept the new connections that `accept.inbound` selects: either
+/// all connections to the subnet, or only connections to published ports (`ct status dnat`).
 fn accept_rules(accept: &ForwardAccept, table: TableFamily) -> Vec<Rule> {
     let family = accept.family();
     let (mut from_subnet, mut to_subnet) = match &accept.device {

@@ -1,8 +1,10 @@
-//! Caches the lists of chains and set elements to save repeated netlink dumps. A list is valid until the generation
-//! changes: the counter that nf_tables increases with every transaction.
+//! Caches the lists of nftables chains and set elements, to avoid repeated netlink dumps.
 //!
-//! Only processes that handle many containers enable the cache. They must not list dynamic sets, because an element
-//! that a packet adds does not change the generation.
+//! nf_tables increases a counter, the ruleset's *generation*, with every transaction. A cached list is valid as long as
+//! the generation stays the same.
+//!
+//! Only processes that handle many containers enable the cache. They must not list dynamic sets, because a packet can
+//! add an element to such a set without changing the generation.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,15 +17,18 @@ use crate::wire::set::Element;
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
-/// The elements of a set, by its table and name.
+/// The cached elements of sets. The key is the set's table and name.
 pub(super) static ELEMENTS: Cache<(Table, &str), Element> = Cache::new();
-/// The chains of a table, or of all tables.
+/// The cached lists of chains. The key is a table, or `None` for the chains of all tables.
 pub(super) static CHAINS: Cache<Option<Table>, ListedChain> = Cache::new();
-/// The names of the tasks that `Nft::once_per_generation` has run since the ruleset last changed.
+/// Records which tasks, such as deleting unused chains, have run since the ruleset last changed, so that
+/// `Nft::once_per_generation` can skip them. The key is the task's name, and the cached list is empty.
 pub(super) static TASKS: Cache<&str, ()> = Cache::new();
 
-/// Makes each [`HostFirewall`](crate::HostFirewall) of this process reuse the lists of chains and set elements until
-/// nf_tables changes. The process must use the firewall of only one network namespace.
+/// Enables caching for this process: after a [`HostFirewall`](crate::HostFirewall) has read a list of nftables chains
+/// or set elements, the list is reused until the ruleset changes.
+///
+/// The process must use the firewall of only one network namespace.
 pub fn cache_lists() {
     IS_ENABLED.store(true, Ordering::Relaxed);
 }
@@ -46,7 +51,8 @@ impl<K: PartialEq, T> Cache<K, T> {
         Self(Mutex::new(Vec::new()))
     }
 
-    /// Returns the cached list for `key`. Calls `list` if the cache has no entry from this `generation`.
+    /// Returns the cached list for `key`, or else calls `list` and caches the result. `generation` is the current value
+    /// of nf_tables' transaction counter. Lists that were cached at another value are discarded.
     pub(crate) fn get(
         &self,
         key: K,

@@ -66,6 +66,7 @@ impl NewNetwork {
         let mut plugins = vec![driver_plugin];
         plugins.extend(self.chained_plugins(&options)?);
 
+        // Some `-o` options set keys of a chained plugin, such as the rate limits of `bandwidth`. Copy them there.
         for plugin in &mut plugins {
             let plugin_name = plugin["type"].as_str().unwrap_or_default();
             let Some(keys) = options.chained_plugin_keys.get(plugin_name) else { continue };
@@ -103,8 +104,9 @@ impl NewNetwork {
         plugins.push(json!({"type": "tuning"}));
         if self.dns {
             let mut dnsname = dns_plugin();
-            // `dnsname` forwards no queries upstream for an internal network. Without the key `internal`, it could take
-            // a missing default route as a sign of such a network. So set the key if that route may be missing.
+            // For an internal network, `dnsname` forwards no queries to upstream servers. If its key `internal` is not
+            // set, `dnsname` may conclude from a missing default route that the network is internal. So set the key, to
+            // true or false, whenever containers may have no default route.
             if self.internal || self.dhcp || !options.default_route {
                 dnsname["internal"] = json!(self.internal);
             }
@@ -176,9 +178,10 @@ impl NewNetwork {
             set("hairpinMode", json!(true));
             set("isGateway", json!(!self.subnets.is_empty() || ipam.is_some()));
             set("ipMasq", json!(!self.internal && !self.dhcp));
-            // Unless the user passes `-o isolate=false`, isolate the network as Docker does. With the gateway mode
-            // `nat`, other networks and machines reach only published ports. The `firewall` plugin's `ingressPolicy`
-            // would be too strict: it blocks even the published ports for other networks.
+            // Unless the user passes `-o isolate=false`, isolate the network as Docker does: other networks and
+            // machines may reach only its published ports. The gateway mode `nat` does exactly that. The `firewall`
+            // plugin's `ingressPolicy` would be too strict, because it keeps other networks even from the published
+            // ports.
             for (key, family) in [("gatewayModeIPv4", Family::V4), ("gatewayModeIPv6", Family::V6)] {
                 if options.isolated && !self.internal && (self.has_family(family) || ipam.is_some()) {
                     set(key, json!("nat"));
@@ -186,8 +189,9 @@ impl NewNetwork {
             }
         }
 
-        // A network with a parent interface (the key `master`) cannot be isolated from the parent's LAN. There,
-        // `--internal` only omits the default route, as in podman.
+        // Set the key `internal` only if the plugin can isolate the network. It cannot if the network has a parent
+        // interface (the key `master`), which connects the containers to a LAN. For such a network, `--internal` only
+        // omits the default route, as in podman.
         let can_be_internal = matches!(self.driver, Driver::Bridge | Driver::Overlay | Driver::Macvlan);
         if self.internal && can_be_internal && !options.keys.contains_key("master") {
             set("internal", json!(true));

@@ -1,4 +1,4 @@
-//! The argument `TO[:PORT][/PROTOCOL]` of `cnm trace`.
+//! Parses the destination argument of `cnm trace`: `TO[:PORT][/PROTOCOL]`.
 
 use std::net::Ipv6Addr;
 
@@ -26,6 +26,7 @@ impl Target {
         }
         let (address, protocol) = split_protocol(argument);
         let (name, port) = match address.rsplit_once(':') {
+            // The last colon starts a port, unless it is part of an IPv6 address like `fd00::2` or `[fd00::2]`.
             Some((name, port)) if !address.ends_with(']') && address.parse::<Ipv6Addr>().is_err() => {
                 let number = port.parse().ok().filter(|port| *port != 0);
                 (name, number.ok_or(format!("{port:?} is not a port like 80, 80/tcp or 53/udp"))?)
@@ -46,6 +47,7 @@ impl Target {
     }
 }
 
+/// Splits a suffix like `/udp` from the argument. Any other slash stays part of the name, as in `/run/netns/a`.
 fn split_protocol(argument: &str) -> (&str, Option<Protocol>) {
     for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Icmp] {
         if let Some((address, suffix)) = argument.rsplit_once('/')

@@ -1,8 +1,8 @@
 //! Finds out why a test packet (probe) of `cnm trace` or `cnm status`, or its reply, was lost.
 //!
-//! A hop is the beginning or end of a netfilter hook at which the packet was seen. The last hop says which part of the
-//! kernel had the packet next: a firewall, routing, a link or a socket. Each has a submodule that reads the state of
-//! that part.
+//! The trace reports a packet at the beginning and at the end of each netfilter hook. Each such sighting is a *hop*.
+//! The last hop of a lost packet shows which part of the kernel got the packet next: a firewall, routing, a link or a
+//! server's socket. The submodules `firewall`, `routing`, `link` and `server` then search that part for the cause.
 
 mod firewall;
 mod link;
@@ -76,8 +76,9 @@ impl<'a> Diagnosis<'a> {
 
     /// Checks that the reply returns to the client, with the addresses that the client expects.
     fn examine_reply(&self) -> Result<Option<Cause>, Error> {
-        // If the probe imitates another machine's packet, the trace drops the reply on purpose before it leaves the
-        // host (`is_stopped`). Such a reply is not lost.
+        // The reply has got through if it was delivered, or if the trace itself has dropped it (`is_stopped`). The
+        // trace does that when the probe only pretends to come from another machine, so that the reply does not leave
+        // the host.
         let Some(last) = self.reply_hops.iter().rfind(|hop| hop.is_delivered() || hop.checkpoint.is_stopped) else {
             return self.explain_loss(&self.reply_hops).map(Some);
         };
@@ -96,6 +97,8 @@ impl<'a> Diagnosis<'a> {
             return Ok(Some(Cause::new(CauseKind::Routing, text).with_advice(advice)));
         }
 
+        // If the probe was injected at a link, the reply should leave by that link, or by the link's master (such as
+        // its bridge).
         if let Some(arrival) = self.arrival
             && ![arrival.index, arrival.master].contains(&last.checkpoint.output)
         {
@@ -111,7 +114,7 @@ impl<'a> Diagnosis<'a> {
         Ok(None)
     }
 
-    /// Explains why a packet with this `path` was not delivered.
+    /// Explains why a packet was not delivered. `path` lists the hops at which the packet was seen.
     pub(crate) fn explain_loss(&self, path: &[Hop<'a>]) -> Result<Cause, Error> {
         let Some(hop) = path.last() else { return self.explain_unsent() };
         if hop.dropping_rule().is_some() {
@@ -122,15 +125,16 @@ impl<'a> Diagnosis<'a> {
         }
 
         match (hop.checkpoint.layer, hop.checkpoint.hook) {
-            // The packet has entered a hook, but has not reached its end, so a firewall in that hook has taken it.
+            // The packet was seen at the start of a hook, but not at its end. So a firewall in that hook has kept the
+            // packet from going on.
             (Layer::Ip | Layer::Bridge, _) if hop.checkpoint.position == Position::First => {
                 firewall::explain(path, hop, self.probe.protocol)
             }
             (Layer::Ip, HookPoint::Prerouting) | (Layer::Bridge, HookPoint::Input) => {
                 routing::explain(hop, self.origin)
             }
-            // The packet was lost after the input hook, so it must be a VXLAN packet. Any other packet counts as
-            // delivered once it has passed that hook.
+            // A plain packet that has passed the input hook counts as delivered, and does not get here. So this is a
+            // VXLAN packet that has reached the host, but was not decapsulated.
             (Layer::Ip, HookPoint::Input) => {
                 Ok(Cause::new(CauseKind::Link, "no VXLAN device of the host accepts the packet from the tunnel")
                     .with_advice("compare the VNI and UDP port on both hosts: ip -details link show type vxlan"))
@@ -185,7 +189,7 @@ impl<'a> Diagnosis<'a> {
         let hop = self.icmp_error_hops.first()?;
         let headers = hop.checkpoint.headers;
         let [kind, code, _, _, _, _, mtu_high, mtu_low, ..] = headers.transport;
-        // An error without an input link (0) comes from the traced namespace itself.
+        // An input link of 0 means that the namespace in which the ICMP error was seen has generated the error itself.
         let sender =
             if hop.checkpoint.input == 0 { hop.namespace.name.clone() } else { headers.source.ip().to_string() };
 

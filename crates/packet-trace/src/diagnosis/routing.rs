@@ -1,7 +1,8 @@
 //! Explains how a packet is routed, or why it is not.
 //!
-//! The trace sees a packet only in netfilter hooks; each sighting is a `Hop`. It does not show the route, so these
-//! functions repeat the kernel's lookup with the packet's addresses, as `ip route get` does.
+//! The trace sees a packet only in netfilter hooks. Each such sighting is a `Hop`, and a packet's hops form its path. A
+//! hop does not include the packet's route, so these functions repeat the kernel's route lookup, as `ip route get`
+//! does.
 
 use std::net::IpAddr;
 
@@ -40,7 +41,8 @@ pub(super) const fn local_packet(source: IpAddr, destination: IpAddr) -> Packet<
     Packet { from: Some(Source::local(source)), ..Packet::to(destination) }
 }
 
-/// Describes the route that has chosen the output link of a hop.
+/// Describes the route that the packet seen at `hop` has taken. The route is looked up again. If that lookup does not
+/// lead to the link by which the packet has left, the description names only that link.
 pub(crate) fn describe(hop: &Hop<'_>) -> Result<String, Error> {
     let link = hop.namespace.link_name(hop.checkpoint.output);
     let mut table = hop.namespace.routing_table()?;
@@ -50,8 +52,8 @@ pub(crate) fn describe(hop: &Hop<'_>) -> Result<String, Error> {
     }
 }
 
-/// Returns the last point at which the packet entered the postrouting hook after being routed. There, the output link
-/// is known, and masquerading has not changed the source yet.
+/// Finds the last hop in `path` at which the packet was entering the postrouting hook as a routed (not bridged) packet.
+/// At that hop, the output link is known, and masquerading has not changed the source yet.
 pub(super) fn last_routed<'a, 'n>(path: &'a [Hop<'n>]) -> Option<&'a Hop<'n>> {
     routed_hops(path).into_iter().rfind(|hop| hop.is_at(Layer::Ip, HookPoint::Postrouting, Position::First))
 }
@@ -128,7 +130,8 @@ pub(crate) fn explain_missing_route(
         return Ok(Cause::new(CauseKind::Option, text).with_advice(INTERNAL_ADVICE));
     }
 
-    // If a sysctl has refused the packet, `reason` contains the sysctl's path and value.
+    // If the sysctl `rp_filter` or `forwarding` is the cause, add advice for it. The text `reason` then contains the
+    // sysctl's path, followed by `=` and its value.
     let cause = Cause::new(CauseKind::Routing, text);
     Ok(match packet.from {
         Some(Source { address, link_name, .. }) if reason.contains("/rp_filter=") => {

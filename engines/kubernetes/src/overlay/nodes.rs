@@ -1,6 +1,7 @@
 //! Derives the configuration of `overlay-agent` from the Kubernetes nodes, and recognises hosts whose node was deleted.
 //!
-//! A seed is a host in the configuration that the agent contacts first, to learn the other hosts.
+//! In the mode `overlay`, every node runs an agent. The agents call the nodes *hosts*. An agent's configuration lists a
+//! few *seeds*: the hosts that the agent contacts first, to learn about all other hosts.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -9,8 +10,8 @@ use anyhow::Context;
 use pod_routes::{Node, Nodes};
 use serde_json::json;
 
-/// How many seeds (agents to contact first) are taken from each of two places in the sorted node list: from its start,
-/// and directly after this node.
+/// The size of each of the two groups of seeds, the nodes that an `overlay-agent` contacts first. With the nodes sorted
+/// by name, one group is the start of the list, and the other group directly follows the agent's own node.
 const SEEDS_PER_GROUP: usize = 3;
 
 /// Returns the content of `overlay-agent.toml` for the node `name`. The node's address is on the first line, which the
@@ -30,10 +31,13 @@ pub fn agent_configuration(nodes: &Nodes, name: &str, key: &str, metrics: Socket
     Ok(format!("address = \"{address}\"\nname = {name}\nseeds = {seeds}\nkey = {key}\nmetrics = \"{metrics}\"\n"))
 }
 
-/// Returns the addresses of the agents that the node `name` contacts first. `node_address` is that node's address.
+/// Returns the seeds of the node `name`: the addresses that its agent contacts first. `node_address` is that node's own
+/// address.
 ///
-/// Every node contacts the first nodes of the list, so a new node is known at once. Every node also contacts its
-/// successors in the list, which keeps the cluster together while the first nodes are down.
+/// With the nodes sorted by name, the seeds are:
+///
+/// - The first three nodes. All agents contact these nodes, so the cluster learns about a new node at once.
+/// - The three nodes after `name`. They keep the cluster connected while the first three nodes are down.
 fn seeds(nodes: &Nodes, name: &str, node_address: IpAddr) -> Vec<IpAddr> {
     let address_of =
         |node: &Node| node.addresses.iter().copied().find(|address| address.is_ipv4() == node_address.is_ipv4());
@@ -50,11 +54,12 @@ fn seeds(nodes: &Nodes, name: &str, node_address: IpAddr) -> Vec<IpAddr> {
     seeds
 }
 
-/// Whether a host in the agent's list is stale: its Kubernetes node was deleted, or has another address or `podCIDR`.
+/// Whether `host`, an entry in the list of hosts that `overlay-agent` reports, is stale. It is stale if the Kubernetes
+/// node with the host's name was deleted, or has a different address or `podCIDR` than the host.
 #[must_use]
 pub fn is_stale(nodes: &Nodes, host: &Host) -> bool {
-    // The agent reports duplicate host names as `NAME (ADDRESS)`. Node names contain no spaces, so the first word is
-    // the node's name.
+    // If several hosts have the same name, `overlay-agent` reports each as `NAME (ADDRESS)`. Node names contain no
+    // spaces, so the first word is the node's name.
     let name = host.name.split(' ').next().unwrap_or_default();
     nodes.get(name).is_none_or(|node| {
         !node.addresses.contains(&host.address.ip())

@@ -1,5 +1,5 @@
-//! Names the iptables chains in which the reference plugin `portmap` and cnm publish ports, and parses their DNAT
-//! rules.
+//! The names of the iptables chains that publish ports, and a parser for their DNAT rules. cnm uses the same chains as
+//! the reference plugin `portmap`.
 
 use model::{Owner, Protocol};
 
@@ -10,8 +10,9 @@ pub(super) const NAT: &str = "nat";
 pub(super) const RAW: &str = "raw";
 /// The chain that jumps to the chain of each container.
 pub(super) const HOSTPORT_DNAT: &str = "CNI-HOSTPORT-DNAT";
-/// The chain that marks packets for masquerading by [`HOSTPORT_MASQ`].
+/// The chain that sets a mark on packets that must be masqueraded. [`HOSTPORT_MASQ`] matches the mark.
 pub(super) const HOSTPORT_SETMARK: &str = "CNI-HOSTPORT-SETMARK";
+/// The chain that masquerades the packets that [`HOSTPORT_SETMARK`] has marked.
 pub(super) const HOSTPORT_MASQ: &str = "CNI-HOSTPORT-MASQ";
 /// The chain that jumps to each container's SNAT chain. Only reference plugins before 0.7 create it.
 pub(super) const OLD_SNAT: &str = "CNI-HOSTPORT-SNAT";
@@ -19,7 +20,7 @@ pub(super) const OLD_SNAT: &str = "CNI-HOSTPORT-SNAT";
 /// The protocols, in the order in which the reference plugin writes their rules.
 pub(super) const PROTOCOLS: [Protocol; 3] = [Protocol::Sctp, Protocol::Tcp, Protocol::Udp];
 
-/// Returns the chain with the published ports of a container in one network.
+/// Returns the name of the chain that holds a container's DNAT rules for its published ports in one network.
 pub(crate) fn dnat_chain(owner: &Owner) -> String {
     format!("CNI-DN-{}", chain_hash(owner))
 }
@@ -29,7 +30,9 @@ pub(super) fn old_snat_chain(owner: &Owner) -> String {
     format!("CNI-SN-{}", chain_hash(owner))
 }
 
-/// Returns the hash in the names of a container's port chains: the first 21 digits of its masquerading chain's hash.
+/// Returns the hash that identifies a container in the chain names `CNI-DN-<hash>` and `CNI-SN-<hash>`.
+///
+/// The container's masquerading chain, `CNI-<hash>`, has the same hash with 24 digits. Here it is cut to 21 digits.
 fn chain_hash(owner: &Owner) -> String {
     owner.masquerade_chain().chars().skip("CNI-".len()).take(21).collect()
 }

@@ -1,8 +1,14 @@
-//! The forward filter: cnm's base chain `firewall-forward`. It drops forged loopback addresses, calls the
-//! administrator's chain, drops invalid packets from masqueraded subnets, and clamps the TCP MSS.
+//! The forward filter: cnm's base chain `firewall-forward`. It handles a forwarded packet in four steps:
+//!
+//! 1. It drops the packet if the source is a loopback address, which must be forged.
+//! 2. It jumps to the chain `admin`, which holds the administrator's own rules.
+//! 3. It drops a packet from a masqueraded subnet if conntrack considers the packet invalid.
+//! 4. It clamps the TCP MSS of a container's connection to the route's MTU.
 //!
 //! Masquerading, published ports and the plugin `firewall` each need some of these rules. They share one chain, because
 //! separate base chains would cost new connections 3 % more CPU time.
+//!
+//! A [`Base`] is a group of chains and sets that cnm creates together, when the first endpoint needs them.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -19,18 +25,24 @@ pub(crate) const ADMIN: &str = "admin";
 const INVALID_CHAIN: &str = "masqueraded-invalid";
 const SYN_CHAIN: &str = "masqueraded-syn";
 
-/// The endpoints whose DEL must search the map [`CHAIN_OWNERS`] for chains of the plugin `firewall`.
+/// The endpoints that have their own chains of the plugin `firewall`. Usually such chains belong to the whole network
+/// instead.
 ///
-/// These chains usually belong to a whole network and not to an endpoint, so most DELs can skip the slow search.
+/// To find an endpoint's own chains, DEL must search the map [`CHAIN_OWNERS`], which is slow. DEL skips that search if
+/// the endpoint is not in this set.
 pub(crate) static FIREWALL_OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataType::Mark]);
-/// The subnets that cnm has added to a firewalld zone. The key is the handle of firewalld's table and a hash of the
-/// subnet. A reload makes firewalld forget the subnets and changes the handle, so the old keys stop matching.
+/// The subnets that cnm has added to a firewalld zone since firewalld's last reload.
+///
+/// A reload makes firewalld forget the subnets, and also changes the handle of firewalld's table. An element's key
+/// consists of that handle and a hash of the subnet. So after a reload, cnm finds no element for the subnet, and knows
+/// that it must add the subnet to the zone again.
 pub(crate) static FIREWALLD_SUBNETS: Set = set("firewalld_subnets", &[DataType::Mark; 3]);
 /// The masqueraded subnets, each with the host interface that leads to it.
 static MASQUERADED4: Set = Set { intervals: true, ..set("ipmasq_subnets4", &[DataType::Ifname, DataType::Ipv4]) };
 static MASQUERADED6: Set = Set { intervals: true, ..set("ipmasq_subnets6", &[DataType::Ifname, DataType::Ipv6]) };
 
-/// The forward chain with only the jump to the administrator's chain. It works on every kernel that has nf_tables.
+/// A minimal form of the chain `firewall-forward`, which only jumps to the administrator's chain. It is all that the
+/// plugin `firewall` needs, and works on every kernel that has nf_tables.
 pub(crate) static MINIMAL_BASE: Base = Base {
     table: INET,
     sets: &[&CHAIN_OWNERS, &FIREWALL_OWNERS, &FIREWALLD_SUBNETS],
@@ -38,8 +50,8 @@ pub(crate) static MINIMAL_BASE: Base = Base {
     chains: || vec![Chain::with_hook(CHAIN, Hook::FORWARD, vec![jump_to_admin()])],
 };
 
-/// The chain `firewall-forward` with all its rules, and the chains and sets that they use. It replaces
-/// [`MINIMAL_BASE`], in which that chain only jumps to the administrator's chain.
+/// The complete chain `firewall-forward`, and the chains and sets that its rules use. Masquerading and published ports
+/// need it. If [`MINIMAL_BASE`] is required as well, this definition takes precedence.
 pub(crate) static BASE: Base = Base {
     table: INET,
     sets: &[&CHAIN_OWNERS, &FIREWALL_OWNERS, &FIREWALLD_SUBNETS, &MASQUERADED4, &MASQUERADED6],
@@ -77,13 +89,17 @@ fn forward_rules() -> Vec<Rule> {
     vec![
         loopback.verdict(Verdict::Drop).comment(FORGED_LOOPBACK),
         jump_to_admin(),
+        // NAT skips packets with `ct state invalid`. The target chain drops them if they should have been masqueraded.
         Rule::default().invalid().verdict(Verdict::Jump(INVALID_CHAIN.into())).comment("NAT does not change it"),
+        // TCP announces its MSS only in packets with the SYN flag, so only these go to the chain that clamps the MSS.
         syn.verdict(Verdict::Jump(SYN_CHAIN.into())).comment("a SYN of TCP announces the MSS"),
     ]
 }
 
-/// Returns the rules that drop packets with `ct state invalid` when they leave the masqueraded subnets. NAT skips such
-/// packets, so they would reveal the container's address.
+/// Returns the rules of the chain `masqueraded-invalid`, which gets only packets with `ct state invalid`.
+///
+/// NAT skips such packets, so they would leave the host with the container's address. The rules therefore drop a packet
+/// that comes from a masqueraded subnet, unless it also goes to a masqueraded subnet.
 fn invalid_rules() -> Vec<Rule> {
     let rule = |family| {
         let leaving =
@@ -93,10 +109,11 @@ fn invalid_rules() -> Vec<Rule> {
     Family::BOTH.map(rule).into()
 }
 
-/// Returns the rules that clamp the TCP MSS of containers' outgoing connections.
+/// Returns the rules that clamp the TCP MSS of containers' outgoing connections to the route's MTU.
 ///
-/// A packet from one of cnm's interfaces is recognised by the link group. A packet from another program's bridge is
-/// looked up in the set of masqueraded subnets, which costs each connection 1 % more CPU time.
+/// The rules recognise a container's packet by the link group of the input interface, if cnm has created that
+/// interface. Another program's bridge does not have cnm's link group, so further rules look up the packet's source in
+/// the set of masqueraded subnets. That lookup costs each connection 1 % more CPU time.
 fn syn_rules() -> Vec<Rule> {
     // This value and mask match the link groups (`IFLA_GROUP`) that cnm gives to its endpoints and bridges. See
     // `model::network_group` and `model::shared_group`.
@@ -107,15 +124,20 @@ fn syn_rules() -> Vec<Rule> {
     };
     let clamp = |rule: Rule| rule.then(Expression::CLAMP_MSS).verdict(Verdict::Return);
     let mut rules = vec![
+        // Leave a packet that goes to a container unchanged.
         match_cnm_link(Selector::OIFGROUP).verdict(Verdict::Return).comment("to a container"),
+        // Clamp the MSS of a packet from a container. The host's route, for example through a VPN, may have a smaller
+        // MTU than the container's interface.
         clamp(match_cnm_link(Selector::IIFGROUP)).comment("from a container: a VPN may have a smaller MTU"),
     ];
+    // Also clamp the MSS of a packet from a masqueraded subnet whose bridge belongs to another program.
     rules.extend(
         Family::BOTH.map(|family| clamp(from_masqueraded(family)).comment("the same on another program's bridge")),
     );
     rules
 }
 
+/// Returns a rule without a verdict that matches packets from a masqueraded subnet.
 fn from_masqueraded(family: Family) -> Rule {
     Rule::default().family(family).lookup(&[Selector::IIFNAME, Selector::saddr(family)], masqueraded(family))
 }

@@ -1,11 +1,14 @@
-//! Upgrades cnm's tables from the layout versions 2 (release 0.1.0) and 3 (0.2.0). A layout is a version of the tables'
-//! chains, sets and rules.
+//! Upgrades the nftables tables that cnm 0.1.0 or 0.2.0 has created.
 //!
-//! These two layouts are close to the current one, so the tables are changed in place:
+//! The tables of these releases (layout versions 2 and 3) differ little from the current ones, so they are changed in
+//! place:
 //!
-//! - All names and set elements stay.
-//! - Some base chains get new rules. A `Base` describes the base chains and sets of one firewall feature.
+//! - Chains and sets keep their names, and sets keep their elements.
+//! - Some base chains get new rules.
 //! - The masqueraded subnets are added to the sets that the chain `firewall-forward` uses.
+//!
+//! The upgrade handles one firewall feature at a time, such as masquerading. A [`Base`] describes a feature's base
+//! chains and sets.
 
 use model::KernelError;
 
@@ -16,7 +19,8 @@ use crate::nftables::upgrade::LOOPBACK_CHAIN;
 use crate::nftables::{ingress, port_maps};
 use crate::wire::{Nft, Step, Table};
 
-/// The firewall features whose base chains have changed since cnm 0.1.0, or that depend on such a feature.
+/// The firewall features that need an upgrade if a table uses them. Either a feature's own base chains have changed
+/// since cnm 0.1.0, or it depends on another feature whose base chains have changed.
 static CHANGED: [&Base; 6] = [
     &forward_filter::MINIMAL_BASE,
     &gateway_mode::BASE,
@@ -33,14 +37,16 @@ pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError
     let exists = |name: &str| existing.iter().any(|chain| chain.name == name);
     let is_used = |base: &&Base| base.table == table && (base.chains)().iter().any(|chain| exists(&chain.name));
     let mut required = RequiredObjects::of_bases(&Vec::from_iter(CHANGED.into_iter().filter(is_used)));
-    // cnm 0.1.0 enforced the key `ingressPolicy` in the chain `firewall-forward`, and the upgrade deletes those rules.
-    // If any bridge uses the key, create the separate base chain that enforces it in this release.
+    // cnm 0.1.0 enforced the `firewall` plugin's `ingressPolicy` with rules in the chain `firewall-forward`. The
+    // upgrade replaces all rules of that chain. So if any bridge has an ingress policy, also create the separate base
+    // chain that enforces the policy in this release.
     if table == INET && !nft.elements(&[&ingress_policy::CHAINS_BY_INPUT])?.is_empty() {
         required.add_base(&ingress_policy::POLICY_BASE);
     }
 
     let mut steps = Vec::from_iter(create_versioned_table(table));
-    // Delete the old chain against forged loopback addresses. In this release, other chains drop such packets.
+    // The earlier releases have a separate chain that drops packets with forged loopback addresses. Delete it, because
+    // other chains drop such packets in this release.
     if exists(LOOPBACK_CHAIN) {
         steps.push(Step::DeleteChain(table, LOOPBACK_CHAIN.into()));
     }
@@ -56,6 +62,8 @@ pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError
         }
     }
 
+    // Each masqueraded subnet has a chain whose name contains the subnet. Add these subnets to the sets that
+    // `firewall-forward` uses to drop invalid packets and to clamp the MSS.
     let shared = existing.iter().filter_map(|chain| SharedChain::parse(&chain.name, &KINDS));
     let filtered =
         shared.filter(masquerade::is_masquerading_chain).filter_map(|chain| masquerade::filter_element(&chain));

@@ -1,4 +1,5 @@
-//! Reads podman's network files, so that `cnm` can show these networks and connect other sandboxes to them.
+//! Reads the JSON files in which podman saves its networks, and converts them to CNI configurations. `cnm` can then
+//! show these networks, and connect sandboxes to them, even if podman has not created the sandboxes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,8 +15,8 @@ use serde_json::Value;
 use super::directories::networks_directories;
 use super::network::{PodmanNetwork, configuration, find_driver};
 
-/// Extends `directory` with the podman networks that use one of cnm's drivers. `directory` is the parsed content of the
-/// CNI configuration directory `config_dir`.
+/// Adds podman's networks to `directory`, which holds the networks that were read from the CNI configuration directory
+/// `config_dir`. Only networks that use one of cnm's drivers are added.
 pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) {
     if is_rootless_podman() {
         // Do not warn that root's configuration directory is unreadable: rootless podman does not use root's networks.
@@ -50,11 +51,11 @@ fn read_all() -> Vec<(PathBuf, Result<Value, Error>)> {
     files.map(|file| (file.clone(), read(&file))).collect()
 }
 
-/// Returns the size and modification time of podman's network directories and files, so that callers can detect
-/// changes.
+/// Returns the size and modification time of podman's network directories and files. A caller compares two results to
+/// detect changes.
 ///
-/// A directory's time reveals even a network that was created and removed between two calls. A file's size and time
-/// reveal that podman has written to the file after creating it.
+/// A directory's modification time changes when a network is created or removed, even if both happen between two calls.
+/// The files are listed as well, to detect that podman has written to a file after creating it.
 pub(crate) fn file_versions() -> Vec<(u64, Option<SystemTime>)> {
     let mut paths = networks_directories();
     paths.extend(networks_directories().iter().flat_map(|directory| files(directory)));

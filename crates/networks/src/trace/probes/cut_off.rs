@@ -1,11 +1,11 @@
 //! Explains why the host has dropped a test packet (a probe) between a container and the outside, and what to do.
 //!
-//! A common cause is another firewall's forward chain that drops "by default": by its policy or by a catch-all rule.
-//! cnm normally adds accept rules to such a chain, except in these cases:
+//! A common cause is a *default drop*: another firewall's forward chain drops the packet by its policy or by a
+//! catch-all rule. cnm normally adds accept rules to such a chain, except in these cases:
 //!
 //! - The chain's table is listed under `forbiddenTables` in the host's firewall settings.
 //! - The table also blocks the host's own packets, so it may be a VPN's kill switch.
-//! - The network does not ask for accept rules, as it would with the plugin `firewall`.
+//! - The network has nothing that requests accept rules, such as the plugin `firewall`.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -25,7 +25,7 @@ use crate::properties::{forwarding_device, has_pod_routes};
 pub(crate) struct CutOff {
     pub(crate) network: String,
     pub(crate) error: Error,
-    /// Whether a forward chain's policy or catch-all rule drops the packets, and not a rule that is aimed at them.
+    /// Whether a forward chain drops the packets by default: by its policy or by a catch-all rule.
     pub(crate) is_default_drop: bool,
 }
 
@@ -38,7 +38,8 @@ pub(super) fn explain(
     to: SocketAddr,
 ) -> Result<CutOff, Error> {
     let family = Family::of(subnet.addr());
-    // The trace cannot see the rules of `iptables-legacy`. So if `cause` names no rule, assume iptables' table.
+    // The trace cannot see the rules of `iptables-legacy`. So if `cause` names no rule, assume that the packet was
+    // dropped in iptables' table `filter`.
     let iptables = if family.is_v6() { "ip6 filter" } else { "ip filter" };
     let table = cause.rule.as_ref().map_or(iptables, |rule| &rule.table);
     let is_forbidden_table =
@@ -65,9 +66,11 @@ pub(super) fn explain(
     }
 
     match cause.rule.as_deref() {
-        // Keep the general advice unless a chain's policy or catch-all rule has dropped the packet.
+        // The other arms give specific advice for a packet that a chain's policy or catch-all rule has dropped. For any
+        // other cause, keep the advice from above.
         _ if !is_default_drop => {}
-        // An excluded table gets no accept rules from cnm: it is in `forbiddenTables`, or may be a VPN's kill switch.
+        // cnm deliberately adds no accept rules to this table, because the table is listed in `forbiddenTables` or may
+        // be a VPN's kill switch.
         Some(rule) if rule.matched.is_in_excluded_table(family)? => {
             let reason = if is_forbidden_table { "is in forbiddenTables" } else { "also blocks packets of the host" };
             msg = format!(
@@ -83,7 +86,8 @@ pub(super) fn explain(
                 );
             }
         }
-        // In cnm's Kubernetes pod network, cnm's pod adds the accept rules.
+        // This is cnm's Kubernetes pod network. The pod of cnm's DaemonSet should have added accept rules to the chain,
+        // so refer the user to that pod's log.
         _ if has_pod_routes(network) => {
             let all_pods = pod_routes::accepted_subnet(subnet).ok().flatten().unwrap_or(subnet);
             advice = format!("check the log of cnm's pod, or let the chain accept packets from and to {all_pods}");
@@ -105,8 +109,9 @@ fn is_default_drop(cause: &Cause) -> Result<bool, Error> {
         return Ok(false);
     }
     let Some(rule) = &cause.rule else {
-        // The trace shows no rule that has dropped the test packet, but it cannot see `iptables-legacy`. So blame the
-        // legacy `FORWARD` chain if its policy or a catch-all rule drops packets.
+        // The trace has not found the rule that dropped the test packet. The rule may belong to `iptables-legacy`,
+        // which the trace cannot see. So blame the legacy `FORWARD` chain if its policy or a catch-all rule drops
+        // packets.
         return Ok(default_drop_chains()
             .unwrap_or_default()
             .iter()
@@ -121,8 +126,8 @@ fn is_default_drop(cause: &Cause) -> Result<bool, Error> {
     Ok(rule.matched.is_unconditional()?)
 }
 
-/// Returns a warning if another firewall drops forwarded packets by a policy or catch-all rule, and cnm does not exempt
-/// the network. Used when no test packet can be sent for the network.
+/// Returns a warning if another firewall drops forwarded packets by a policy or catch-all rule, and cnm adds no accept
+/// rules for the network. Used when no test packet can be sent for the network.
 pub(super) fn warn_of_default_drop(network: &NetworkConfig) -> Result<Option<Error>, Error> {
     if network.ip_subnets().iter().all(|subnet| has_accept_rules(network, Family::of(subnet.addr()))) {
         return Ok(None);
@@ -146,8 +151,8 @@ fn firewall_plugin_advice(network: &NetworkConfig) -> String {
     format!("add {{\"type\": \"firewall\"}} to \"plugins\" in {file}, and connect the containers again")
 }
 
-/// Returns the nft command that accepts a network's packets in another firewall's chain to which cnm does not add rules
-/// itself.
+/// Returns advice with an `nft` command that makes another firewall's chain accept a network's packets. The user needs
+/// the command if cnm does not add accept rules to that chain.
 fn bypass_advice(network: &NetworkConfig, DroppingRule { table, chain, .. }: &DroppingRule, subnet: IpNet) -> String {
     let device = forwarding_device(network).unwrap_or_default();
     let (outbound_match, inbound_match) = if network.main_plugin().kind() == PluginKind::Ptp {

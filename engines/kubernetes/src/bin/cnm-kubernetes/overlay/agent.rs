@@ -20,12 +20,13 @@ use crate::api;
 
 const COMMAND: &[&str] = &["overlay-agent", "--config", files::AGENT_CONFIG, "--socket", OVERLAY_AGENT_POD_SOCKET];
 
-/// Runs the agent until SIGTERM. The agent's FDB and neighbour entries stay in the kernel afterwards, so the pods
-/// remain connected.
+/// Runs `overlay-agent`, and keeps its configuration up to date, until SIGTERM arrives. The agent's FDB and neighbour
+/// entries stay in the kernel afterwards, so the pods remain connected.
 pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
     drop_capabilities().context("drop capabilities")?;
-    // Watch the nodes and the Secret. The spawned task removes deleted nodes from the agent's host list.
+    // Watch the Kubernetes nodes, and the Secret with the cluster key. When a node is deleted, the spawned task makes
+    // `overlay-agent` forget that host.
     let mut objects = objects::follow(api::connect()?);
     tokio::spawn(stale_hosts::forget_continually(objects.clone()));
 
@@ -63,8 +64,8 @@ fn drop_capabilities() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes the agent's configuration and the overlay's CNI configuration. Then starts, reloads or stops the agent. Does
-/// nothing until the API has delivered both the nodes and the key.
+/// Writes the configuration of `overlay-agent` and the overlay's CNI configuration. Then starts, reloads or stops the
+/// agent. Does nothing until the Kubernetes API has delivered both the nodes and the Secret with the cluster key.
 async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) -> anyhow::Result<()> {
     let Objects { nodes: Some(nodes), key: Some(key) } = objects else { return Ok(()) };
     let Some(node) = nodes.get(&settings.node) else {
@@ -78,7 +79,8 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
         );
     };
 
-    // Take the overlay's settings from the environment variables alone, without earlier settings as defaults (`None`).
+    // The overlay's settings come only from environment variables. `None` means that there are no existing settings to
+    // fall back on if a variable is not set.
     let overlay = settings
         .overlay(None)
         .context("POD_SUBNETS is not set; set it to the cluster's --cluster-cidr in cnm's DaemonSet")?;
@@ -86,23 +88,24 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
     let new_config = nodes::agent_configuration(&nodes, &settings.node, &key, settings.metrics)?;
     let old_config = files::read(files::AGENT_CONFIG).unwrap_or_default();
     if old_config != new_config {
-        // Validate the new configuration before using it. With an invalid key, the agent would exit and end this
-        // container, and then nothing would watch the Secret for a corrected key.
+        // Validate the new configuration before using it. If the cluster key from the Secret is invalid, the agent
+        // would exit, and this container would end with it. Then nothing would watch the Secret for a corrected key.
         files::write(files::UNCHECKED_AGENT_CONFIG, &new_config, Access::Private)?;
         let checked = run_command("overlay-agent", &["--check", "--config", files::UNCHECKED_AGENT_CONFIG]).await;
         checked.context(
             "the key in the Secret is not used, because it is invalid (restore the previous key in cnm's Secret)",
         )?;
-        // Keep a copy of the key, from which the Secret is restored if it becomes empty.
+        // Keep a copy of the cluster key. If the Kubernetes Secret becomes empty, it is restored from this copy.
         files::write(files::KEY, &key, Access::Private)?;
         files::write(files::AGENT_CONFIG, &new_config, Access::Private)?;
     }
-    // A separate, more privileged process polls this file, and installs it on the node.
+    // This process lacks the privileges to install the CNI configuration on the node. It only writes this file, which
+    // another `cnm-kubernetes` process (the module `overlay::network`) polls and installs.
     files::write(files::DESIRED_CONFLIST, &format!("{network:#}\n"), Access::Private)?;
 
     if old_config.lines().next() != new_config.lines().next() {
-        // The configuration's first line, the node's address, has changed. The agent reads its address only at startup,
-        // so restart it instead of reloading it.
+        // The node's address, which is on the first line of the configuration, has changed. The agent reads its address
+        // only at startup, so restart the agent instead of reloading it.
         agent.stop().await;
     } else if old_config != new_config {
         agent.reload().await;
