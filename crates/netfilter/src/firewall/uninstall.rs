@@ -15,6 +15,7 @@ impl HostFirewall {
     /// If the administrator has rules in the chain `admin`, keeps `table inet cnm` and returns `false`.
     pub fn delete_tables(&mut self) -> Result<bool, KernelError> {
         unused::delete_forward_chains(self.nft()?, ADMIN_CHAIN)?;
+        // `None` means that this kernel has no nf_tables, so there are no tables to delete.
         let Some(nft) = self.nft()? else { return Ok(true) };
 
         let view = nft.ask(&[Request::Table(INET), Request::Table(BRIDGE), Request::Chain(INET, ADMIN)])?;

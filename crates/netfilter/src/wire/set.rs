@@ -24,7 +24,7 @@ pub(crate) enum DataType {
     Protocol,
     /// A port of a transport protocol.
     Port,
-    /// The group of a link.
+    /// The group number of a network interface, as in `ip link set DEVICE group NUMBER`.
     Group,
     /// A number in host byte order. Use it only in anonymous sets: nft(8) cannot load a named set of this type.
     Integer,
@@ -83,9 +83,11 @@ impl DataType {
 pub(crate) enum Value {
     /// No value: a plain set.
     None,
-    /// A verdict map. If a rule uses the map, the kernel validates all elements whenever an element is added.
+    /// A verdict map. Adding an element gets slower as the map grows: if a rule uses the map, the kernel validates all
+    /// elements each time.
     Verdict,
-    /// A map with values of these types. The cost of adding an element does not depend on the size of the map.
+    /// A map with values of these types. Unlike in a verdict map, adding an element does not get slower as the map
+    /// grows.
     Data(&'static [DataType]),
     /// The set is dynamic: rules add up to [`MAX_DYNAMIC_ELEMENTS`] elements, which expire after this many seconds.
     Timeout(u64),
@@ -103,7 +105,7 @@ const MAX_DYNAMIC_ELEMENTS: u32 = 65535;
 /// A set's flags and data types as the kernel stores them. Sets with equal `SetType`s can hold the same elements.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SetType {
-    /// `NFT_SET_*`.
+    /// The set's flags: a combination of the kernel's `NFT_SET_*` bits.
     pub(super) flags: u32,
     /// nft(8)'s numeric id for the key's data type.
     pub(super) key: u32,
@@ -120,14 +122,14 @@ pub(crate) struct Set {
     pub(crate) name: &'static str,
     pub(crate) key: &'static [DataType],
     pub(crate) value: Value,
-    /// Elements may be ranges of keys. Needs kernel 5.6 for keys of several parts.
+    /// Whether an element can be a range of keys. If the key has several parts, this needs Linux 5.6.
     pub(crate) intervals: bool,
     /// The id of an anonymous set within its transaction, or 0 for a named set. An anonymous set belongs to a single
     /// rule.
     pub(crate) anonymous_id: u32,
 }
 
-/// The name of all anonymous sets. The kernel replaces `%d`.
+/// The name with which every anonymous set is created. The kernel replaces `%d` with an unused number.
 pub(crate) const ANONYMOUS: &str = "__map%d";
 
 /// Returns the id by which nft(8) knows a concatenated type like `ifname . ipv4_addr`. It packs the parts' type ids,
@@ -136,12 +138,14 @@ fn type_of(parts: &[DataType]) -> u32 {
     parts.iter().fold(0, |all, part| all << 6 | part.number())
 }
 
-/// Returns the length of a key. A single port is not padded.
+/// Returns the length of a key in bytes. Each part is padded to 32 bits, but a key that consists of only a port has no
+/// padding.
 fn length_of(parts: &[DataType]) -> u32 {
     if parts == [DataType::Port] { 2 } else { parts.iter().map(|part| part.length() as u32).sum() }
 }
 
-/// Returns the length of the values of a map. A single MAC address is not padded.
+/// Returns the length of a map's values in bytes. Values are padded like keys, but a value that consists of only a MAC
+/// address has no padding.
 fn value_length(parts: &[DataType]) -> u32 {
     if parts == [DataType::Ether] { 6 } else { length_of(parts) }
 }
@@ -168,6 +172,7 @@ impl Set {
 
     /// Returns the set's flags and data types as the kernel stores them.
     pub(crate) fn stored_type(&self) -> SetType {
+        // These constants are the kernel's `NFT_SET_*` flags, except `VERDICT`, which is the type `NFT_DATA_VERDICT`.
         const ANONYMOUS_CONSTANT: u32 = 1 | 2;
         const INTERVAL: u32 = 4;
         const MAP: u32 = 8;
@@ -180,8 +185,9 @@ impl Set {
             Value::Timeout(_) => TIMEOUT_DYNAMIC,
         };
         let anonymous_flags = if self.anonymous_id == 0 { 0 } else { ANONYMOUS_CONSTANT };
-        // Tell nft(8) the key's byte order in the set's user data; 1 means host byte order. Otherwise nft(8) lists
-        // interface names and numbers with their bytes reversed.
+        // nft(8) reads the key's byte order from the set's user data. Without that information, it would list interface
+        // names and numbers with their bytes reversed. `KEY_BYTE_ORDER` is the type of this user data entry, and the
+        // entry's value is 1 for host byte order.
         const KEY_BYTE_ORDER: u8 = 0;
         let is_host_order = matches!(self.key, [DataType::Ifname | DataType::Integer]);
         SetType {
@@ -212,7 +218,8 @@ impl Set {
             batch.nest(NFTA_SET_DESC, |description| description.be32(NFTA_SET_DESC_SIZE, MAX_DYNAMIC_ELEMENTS));
         }
         if self.intervals {
-            // Each part of the key is matched as a range of its own, so the kernel needs the lengths.
+            // The kernel matches each part of a concatenated key against a separate range, so it must know the length
+            // of each part.
             batch.nest(NFTA_SET_DESC, |description| {
                 description.nest(NFTA_SET_DESC_CONCAT, |parts| {
                     for part in self.key {
@@ -221,8 +228,9 @@ impl Set {
                 });
             });
         }
-        // The kernel requires an id for each new set. Named sets are referenced by name, so they all get 0. No
-        // anonymous set may use 0, because Linux 6.1 takes the first set with a matching id.
+        // The kernel requires an id for each new set, although only anonymous sets are referenced by their id. All
+        // named sets get the id 0. An anonymous set must not use 0 as well: Linux 6.1 takes the transaction's first set
+        // with a matching id, which could be a named set.
         batch.be32(NFTA_SET_ID, self.anonymous_id);
         batch.attribute(NFTA_SET_USERDATA, &user_data);
     }
@@ -274,7 +282,8 @@ impl Key {
         self.bytes(&octets(address))
     }
 
-    /// Appends bytes in the kernel's order, padded to registers of 32 bits.
+    /// Appends raw bytes, and pads them with zeros to a multiple of 32 bits. The bytes must already be in the byte
+    /// order that the kernel expects.
     pub(crate) fn bytes(mut self, bytes: &[u8]) -> Self {
         self.0.extend_from_slice(bytes);
         self.0.resize(self.0.len().next_multiple_of(4), 0);
@@ -301,8 +310,9 @@ pub(crate) struct Element {
     pub(crate) key: Vec<u8>,
     /// The last key of a range.
     pub(crate) end: Option<Vec<u8>>,
+    /// The value of the element in a verdict map. `None` in other sets and maps.
     pub(crate) verdict: Option<Verdict>,
-    /// The value in a map of data, otherwise empty.
+    /// The value of the element in a map of the kind [`Value::Data`]. Empty in other sets and maps.
     pub(crate) data: Vec<u8>,
     /// The comment, in at most 128 bytes. Empty for no comment.
     pub(crate) comment: String,
@@ -321,7 +331,7 @@ pub(super) enum ElementPart {
 }
 
 impl Element {
-    /// Returns an element that is only a key.
+    /// Returns an element of `set` that has this key, but no value and no comment.
     pub(crate) fn new(set: &'static Set, key: Key) -> Self {
         Self {
             set,

@@ -11,11 +11,11 @@ use crate::wire::object::{Hook, Table, comment_data};
 use crate::wire::rule::Rule;
 use crate::wire::set::{Element, ElementPart, Set};
 
-/// The usual number of steps per transaction when a long list of changes is split. A send must fit into the socket's
-/// buffer (about 200 KiB).
+/// The usual number of steps per transaction when a long list of changes is split. The list must be split because a
+/// whole transaction must fit into the netlink socket's buffer (about 200 KiB).
 pub(crate) const MAX_STEPS: usize = 128;
 
-/// One change: one message of a transaction.
+/// A single change to the nftables ruleset. It is sent as one netlink message of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Creates a table with a comment. Succeeds if the table exists.

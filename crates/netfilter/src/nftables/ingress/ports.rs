@@ -1,14 +1,14 @@
 //! Writes the nftables rules for ingress ports: ports that all hosts of an overlay publish (routing mesh).
 //!
-//! The map `ingress_ports` sends each port's connections to a chain that load-balances between its containers.
+//! The map `ingress_ports` sends each port's connections to a chain that load-balances between the port's containers. A
+//! range of consecutive ports can share one chain. In these rules, a container on another host appears with its
+//! *ingress address*: a stand-in address by which this host reaches that container.
 //!
-//! These rules may get lost, for example when an upgrade changes the layout of cnm's tables. `overlay-agent` then
-//! writes them again, because it knows all ingress ports from the cluster's state.
+//! `overlay-agent` knows all ingress ports from the cluster's state, and passes them to this module. So the rules are
+//! written again if they get lost, for example when an upgrade changes the layout of cnm's tables.
 //!
 //! The changes for thousands of ports do not fit into one nftables transaction, and the agent may be killed between two
 //! transactions. So the changes are ordered such that each transaction leaves working rules.
-//!
-//! A container on another host appears here with its ingress address: an alias that this host uses to reach it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -25,19 +25,22 @@ use crate::nftables::required::RequiredObjects;
 use crate::nftables::ruleset::look_up;
 use crate::wire::{DataType, Element, Key, Nft, Request, Rule, Selector, Set, Step, Verdict};
 
-/// Maps protocol and port to the chain of the port.
+/// Maps the protocol and number of an ingress port to the chain that load-balances the port's connections.
 static PORTS: Set = map("ingress_ports", &[DataType::Protocol, DataType::Port]);
+/// The comment of the rule that looks packets up in [`PORTS`]. The rule is recognised by this comment.
 const COMMENT: &str = "ports that all hosts of an overlay publish";
-/// How often the changes are planned again if another program has changed the same objects.
+/// How many times [`set`] starts again if a transaction fails because another program has changed the same chains or
+/// elements in the meantime.
 const MAX_RACE_RETRIES: usize = 3;
 
 /// A group of nftables operations that must be committed in the same transaction.
 type Change = Vec<Step>;
 
-/// Publishes exactly the `wanted` ingress ports, and returns the ports whose rules were written or deleted.
+/// Updates the firewall so that it publishes the `wanted` ingress ports (the ports of the routing mesh), and no others.
+/// Returns the ports whose rules were written or deleted.
 ///
-/// `earlier` is the previous call's `wanted`. If a port has not changed since then, its rules are written only if they
-/// are missing.
+/// Pass the `wanted` ports of the previous call as `earlier`. If a port has not changed since that call, its rules are
+/// written only if they are missing.
 pub(crate) fn set(
     nft: &mut Nft,
     earlier: &IngressPorts,
@@ -65,16 +68,14 @@ pub(crate) fn set(
     }
 }
 
-/// Returns the ports that are published.
+/// Returns the ingress ports (the ports of the routing mesh) that the firewall currently publishes.
 pub(crate) fn list(nft: &mut Nft) -> Result<Vec<(Protocol, u16)>, KernelError> {
     Ok(nft.elements(&[&PORTS])?.iter().filter_map(port_of).collect())
 }
 
-/// Creates the missing sets, and the missing rules that all ingress ports share.
-///
-/// A `Base` is the part of a firewall feature that exists once per host: sets, and the chains that look packets up in
-/// these sets.
+/// Creates the sets, chains and rules that all ingress ports share, unless they exist already.
 fn create_bases(nft: &mut Nft) -> Result<(), KernelError> {
+    // Each `Base` defines some shared sets, and the chains that look packets up in these sets.
     let required = RequiredObjects::of_bases(&[&port_maps::BASE, &LOCAL_PORTS_BASE, &RETRY_BASE]);
     nft.transact(|nft| {
         let snapshot = look_up(nft, &required, &[])?;
@@ -102,13 +103,13 @@ fn commit(nft: &mut Nft, changes: Vec<Change>) -> Result<(), KernelError> {
 }
 
 /// Plans the changes that create the `wanted` load-balancing chains, point the map [`PORTS`] at them, and delete stale
-/// chains. Adds each port whose rules change to `written`.
+/// chains. If a port's rules change, the port is added to `written`.
 ///
-/// `earlier_chains` is the previous call's `wanted`. A chain that is the same in both is rewritten only if it has lost
-/// its rules.
+/// `earlier_chains` are the chains that the previous update wanted. A chain that has not changed since then is
+/// rewritten only if it has lost its rules.
 ///
-/// A chain is created together with the first map element that jumps to it, and deleted with the last. So reading
-/// [`PORTS`] finds all existing chains.
+/// A chain is created in the same transaction as the first map element that jumps to it, and is deleted together with
+/// the last such element. So every chain has an element in [`PORTS`], and reading that map finds all stale chains.
 fn plan_chains(
     nft: &mut Nft,
     earlier_chains: &BTreeMap<String, PortChain<'_>>,
@@ -121,9 +122,11 @@ fn plan_chains(
     let mut jumps = JumpCounts::count(existing.values(), wanted);
 
     let mut changes = Vec::new();
+    // The DNAT rules contain anonymous sets, each of which needs its own id.
     let mut last_set_id = 0;
     for ((name, chain), reply) in wanted.iter().zip(replies) {
-        // The use count is the chain's rules plus the jumps to the chain.
+        // Find out whether the chain has rules, without listing them. The kernel's use count of a chain is the number
+        // of its rules plus the number of jumps to it.
         let has_rules = reply.chain().is_some_and(|state| state.use_count > jumps.count_to_wanted(name));
         let mut change = Change::new();
         if !has_rules || earlier_chains.get(name) != Some(chain) {
@@ -138,14 +141,15 @@ fn plan_chains(
                 change.extend(old.into_iter().flat_map(|old| jumps.delete(old)));
                 change.push(Step::AddElement(jump));
             }
-            // Each port gets its own change, because a long range may not fit into one transaction. The chain's rules
-            // are part of the first port's change.
+            // A chain can serve so many ports that their map elements do not fit into one transaction. So make a
+            // separate `Change` for each port. The first of these also contains the chain's rules.
             if !change.is_empty() {
                 changes.push(std::mem::take(&mut change));
             }
         }
     }
 
+    // The elements that remain in `existing` belong to ports that are not wanted, so delete them.
     written.extend(existing.values().filter_map(port_of));
     changes.extend(existing.into_values().map(|old| jumps.delete(old)));
     Ok(changes)
@@ -153,7 +157,9 @@ fn plan_chains(
 
 /// How many elements of [`PORTS`] jump to each chain.
 struct JumpCounts {
+    /// The counts for the chains that must exist after the update, by chain name.
     to_wanted: HashMap<String, u32>,
+    /// The counts for the chains that must be deleted, by chain name.
     to_stale: HashMap<String, u32>,
 }
 
@@ -168,8 +174,8 @@ impl JumpCounts {
         Self { to_wanted, to_stale }
     }
 
-    /// For a `chain` that is still wanted, returns how many elements of the map `PORTS` jump to it before the planned
-    /// changes. Returns 0 for any other chain.
+    /// Returns how many elements of the map `PORTS` currently jump to `chain` in the kernel. Returns 0 for a stale
+    /// chain, which is about to be deleted.
     fn count_to_wanted(&self, chain: &str) -> u32 {
         self.to_wanted.get(chain).copied().unwrap_or_default()
     }
@@ -226,6 +232,8 @@ fn required_elements(ports: &IngressPorts, chains: &BTreeMap<String, PortChain<'
 /// elements.
 fn plan_elements(nft: &mut Nft, required: Vec<Element>) -> Result<(Vec<Change>, Vec<Change>), KernelError> {
     let with_identity = |element: Element| ((element.set.name, element.key.clone()), element);
+    // The sets `hairpins4` and `hairpins6` also have elements for the containers on this host. ADD and DEL maintain
+    // those elements, so they must not be deleted as stale here.
     let hairpins = nft.elements(&Family::BOTH.map(|family| &maps(family).hairpins))?.into_iter().filter(is_remote);
     let mut existing: HashMap<_, Element> =
         hairpins.chain(nft.elements(&[&LOCAL_PORTS, &RETRY_PORTS, &TARGET_PORTS])?).map(with_identity).collect();
@@ -247,8 +255,8 @@ fn plan_elements(nft: &mut Nft, required: Vec<Element>) -> Result<(Vec<Change>, 
     Ok((new, existing.into_values().map(|old| vec![Step::DeleteElement(old)]).collect()))
 }
 
-/// Whether an element of the set `hairpins4` or `hairpins6` is for a container on another host. Such a container is
-/// listed with its ingress address.
+/// Whether an element of the set `hairpins4` or `hairpins6` is for a container on another host. The key of such an
+/// element contains an ingress address: the stand-in address by which the routing mesh reaches that container.
 fn is_remote(element: &Element) -> bool {
     let address = element.key.get(DataType::Ifname.length()..).unwrap_or_default();
     let v4 = || address.get(..4).and_then(|bytes| <[u8; 4]>::try_from(bytes).ok()).map(IpAddr::from);

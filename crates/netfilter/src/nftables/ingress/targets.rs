@@ -9,8 +9,10 @@ use model::Protocol;
 /// The ports that all hosts of an overlay publish. Maps a protocol and host port to the containers that serve it.
 pub type IngressPorts = BTreeMap<(Protocol, u16), PortTargets>;
 
-/// The containers that serve one ingress port, each with its address and port. A container on another host is listed by
-/// its ingress address: the alias by which this host reaches that container.
+/// The containers that serve one ingress port, which is a port that all hosts of an overlay publish.
+///
+/// Each container is listed with its IP address and port. For a container on another host, the IP address is its
+/// ingress address: a stand-in address by which this host reaches that container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PortTargets {
     /// Name of the overlay's bridge.

@@ -1,17 +1,21 @@
 //! Creates, compares and deletes published ports ([`Intent::Publish`](model::Intent)) in table `inet cnm`.
 //!
-//! There are three kinds of maps:
+//! The ports are stored in three kinds of nftables maps:
 //!
-//! - The entries of `published4` and `published6` record which attachment has which host port.
-//! - The NAT maps (see `port_maps`) are derived from these entries. ADD and DEL compute the NAT elements for the old
-//!   and for the new entries, and apply the difference.
-//! - `publishers` lists each attachment's host ports as numbered ranges, so that DEL finds them without a dump.
+//! - `published4` and `published6` have an *entry* for each host port of each attachment. The entry says to which
+//!   container address and port the host port leads.
+//! - The NAT maps (see `port_maps`) redirect the packets. Their elements are derived from the entries: ADD and DEL
+//!   compute the elements for the old and for the new entries, and apply the difference.
+//! - `publishers` records which host ports each attachment has, as a list of port ranges. Each range is one element,
+//!   whose key is the attachment and a list index (0, 1, 2, …). DEL thus finds the ports without dumping a map.
 //!
 //! Terms:
 //!
-//! - `owner` is the attachment for which the plugin runs, and `tag` is the attachment's hash.
-//! - A *holder* is an attachment that publishes a host port. A port has several holders if, for example, a container
-//!   publishes it on two networks, or a second container waits for it.
+//! - `owner` is the attachment for which the plugin runs, and `tag` is the hash that identifies an attachment.
+//! - A *holder* is an attachment that publishes a host port. A port can have several holders, for example if a
+//!   container publishes it on two networks.
+//! - With `may_wait`, ADD accepts a host port that another container already uses. The new holder then *waits*: it gets
+//!   the port's traffic once the other container is deleted.
 //! - A *redirection* is a host port together with its target, such as TCP port 8080 to 10.1.2.3:80.
 
 pub(crate) mod conditions;
@@ -31,10 +35,11 @@ use crate::nftables::required::RequiredObjects;
 use crate::redirection::{HostPort, Redirection};
 use crate::wire::{Element, Nft};
 
-/// The number of ports per transaction. Each port needs about four messages, and a send must fit into the socket's
-/// buffer (208 KiB).
+/// The maximum number of ports that one nftables transaction publishes or deletes. Each port needs about four netlink
+/// messages, and the whole transaction must fit into the socket's buffer (208 KiB).
 const PORTS_PER_TRANSACTION: usize = 64;
-/// How often CHECK repeats its comparison if the ruleset changes while it reads.
+/// The maximum number of times that CHECK compares the published ports. CHECK starts again if it has found differences
+/// and the ruleset has changed during the comparison.
 const MAX_COMPARISONS: usize = 40;
 
 /// Returns the entries that the maps `published4` and `published6` need for one attachment's published ports, grouped
@@ -47,18 +52,21 @@ fn wanted_entries(owner: &Owner, publications: &[&Publication]) -> Entries {
     wanted
 }
 
+/// Returns the sets and chains that all published ports share.
 fn required_base() -> RequiredObjects {
     RequiredObjects::of_bases(&[&BASE])
 }
 
-/// Returns elements for the map `publishers`, which lists each attachment's host ports as numbered ranges. `tag`
-/// identifies the attachment, and `ranges` are numbered from `first`.
-fn range_elements(tag: &OwnerTag, ranges: &[PortRange], first: usize) -> impl Iterator<Item = Element> {
-    ranges.iter().zip(first..).map(move |(range, index)| range.element(tag, index))
+/// Returns the elements that record the port `ranges` of the attachment `tag` in the map `publishers`. The map stores a
+/// list of ranges for each attachment, and these ranges get the list indexes from `first_index` onwards.
+fn range_elements(tag: &OwnerTag, ranges: &[PortRange], first_index: usize) -> impl Iterator<Item = Element> {
+    ranges.iter().zip(first_index..).map(move |(range, index)| range.element(tag, index))
 }
 
-/// Publishes an attachment's ports. Returns all redirections of these host ports, including other attachments'
-/// redirections.
+/// Publishes an attachment's ports.
+///
+/// Returns each of these host ports together with the container address and port to which it leads. If other
+/// attachments publish the same host port, the result includes their targets as well.
 pub(crate) fn install(
     nft: &mut Nft,
     owner: &Owner,
@@ -71,17 +79,20 @@ pub(crate) fn install(
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut published = Vec::with_capacity(ports.len());
 
-    // Each transaction publishes one chunk of the ports, and records them as ranges in the map `publishers`.
+    // How many port ranges the map `publishers` lists for the attachment. This is 0 until the first chunk of ports has
+    // been published.
     let mut range_count = 0;
-    // The attachment's ports that were recorded before this call.
+    // The host ports that an earlier ADD of this attachment has already listed in the map `publishers`.
     let mut recorded_ports = BTreeSet::new();
+    // The ports may not fit into one transaction, so publish them in chunks.
     for chunk in ports.chunks(PORTS_PER_TRANSACTION) {
         let mut entries = Entries::new();
         let mut new_range_count = 0;
         let mut is_retry = false;
         nft.transact(|nft| {
-            // For the first chunk of ports, read all port ranges that are recorded for the attachment. For later
-            // chunks, read only the last range, to detect a concurrent DEL: DEL deletes that range first.
+            // For the first chunk of ports, read the attachment's whole list of port ranges from the map `publishers`.
+            // For later chunks, read only the list's last range. DEL deletes the list from its end, so if the last
+            // range is missing, a DEL is running concurrently.
             let first_range_index = usize::saturating_sub(range_count, 1);
             let mut registry = Registry::read(nft, &base, &tag, first_range_index, chunk)?;
             if range_count == 0 {
@@ -113,8 +124,9 @@ pub(crate) fn install(
             after.extend(range_elements(&tag, &new_ranges, next_range_index));
 
             let mut steps = registry.snapshot.create_chains(nft)?;
-            // On a retry, or if a port is already published, the NAT maps may not hold the elements in `before`:
-            // another program may have changed them. Then `plan_replacement` must look them up in the kernel.
+            // `before` is computed from the entries of `published4` and `published6`, so it only says what the NAT maps
+            // should contain. Another program may have changed these maps. So `plan_replacement` must look up the real
+            // elements if a port is already published, or if the previous attempt has failed.
             let is_uncertain = is_retry || !before.is_empty();
             is_retry = true;
             steps.extend(plan_replacement(nft, before, after, is_uncertain)?);
@@ -126,8 +138,10 @@ pub(crate) fn install(
     Ok(published)
 }
 
-/// Replaces one attachment's entries for a host port by `wanted`. `tag` identifies the attachment. `holders` has the
-/// entries of all attachments that publish the port, in order of precedence.
+/// Updates `holders`, the list of all entries for one host port: replaces the entries of the attachment `tag` with
+/// `wanted`. The list is in order of precedence.
+///
+/// Fails if another container uses the port, unless the attachment may wait until that container is deleted.
 fn replace_holder(
     holders: &mut Vec<Entry>,
     tag: &OwnerTag,
@@ -137,15 +151,17 @@ fn replace_holder(
     if holders.iter().filter(|entry| entry.is_of(tag)).eq(wanted) {
         return Ok(());
     }
-    // `holders` is the queue for the host port: the first container gets the traffic. Count the entries that wait
-    // behind this container, so that it keeps its place when its entries are replaced.
+    // If several containers compete for the host port, the first one in `holders` gets the traffic, and the others
+    // wait. Replacing a container's entries must not change this order. So count the entries after this container's
+    // last entry, and insert the new entries before them. A container without entries goes to the end.
     let is_of_container = |holder: &Entry| wanted.iter().any(|entry| entry.has_same_container(holder));
     let waiting_count = holders.iter().rev().position(is_of_container).unwrap_or(0);
     holders.retain(|entry| !entry.is_of(tag));
 
     for entry in wanted {
-        // A container can wait for a taken host port only if `may_wait` is set and neither entry has `ingress`. With
-        // `ingress`, the overlay's other hosts publish the port too, and would not know that the container is waiting.
+        // If another container uses the host port, `may_wait` lets this container wait until the port is free. That
+        // does not apply if either container publishes the port on all hosts of an overlay (`ingress`), because the
+        // other hosts would not know that the container is waiting.
         let refuses = |holder: &&Entry| holder.conflicts(entry) && (!may_wait || holder.ingress || entry.ingress);
         if let Some(holder) = holders.iter().find(refuses) {
             return Err(port_in_use_error(entry, holder));
@@ -156,7 +172,7 @@ fn replace_holder(
 }
 
 fn port_in_use_error(entry: &Entry, holder: &Entry) -> KernelError {
-    // The comment has the attachment's hash, a comma, and a readable name.
+    // The entry's nftables comment has the form `HASHES, net: NETWORK, if: INTERFACE, id: CONTAINER`. Omit the hashes.
     let name = holder.comment.split_once(", ").map_or(holder.comment.as_str(), |(_, name)| name);
     let message = format!(
         "port {} is published by another container ({name}); choose another hostPort or hostIP, or remove that \
@@ -166,12 +182,15 @@ fn port_in_use_error(entry: &Entry, holder: &Entry) -> KernelError {
     KernelError::new(format!("publish port {} of the host", entry.port()), EADDRINUSE, message)
 }
 
-/// Fails if another container publishes one of the ports in nftables. The iptables backend checks this, because its
-/// rules run first and would take over the port.
+/// Fails if another container has published one of the host ports of `publication` with nftables.
+///
+/// The iptables backend calls this before it publishes ports. Its rules run before the nftables rules, so they would
+/// otherwise take the port away from the other container.
 pub(crate) fn check_ports_free(nft: &mut Nft, owner: &Owner, publication: &Publication) -> Result<(), KernelError> {
     let wanted = wanted_entries(owner, &[publication]);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
-    // Only the ports' holders matter, so require no chains. The 0 is the index of the first port range to read.
+    // Read which attachments publish these host ports. The other results of `Registry::read` are not needed, so ask for
+    // no chains, and leave the index of the first port range at 0.
     for (port, holders) in Registry::read(nft, &RequiredObjects::default(), &owner.tag(), 0, &ports)?.entries {
         for entry in &wanted[&port] {
             if let Some(holder) = holders.iter().find(|holder| holder.conflicts(entry)) {
@@ -189,8 +208,10 @@ pub(crate) fn exist(nft: &mut Nft, tag: &OwnerTag) -> Result<bool, KernelError> 
     Ok(!ranges.is_empty() || has_conditions)
 }
 
-/// Deletes an attachment's published ports, and returns their redirections. For an attachment without ports,
-/// this takes only one netlink round trip.
+/// Deletes an attachment's published ports. Returns each deleted host port together with the container address and port
+/// to which it led.
+///
+/// For an attachment without ports, this takes only one netlink round trip.
 pub(crate) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<Redirection>, KernelError> {
     let mut deleted = Vec::new();
     while !try_delete(nft, tag, &mut deleted)? {}
@@ -203,8 +224,9 @@ fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> 
     let no_objects = RequiredObjects::default();
     let Registry { mut ranges, has_conditions, .. } = Registry::read(nft, &no_objects, tag, 0, &[])?;
 
-    // Delete the ranges from the end. Readers start at index 0 and stop at the first gap, so the next call finds the
-    // remaining ranges after a crash.
+    // The map `publishers` stores the attachment's port ranges as a list, which is read from index 0 up to the first
+    // missing index. So delete the list from its end: if this process crashes, the next call still finds all remaining
+    // ranges.
     while !ranges.is_empty() {
         let mut count = 0;
         // Take as many ranges as fit into one transaction, but at least one.
@@ -272,11 +294,11 @@ pub struct HeldPort {
     pub target: SocketAddr,
     /// The host's interface to the container, or empty if it is unknown.
     pub device: String,
-    /// Whether all hosts of the overlay publish the port.
+    /// Whether the port is part of an overlay's routing mesh, so that all hosts of that overlay publish it.
     pub ingress: bool,
 }
 
-/// Returns the ports of all containers on this host.
+/// Lists the host ports that the containers on this host publish with nftables.
 pub(crate) fn list(nft: &mut Nft) -> Result<Vec<HeldPort>, KernelError> {
     let port = |entry: Entry| HeldPort {
         protocol: entry.host_port.protocol,
@@ -293,7 +315,7 @@ pub(crate) fn list_redirections(nft: &mut Nft) -> Result<Vec<Redirection>, Kerne
     Ok(list_entries(nft)?.iter().map(Entry::redirection).collect())
 }
 
-/// Returns the attachments that have published ports, some more than once.
+/// Returns the attachments that have published ports. The list may contain duplicates.
 pub(crate) fn list_rule_owners(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
     let rule_owner = |entry: Entry| RuleOwner::of_comment(&entry.comment, &entry.device, Some(entry.target));
     let mut owners = Vec::from_iter(list_entries(nft)?.into_iter().filter_map(rule_owner));
@@ -306,7 +328,8 @@ fn list_entries(nft: &mut Nft) -> Result<Vec<Entry>, KernelError> {
     Ok(elements.iter().filter_map(Entry::read_with_key).collect())
 }
 
-/// Returns a message for each object that is missing or different.
+/// Compares an attachment's published ports in nftables with `publications`, for CHECK. Returns a message for each
+/// difference, such as a missing port, chain or map element.
 pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication]) -> Result<Vec<String>, KernelError> {
     let wanted = wanted_entries(owner, publications);
     if wanted.is_empty() {
@@ -318,7 +341,8 @@ pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication
     for _ in 0..MAX_COMPARISONS {
         let registry = Registry::read(nft, &required_base(), &owner.tag(), 0, &ports)?;
         differences = compare_entries(nft, &wanted, &registry)?;
-        // If the generation has changed, a concurrent transaction may have caused the differences. Then compare again.
+        // The kernel increments the ruleset's generation with each transaction. If the generation has changed, a
+        // concurrent transaction may have caused the differences, so compare again.
         if differences.is_empty() || nft.generation()? == registry.snapshot.generation {
             break;
         }
@@ -326,6 +350,8 @@ pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication
     Ok(differences)
 }
 
+/// Returns a message for each difference between the `wanted` entries and the kernel. Checks the entries themselves,
+/// the map `publishers`, the shared chains and the NAT maps.
 fn compare_entries(nft: &mut Nft, wanted: &Entries, registry: &Registry) -> Result<Vec<String>, KernelError> {
     let exists = |entry: &&Entry| {
         registry.entries.get(&entry.host_port).is_some_and(|list| list.iter().any(|existing| existing.is_same(entry)))
