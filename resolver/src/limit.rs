@@ -7,8 +7,10 @@ use std::rc::Rc;
 
 /// Identifies a client of one of the resolver's sockets.
 ///
-/// - A socket at a network's gateway address serves many containers, so the client is the query's source address.
-/// - A socket inside a sandbox has one client, `None`, so that varying the source address does not evade the limits.
+/// - A socket at a network's gateway address serves many containers. There, a client is identified by its source
+///   address.
+/// - A socket inside a sandbox serves only that sandbox. All its queries count as the same client, `None`, so that a
+///   container cannot evade the limits by varying its source address.
 pub(crate) type Client = Option<IpAddr>;
 
 /// Counts each client's concurrent queries or connections, and limits them to `max`.

@@ -28,7 +28,8 @@ pub(crate) struct NetworkIndex {
     pub(crate) gateways: BTreeSet<IpAddr>,
     /// The network's upstream servers. If the list is empty, the host's DNS servers are used.
     pub(crate) upstream_servers: Vec<IpAddr>,
-    /// The addresses of each name, sorted. While a container moves to another host, its address is listed twice.
+    /// Maps each container name to its addresses, nearest first. While a container moves to another host and keeps its
+    /// IP address, that address may be listed twice: once for each host.
     names: HashMap<String, Vec<Address>>,
     /// The index for reverse lookups: maps an IP address to the location and PTR name of its container. If several
     /// containers have the address, the nearest comes first.
@@ -51,8 +52,8 @@ pub(crate) enum Location {
 }
 
 impl Location {
-    /// Whether `farther` is about as near as this location. The caller must pass the more distant location as
-    /// `farther`.
+    /// Whether two locations count as equally near: both are this host, or both are other hosts whose round-trip times
+    /// differ by at most [`SAME_DISTANCE`]. `self` must be the nearer of the two.
     pub(crate) fn is_as_near_as(self, farther: Self) -> bool {
         match (self, farther) {
             (Self::OtherHost(near), Self::OtherHost(far)) => far.saturating_sub(near) <= SAME_DISTANCE,
@@ -83,6 +84,7 @@ impl NetworkIndex {
         new.difference(&old).for_each(|line| self.change_container(Change::Add, line));
     }
 
+    /// Adds the container that `line` describes to both indexes, or removes it from them.
     fn change_container(&mut self, change: Change, line: &str) {
         let container = Container::parse(line);
         let location = if container.is_local { Location::ThisHost } else { Location::OtherHost(container.round_trip) };
@@ -115,6 +117,7 @@ impl NetworkIndex {
         if self.is_public_alias(service) { None } else { self.resolve_container(service) }
     }
 
+    /// Returns the addresses for `NAME` or `NAME.NETWORK`.
     fn resolve_container(&self, name: &str) -> Option<&[Address]> {
         if let Some(addresses) = self.names.get(name) {
             return Some(addresses);

@@ -1,5 +1,6 @@
-//! The rtnetlink sockets that one plugin invocation uses for the host and the sandbox, and helpers that get or dump
-//! kernel objects through them.
+//! The rtnetlink sockets that one plugin invocation uses, and helpers that get or dump kernel objects through them.
+//!
+//! There is one socket for the host's network namespace, and one for the *sandbox*: the container's network namespace.
 
 use std::fs::File;
 use std::os::fd::RawFd;
@@ -10,7 +11,8 @@ use nix::errno::Errno;
 
 use crate::netns::{self, Sandbox, SandboxNetns};
 
-/// How many links [`Sockets::remember_link`] keeps. One ADD needs fewer.
+/// The maximum number of host links whose index [`Sockets::remember_link`] caches. This is enough for all links that
+/// one ADD uses.
 const MAX_HOST_LINKS: usize = 16;
 
 /// The rtnetlink sockets of the host's network namespace and of the sandbox's.
@@ -20,13 +22,14 @@ pub(crate) struct Sockets {
     /// The sandbox's socket. Opened on first use, because most calls of DEL do not need it.
     sandbox: Option<Netlink>,
     sandbox_netns: Option<SandboxNetns>,
-    /// Names and indexes of host links that this call has looked up or created. ADD finds the bridge of a new veth
-    /// here, without another request.
+    /// A cache of the names and indexes of host links that were recently looked up or created. For example, it saves
+    /// ADD a request for the bridge's index when ADD creates a veth pair.
     pub(crate) host_links: Vec<(String, u32)>,
 }
 
 impl Sockets {
-    /// Opens the socket of the host's network namespace, in which the calling thread must be.
+    /// Opens the socket of the host's network namespace, in which the calling thread must be. If `sandbox` is given, it
+    /// already contains such a socket, which is reused.
     pub(crate) fn open(sandbox: Option<Sandbox>) -> Result<Self, KernelError> {
         let (sandbox_netns, host) = match sandbox {
             Some(Sandbox { netns, host_socket }) => (Some(netns), host_socket),
@@ -45,7 +48,7 @@ impl Sockets {
         self.host_links.push((name.to_owned(), index));
     }
 
-    /// Whether this call has a sandbox.
+    /// Whether these sockets were opened with a sandbox (a container's network namespace), and not only for the host.
     pub(crate) fn has_sandbox(&self) -> bool {
         self.sandbox_netns.is_some()
     }
@@ -74,8 +77,10 @@ impl Sockets {
         }
     }
 
-    /// Runs `work` in a network namespace. The first visit to the sandbox also opens the sandbox's netlink socket,
-    /// which saves the two setns(2) calls of a separate visit.
+    /// Runs `work` in the host's or the sandbox's network namespace.
+    ///
+    /// If the sandbox's netlink socket is not open yet, it is opened while the thread is in the sandbox anyway. Opening
+    /// it later would take two more setns(2) calls.
     pub(crate) fn run_in<T>(&mut self, netns: Netns, work: impl FnOnce() -> T) -> Result<T, KernelError> {
         let sandbox = match netns {
             Netns::Host => return Ok(work()),
@@ -104,8 +109,8 @@ impl Sockets {
         Ok(replies.into_iter().next_back().unwrap_or(Ok(())))
     }
 
-    /// Requests one object. Returns `None` if the kernel answers with one of the errors in `absent`. `what` is the text
-    /// for other errors.
+    /// Requests one kernel object, such as a link. Returns `None` if the kernel answers with one of the errors in
+    /// `absent`. For any other error, `what` is called to describe the operation in the message.
     pub(crate) fn get<T>(
         &mut self,
         netns: Netns,

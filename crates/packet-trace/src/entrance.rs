@@ -1,5 +1,7 @@
-//! Chooses the link and the MAC addresses for a test packet that is injected as if a link had received it. They must be
-//! the same as for a real packet, because firewall rules can match both.
+//! Chooses where a trace injects its test packet, so that the packet seems to have been received on a link.
+//!
+//! Firewall rules can match the input link and the MAC addresses. So the test packet must get the same link and MAC
+//! addresses as a real packet would.
 
 use std::net::IpAddr;
 
@@ -13,7 +15,7 @@ use crate::namespace::{Namespace, find_neighbour};
 /// The point at which an injected packet enters a network namespace.
 #[derive(Debug, Clone, Copy)]
 pub struct Entrance<'a> {
-    /// The interface that routes the packet.
+    /// The input interface as the IP layer sees it. For a packet that arrives at a bridge port, this is the bridge.
     pub device: &'a Link,
     /// The port at which the frame arrives, if `device` is a bridge.
     pub port: Option<&'a Link>,

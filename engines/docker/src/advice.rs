@@ -26,8 +26,8 @@ pub(crate) fn suggest_create_command(runtime: &Runtime, subnets: &[IpNet], setti
     command + " NAME"
 }
 
-/// Returns the first subnet from 10.94.0.0/16 to 10.254.0.0/16 that overlaps neither this host's subnets nor any
-/// network.
+/// Returns the first free subnet from 10.94.0.0/16 to 10.254.0.0/16. A subnet is free if it overlaps neither this
+/// host's subnets nor the subnets of a container network.
 fn free_subnet(runtime: &Runtime) -> Option<IpNet> {
     let networks = store::read_networks(runtime).unwrap_or_default().networks;
     let mut used = subnets::of_networks(&networks, &runtime.config_dir);

@@ -33,7 +33,8 @@ impl NetworkConfig {
         portmaps.map(|plugin| PortmapConf(Node::root(&plugin.conf)))
     }
 
-    /// Returns the limits of the directions that have both a rate and a burst.
+    /// Returns the ingress and egress limits that the plugin `bandwidth` configures. A direction is omitted if its rate
+    /// or its burst is missing.
     pub fn bandwidth_limits(&self) -> Vec<BandwidthLimit> {
         let Some(plugin) = self.plugin(PluginKind::Bandwidth) else { return Vec::new() };
         let conf = Node::root(&plugin.conf);

@@ -39,7 +39,7 @@ pub struct CreateOptions {
     pub families: Families,
     /// `--route`.
     pub route: Vec<Route>,
-    /// `--interface-name`: the bridge, or the parent of macvlans and ipvlans.
+    /// `--interface-name`: the name of the network's bridge, or the parent interface of a macvlan or ipvlan network.
     pub interface_name: Option<String>,
     /// `--ignore`: if the network exists already, return it instead of an error.
     pub ignore: bool,
@@ -51,7 +51,10 @@ pub struct CreateOptions {
     pub scope: Option<String>,
 }
 
-/// Creates a network. Adds default options, free subnets, and the settings that an overlay has on other hosts.
+/// Creates a network.
+///
+/// Settings that the user has omitted are filled in: the network gets the default options from `/etc/cni/cnm.toml` and
+/// a free subnet. An overlay that already exists on other hosts gets the settings that it has there.
 ///
 /// # Errors
 /// If the name or a subnet is already in use, or a setting is invalid. Nothing is created in that case.
@@ -65,8 +68,10 @@ pub fn create(runtime: &Runtime, mut new: NewNetwork, flags: &CreateOptions) -> 
     create_with_defaults(runtime, new, flags, &defaults).map_err(|error| defaults.explain(error))
 }
 
-/// Creates a network whose options already include the defaults from `/etc/cni/cnm.toml`. `defaults` only lets
-/// warnings say which options come from that file.
+/// Creates a network whose options already include the defaults from `/etc/cni/cnm.toml`.
+///
+/// `defaults` lists the options that come from that file. It is needed only to name the file in warnings about these
+/// options.
 fn create_with_defaults(
     runtime: &Runtime,
     mut new: NewNetwork,
@@ -211,6 +216,7 @@ fn check_host(
     defaults: &Defaults,
 ) -> Result<(), NetworkError> {
     let name = &network.name;
+    // A plugin's errors name its configuration keys. Rewrite them to name the option or flag that the user has typed.
     let interface_option = flags.interface_name.as_ref().map(|_| driver.interface_option());
     let checked = check_plugins(runtime, network);
     match checked.map_err(|error| replace_key_with_option(error, &network.metadata.options, interface_option)) {
@@ -253,7 +259,8 @@ fn without_disabled_families(flags: &CreateOptions, subnets: &[NewSubnet], famil
     flags
 }
 
-/// Fails if the user has chosen addresses, although the DHCP server or another IPAM plugin chooses them.
+/// Rejects address flags, such as `--subnet` or `--ipv6`, if the addresses come from DHCP or from an IPAM plugin that
+/// `--ipam-opt` configures. The flags would have no effect there.
 fn refuse_address_flags(new: &NewNetwork, flags: &CreateOptions, families: Families) -> Result<(), Error> {
     let has_addresses = !new.subnets.is_empty() || !flags.gateway.is_empty() || !flags.ip_range.is_empty();
     let changes_families = families.v6 == Some(true) || families.v4 == Some(false);

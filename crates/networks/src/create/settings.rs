@@ -30,10 +30,8 @@ pub struct CreateSettings {
 }
 
 impl CreateSettings {
-    /// Reads `/etc/cni/cnm.toml`. Returns empty settings if the file is missing, or the user may not read it.
-    ///
-    /// # Errors
-    /// If the file is invalid, or reading it fails for another reason.
+    /// Reads and validates `/etc/cni/cnm.toml`. Returns empty settings if the file is missing, or if the user has no
+    /// permission to read it.
     pub fn read() -> Result<Self, Error> {
         match text::read(FILE) {
             Ok(text) => Self::parse(&text).map_err(|error| error.context(FILE)),

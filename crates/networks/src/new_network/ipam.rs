@@ -1,7 +1,8 @@
 //! Builds the `ipam` object of a new network from flags such as `--subnet`, `--ip-range` and `--ipam-opt`.
 //!
-//! An overlay's subnet is divided into host subnets, whose prefix length the option `hostPrefix` sets. Each host
-//! assigns addresses from its own host subnet, and is the gateway of that host subnet.
+//! An overlay has no common gateway. Its subnet is divided into *host subnets*, one for each host, and the option
+//! `hostPrefix` sets their prefix length. Each host assigns addresses from its own host subnet, and uses the first of
+//! these addresses as its containers' gateway.
 
 use std::net::IpAddr;
 
@@ -163,10 +164,11 @@ pub(crate) fn complete_default_routes(driver: Driver, ipam: &mut Value) -> Vec<&
     routes.filter(|route| DEFAULT_ROUTES.iter().any(|destination| route["dst"] == *destination)).collect()
 }
 
-/// Adds missing default routes to the configuration of the IPAM plugin `static`. Then sets `metric` on the default
-/// routes in `ipam`, whichever plugin it configures.
+/// Completes the default routes in `ipam`, the configuration that `--ipam-opt` has set for an IPAM plugin. cnm
+/// generates the configurations of `host-local` and `dhcp` itself, so they do not need this function.
 ///
-/// Fails if there is a metric but no default route. Not used for `host-local` and `dhcp`.
+/// - If the plugin is `static`, its missing default routes are added.
+/// - If there is a `metric`, it is set on all default routes. The function fails if there is no default route.
 pub(crate) fn add_default_routes(driver: Driver, ipam: &mut Value, metric: Option<u32>) -> Result<(), Error> {
     let routes = complete_default_routes(driver, ipam);
     let Some(metric) = metric else { return Ok(()) };
@@ -183,8 +185,8 @@ impl NewNetwork {
     /// Reserves the addresses of `--aux-address` in the network's `conflist`, so that no container gets them.
     ///
     /// # Errors
-    /// If an address is outside the network's subnets or is a host's gateway address, or if two addresses have the same
-    /// name.
+    /// If an address is outside the network's subnets, if a host uses it as the containers' gateway, or if two
+    /// addresses have the same name.
     pub(crate) fn exclude_addresses(
         &self,
         conflist: &mut Conflist,
@@ -221,23 +223,28 @@ impl NewNetwork {
 }
 
 impl NewSubnet {
-    /// Returns `option`, the value of `hostPrefix`, if this subnet can be divided into host subnets with that prefix
-    /// length. Returns `None` if it cannot, or if the subnet has an `--ip-range`.
-    fn host_prefix(&self, option: Option<u8>) -> Option<u8> {
+    /// Checks whether the option `hostPrefix`, whose value is `requested`, applies to this subnet. If so, returns that
+    /// value.
+    ///
+    /// The option divides an overlay's subnet into one host subnet per host. It does not apply if the subnet cannot be
+    /// divided with this prefix length, or if the subnet has an `--ip-range`.
+    fn host_prefix(&self, requested: Option<u8>) -> Option<u8> {
         // A host subnet must be smaller than the whole subnet, and have at least four addresses.
         let is_valid = |prefix: &u8| *prefix > self.subnet.prefix_len() && *prefix <= self.subnet.max_prefix_len() - 2;
-        option.filter(|prefix| self.range.is_none() && is_valid(prefix))
+        requested.filter(|prefix| self.range.is_none() && is_valid(prefix))
     }
 
-    /// Returns the gateway that an overlay container with `address` would have: the first address of its host subnet.
+    /// Returns the gateway that an overlay container with `address` would have.
     ///
-    /// The host subnet is `--ip-range` if given. Otherwise its prefix length is `host_prefix`, or the default length.
+    /// Each host of an overlay assigns addresses from its own range, the host subnet, whose first address is the
+    /// gateway. `--ip-range` sets the host subnet explicitly. Without that flag, the host subnet is the prefix around
+    /// `address`, with the length `host_prefix` or the default length.
     fn overlay_gateway(&self, address: IpAddr, host_prefix: Option<u8>) -> Option<IpAddr> {
         match self.range {
             Some((first, _)) if first != self.subnet.network() => Some(first),
-            // The range begins with the subnet's network address, which cannot be a gateway.
+            // `--ip-range` begins with the subnet's network address, which cannot be a gateway. Use the next address.
             Some((_, last)) if last != self.subnet.broadcast() => first_address(self.subnet),
-            // A range that covers the whole subnet counts as no range.
+            // There is no `--ip-range`, or it covers the whole subnet, which has the same effect.
             _ => {
                 let prefix = self.host_prefix(host_prefix).unwrap_or_else(|| default_host_prefix(self.subnet));
                 first_address(IpNet::new(address, prefix).ok()?)
@@ -260,7 +267,8 @@ impl IpamDriver {
 }
 
 impl Conflist {
-    /// Adds the `options` of `--ipam-opt`. Fails if there are options, but no IPAM plugin.
+    /// Adds the values of `--ipam-opt` to the network's configuration. Fails if that flag is used for a network without
+    /// an IPAM plugin.
     pub(crate) fn add_ipam_options(&mut self, driver: &IpamDriver, options: &[(String, String)]) -> Result<(), Error> {
         if !self.has_ipam() && !options.is_empty() {
             return Err(Error::config("--ipam-opt: containers of this network have no addresses")

@@ -57,8 +57,10 @@ fn mtu_of_ports(host: &mut Linux, bridge: String) -> Option<u32> {
     host.links(Netns::Host, bridge.index).ok()?.iter().map(|port| port.mtu).min()
 }
 
-/// Returns the MTU of the host's route to the internet. It looks up an address instead of reading the default route,
-/// because a VPN may override the default route with more specific routes.
+/// Returns the MTU of the host's route to the internet.
+///
+/// Reading the default route would not be enough, because a VPN may override it with more specific routes. So this
+/// function asks the kernel which route it would use for an internet address.
 fn mtu_of_uplink(host: &mut Linux) -> Option<u32> {
     let route = INTERNET_ADDRESSES.iter().find_map(|address| host.route_to(Netns::Host, *address).ok().flatten())?;
     let link = host.link(Netns::Host, &LinkName::Index(route.link)).ok()??;

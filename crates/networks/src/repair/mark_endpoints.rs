@@ -1,10 +1,12 @@
-//! Lets cnm repair the containers that the reference plugins connected before cnm replaced those plugins. cnm repairs
-//! an endpoint only if its link has a mark: a name or alias that identifies the attachment. This module sets that
-//! alias.
+//! Takes over the containers that the CNI reference plugins connected before cnm replaced those plugins. `cnm upgrade`
+//! calls this module.
 //!
-//! `cnm upgrade` sets the alias only if the container's runtime will call cnm's plugins for the DEL, because other
-//! plugins would not remove what a repair has added. cnm does not know which plugin directory the runtime uses, so it
-//! requires two things:
+//! cnm repairs a container's network only if the container's link has cnm's *mark*: a name or alias that identifies the
+//! attachment. The reference plugins set no such mark, so this module adds it as a link alias.
+//!
+//! That is safe only if the container's runtime will call cnm's plugins for DEL, because other plugins would not remove
+//! what a repair has added. cnm does not know which plugin directory the runtime uses. So it marks a container only if
+//! both of these conditions hold:
 //!
 //! - cnm has replaced the network's main plugin, such as `bridge`, after the container was connected.
 //! - No known plugin directory still has another project's binary of that plugin.
@@ -41,10 +43,10 @@ const BUNDLED_PLUGINS: [&str; 8] = [
     "/usr/local/libexec/singularity/cni",
 ];
 
-/// Takes over containers that the reference plugins have connected: sets the link alias that lets cnm repair them.
-/// Returns the number of aliases set.
+/// Takes over the containers that the CNI reference plugins have connected, and returns how many links it has marked.
 ///
-/// Skips a container unless its runtime will call cnm's plugins for DEL.
+/// cnm repairs only the links that it recognises as its own, so each container's link gets an alias that identifies the
+/// attachment. A container is skipped unless its runtime will call cnm's plugins for DEL.
 pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
     let attachments = runtime.attachments()?;
     let locator = Locator::default();
@@ -59,6 +61,7 @@ pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
         let replaced_at = *replacement_times
             .entry(main_plugin.name.clone())
             .or_insert_with_key(|name| time_of_replacement(runtime, name));
+        // The runtime saves the result of ADD, so the time of that file shows when the container was connected.
         let predates_replacement =
             runtime.cache.saved_at(attachment).zip(replaced_at).is_some_and(|(saved, time)| saved <= time);
         if !predates_replacement {
@@ -92,17 +95,17 @@ fn time_of_replacement(runtime: &Runtime, name: &str) -> Option<SystemTime> {
     Some(SystemTime::UNIX_EPOCH + replacement_times.into_iter().max()?)
 }
 
-/// Whether [`mark_endpoint`] has set the alias of an endpoint's link.
+/// The result of [`mark_endpoint`]: whether it has set the alias that marks a container's link as cnm's.
 enum Marking {
     Marked,
-    /// The endpoint is gone, already belongs to cnm, or its link has another alias.
+    /// Nothing was changed: the link is gone, is already marked as cnm's, or has another alias.
     Skipped,
 }
 
 /// Sets cnm's alias on the link of an endpoint that another project's plugin has created.
 fn mark_endpoint(locator: &Locator, attachment: &Attachment) -> Result<Marking, Error> {
     let endpoint = locator.locate(attachment);
-    // `Foreign` means that cnm's mark was not found on the link.
+    // `Foreign` means that the link lacks the name or alias by which cnm recognises its own links.
     if endpoint.netns_state != NetnsState::Exists || endpoint.link_state != LinkState::Foreign {
         return Ok(Marking::Skipped);
     }

@@ -66,7 +66,8 @@ enum Need {
     Optional,
 }
 
-/// Returns the state of a systemd unit that does not run. Reports the unit if it has failed or is required.
+/// Returns the state of a systemd unit that is not running: `failed` or `stopped`. Adds a problem to `findings` if the
+/// unit has failed, or if containers need it.
 fn examine_inactive_unit(findings: &mut Findings, name: &str, need: Need) -> &'static str {
     let advice = format!("see `journalctl -u {name}`, and start it with: systemctl enable --now {name}");
     let Some(reason) = agent::failure_in_journal(name) else {

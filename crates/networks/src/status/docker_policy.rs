@@ -11,7 +11,7 @@ use system::programs;
 
 use super::findings::Findings;
 
-/// The directory that Docker's daemon creates when it starts.
+/// A directory that Docker's daemon creates when it starts. If it is missing, Docker is not running.
 const DOCKER_DIRECTORY: &str = "/run/docker/libnetwork";
 
 /// Warns if Docker relies on the policy DROP in `FORWARD`, but the policy is ACCEPT. This is only a warning, because

@@ -16,8 +16,9 @@ pub(crate) fn is_for_pods(directory: &Path, file: &Path) -> bool {
     Path::new(KUBELET).exists() && first_file(directory).is_ok_and(|first| first.as_deref() == Some(file))
 }
 
-/// On a Kubernetes node, fails if the new `file` would sort first in `directory`. containerd and CRI-O would then
-/// connect all new pods to the new network.
+/// Fails if this host is a Kubernetes node and the new network's `file` would sort first in `directory`.
+///
+/// containerd and CRI-O use the first file as the pod network, so they would connect all new pods to the new network.
 pub(crate) fn check_not_pod_network(directory: &Path, file: &Path) -> Result<(), Error> {
     let first = first_file(directory)?;
     if first.is_some_and(|first| *first < *file) || !Path::new(KUBELET).exists() {

@@ -30,8 +30,10 @@ use tokio::time::{Instant, sleep_until, timeout};
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the policy thread wakes up while it has no NetworkPolicy to enforce.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the Event about unenforced policies is repeated. The API deletes an Event after an hour.
+/// If NetworkPolicies are not enforced, cnm warns with a Kubernetes Event. It repeats the Event at this interval,
+/// because the API server deletes Events after an hour.
 const EVENT_INTERVAL: Duration = Duration::from_secs(50 * 60);
+/// How long the policy thread waits for the request after the CNI plugin has connected to the Unix socket.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// If the policy thread has not published a report for this time, the daemon exits, so that kubelet restarts it.
 const MAX_SILENCE: Duration = Duration::from_secs(120);
@@ -40,10 +42,10 @@ const MAX_SILENCE: Duration = Duration::from_secs(120);
 #[derive(Clone, Default, PartialEq)]
 pub(crate) struct NodeState {
     pub(crate) enforcement: Enforcement,
-    /// The addresses of each node, by its gateway address (the first address of its `podCIDR`).
+    /// Maps each node's gateway address (the first address of its `podCIDR`) to the node's own addresses.
     ///
-    /// A node's packets to pods on other nodes come from the gateway address, so a policy that allows the node must
-    /// allow that address.
+    /// When a node sends packets to pods on other nodes, their source is the gateway address. So a policy that allows
+    /// one of the node's own addresses must allow the gateway address as well.
     pub(crate) gateways: BTreeMap<IpAddr, Vec<IpAddr>>,
     /// This node's address.
     pub(crate) address: Option<IpAddr>,
@@ -52,6 +54,7 @@ pub(crate) struct NodeState {
 /// The main loop's handle for the thread that enforces NetworkPolicies.
 pub(crate) struct PolicyThread {
     nodes: watch::Sender<NodeState>,
+    /// The latest report of the thread, and the time at which it was published.
     report: watch::Receiver<(Report, Instant)>,
 }
 
@@ -69,6 +72,7 @@ impl PolicyThread {
         Ok(Self { nodes, report })
     }
 
+    /// Passes new data about the nodes to the policy thread. Does not wake the thread if nothing has changed.
     pub(crate) fn configure(&self, state: NodeState) {
         if *self.nodes.borrow() != state {
             self.nodes.send_replace(state);
@@ -92,6 +96,8 @@ impl PolicyThread {
     }
 }
 
+/// The loop of the policy thread. It handles API events, requests from the CNI plugin and changes of `nodes`, and
+/// regularly publishes a `report`.
 async fn run(
     settings: &Settings,
     mut nodes: watch::Receiver<NodeState>,
@@ -125,7 +131,8 @@ async fn run(
                 enforcer.synchronize();
             }
             Ok((stream, _)) = listener.accept() => {
-                // Ignore errors: the plugin either does not wait for the response, or asks again.
+                // Ignore errors. If the CNI plugin needs a response and gets none, it repeats its request. Its other
+                // requests are only notifications, for which it expects no response.
                 let _ = respond(stream, &mut enforcer).await;
             }
             Ok(()) = nodes.changed() => {
@@ -162,6 +169,7 @@ fn listen() -> std::io::Result<UnixListener> {
     UnixListener::from_std(listener)
 }
 
+/// Reads one request from the CNI plugin, lets `enforcer` handle it, and sends the response.
 async fn respond(mut stream: UnixStream, enforcer: &mut Enforcer) -> std::io::Result<()> {
     let mut request = String::new();
     timeout(REQUEST_TIMEOUT, BufReader::new(&mut stream).read_line(&mut request)).await??;
