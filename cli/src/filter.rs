@@ -17,7 +17,7 @@ pub(crate) enum Filter {
     Id(String),
     /// The network has a label with this key, and with this value if a value is given.
     Label(String, Option<String>),
-    /// No such label: `label!=KEY`.
+    /// The opposite of [`Filter::Label`]: `label!=KEY` or `label!=KEY=VALUE` selects the networks without that label.
     WithoutLabel(String, Option<String>),
     /// A regular expression for the name, as in Docker: `we` matches a substring, and `^web$` the whole name.
     Name(String),
@@ -26,7 +26,7 @@ pub(crate) enum Filter {
     Custom(bool),
     /// `dangling=true` selects the networks without containers, and `dangling=false` selects the other networks.
     Dangling(bool),
-    /// Created before this time.
+    /// The network was created before this time. The modification time of its file counts as its creation time.
     Until(SystemTime),
 }
 
@@ -67,7 +67,8 @@ impl Filter {
 
     fn matches(&self, network: &NetworkConfig, usage: Usage) -> bool {
         match self {
-            // Match both Docker's driver name and the plugin's name, which can differ: `null` and `none`.
+            // Accept both Docker's name for the driver and the CNI plugin's name. They can differ: Docker's driver
+            // `null` is the plugin `none`.
             Self::Driver(name) => driver(network) == name || network.main_plugin().name == *name,
             Self::Id(id) => network.metadata.id.starts_with(id),
             Self::Name(pattern) => Regex::new(pattern).is_ok_and(|pattern| pattern.is_match(&network.name)),
@@ -75,14 +76,14 @@ impl Filter {
             Self::Scope(name) => scope(network) == name || (scope(network) == "cluster" && name == "swarm"),
             Self::Label(key, value) => has_label(network, key, value.as_deref()),
             Self::WithoutLabel(key, value) => !has_label(network, key, value.as_deref()),
-            // An overlay that exists only on other hosts has no configuration file here, so `is_built_in` is true for
-            // it. But a user has created it, so it counts as custom.
+            // `is_built_in` assumes that a network is built in if it has no configuration file on this host. An overlay
+            // that exists only on other hosts has no such file either, but a user has created it, so it is custom.
             Self::Custom(custom) => {
                 let is_custom = !network.is_built_in() || is_remote_overlay(network);
                 is_custom == *custom
             }
-            // `cnm rm` refuses built-in networks. They never count as dangling, so that the filtered list can be passed
-            // to that command.
+            // Built-in networks never count as dangling. The list of dangling networks can then be passed to `cnm rm`,
+            // which refuses to remove a built-in network.
             Self::Dangling(dangling) => {
                 let is_dangling = usage == Usage::Unused && !network.is_built_in();
                 is_dangling == *dangling

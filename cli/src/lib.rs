@@ -112,8 +112,8 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
     } else {
         command.networks()
     };
-    // cnm may know a Docker network only by its id, for example right after `docker network create`. Ask Docker about
-    // the network names on the command line, so that the command finds such a network, too.
+    // Right after `docker network create`, for example, cnm knows the new network's id but not yet its name. If the
+    // command line names such a network, fetch the name from Docker's API, so that the command finds the network.
     if is_root() {
         for network_name in names.into_iter().flatten() {
             docker_driver::learn_names(runtime, |name| name == network_name);
@@ -125,7 +125,7 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         NetworkCommand::Rm(arguments) => {
             wait_for_deleted_sandboxes(runtime)?;
             let removed = run_batched(runtime, |runtime| network::remove(runtime, &arguments));
-            // Update the sandboxes' DNS files in `/etc/netns`, which may still refer to a removed network.
+            // The `resolv.conf` of a named network namespace (in `/etc/netns`) may still refer to a removed network.
             name_files::update_all(runtime);
             removed
         }
@@ -143,7 +143,7 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
             docker_driver::catch_up(runtime, Containers::New);
             connect::check(runtime, arguments, style)
         }
-        // Root is not required here, because only some networks need it for their status.
+        // Any user may ask for the status of one network. Root is needed only for some networks and some checks.
         NetworkCommand::Status { network: Some(network) } => {
             run_batched(runtime, |runtime| status::of_network(runtime, &network, style))
         }
@@ -186,8 +186,9 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
     }
 }
 
-/// Runs a command that may visit every network and container. Reuses plugin processes and caches netlink dumps for
-/// speed, and shows the progress.
+/// Runs a command that may visit every network and container, and shows its progress.
+///
+/// To make such a command faster, netlink dumps are cached, and one process of each cnm plugin serves many calls.
 fn run_batched<T>(runtime: &Runtime, command: impl FnOnce(&Runtime) -> T) -> T {
     linux::cache_lists();
     let _progress = system::progress::show();

@@ -25,7 +25,8 @@ impl Output {
         Self { text, json, errors: Vec::new() }
     }
 
-    /// Makes the command fail without a further message if there are `problems`. The text describes them already.
+    /// Makes the command exit with a failure status if there are `problems`. No error message is printed, because
+    /// `self.text` already describes the problems.
     pub(crate) fn with_problems<T>(mut self, problems: &[T]) -> Self {
         if !problems.is_empty() {
             self.errors.push(Error::config(""));
@@ -93,7 +94,8 @@ impl Style {
         self.with_ansi_code("2", text)
     }
 
-    /// Formats a line like `gateway 10.0.0.1 on eth0`, indented and with the label padded. The remark may be empty.
+    /// Formats an indented line with a label, a value and a remark, like `port 8080/tcp to port 80`. The label (`port`)
+    /// is padded, so that the values of several lines align. The remark (`to port 80`) may be empty.
     pub(crate) fn field(self, label: &str, value: &str, remark: &str) -> String {
         let remark = if remark.is_empty() { String::new() } else { format!("  {}", self.dim(remark)) };
         format!("  {}{value}{remark}\n", self.dim(&format!("{label:<13}")))
@@ -131,8 +133,8 @@ impl Style {
             for (column, cell) in cells.iter().enumerate() {
                 let cell = if cell.is_empty() { "-" } else { cell };
                 text.push_str(&style_of(column, cell));
-                // Pad outside of the coloured text: ANSI colour codes take no room on the screen, so they must not
-                // count towards the column's width.
+                // Compute the padding from the plain `cell`. The styled text also contains ANSI colour codes, which
+                // take no room on the screen.
                 let is_last = column + 1 == cells.len();
                 let width_of_column = widths.get(column).copied().unwrap_or_default();
                 let padding = if is_last { 0 } else { width_of_column.saturating_sub(width(cell)) + COLUMN_GAP };
@@ -157,7 +159,8 @@ impl Style {
 pub(crate) fn sort_key(name: &str) -> String {
     let mut key = String::new();
     let mut digits = String::new();
-    // Pad each number with zeros to 20 digits. The appended NUL ends a number at the end of the name.
+    // Pad each number with zeros to 20 digits, so that comparing the keys as strings compares the numbers by value. A
+    // number is written to the key when a non-digit follows it, so append a NUL in case the name ends with a digit.
     for character in name.chars().chain(['\0']) {
         if character.is_ascii_digit() {
             digits.push(character);
@@ -176,14 +179,14 @@ fn width(text: &str) -> usize {
     text.chars().count()
 }
 
-/// Replaces control characters except newlines and tabs by escape sequences such as `\u{1b}`.
+/// Replaces control characters by escape sequences such as `\u{1b}`. Keeps newlines and tabs.
 ///
-/// Errors of plugins can contain names that a container has chosen, and a terminal would execute control characters in
-/// them.
+/// A plugin's error message can contain a name that a container has chosen. Without escaping, control characters in
+/// that name could send commands to the user's terminal.
 pub(crate) fn escape_control_characters(text: &str) -> String {
     let escape = |character: char| match character {
         '\n' | '\t' => character.to_string(),
-        // Line separators, changes of the writing direction, and the two characters that are invalid in SVG output.
+        // Also escape Unicode's line separators and text direction controls. U+FFFE and U+FFFF are invalid in SVG.
         '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{fffe}' | '\u{ffff}' => {
             character.escape_default().to_string()
         }

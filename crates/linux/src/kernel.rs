@@ -1,4 +1,7 @@
-//! [`Linux`], the implementation of [`model::Kernel`] for the running kernel.
+//! [`Linux`], the implementation of [`model::Kernel`] for the running kernel. Most methods only delegate to other
+//! modules of this crate.
+//!
+//! A `Linux` works in the host's network namespace, and optionally in one *sandbox*: a container's network namespace.
 
 use std::fmt;
 use std::fs::File;
@@ -20,14 +23,14 @@ use crate::sockets::Sockets;
 use crate::state_files::HostStateFiles;
 use crate::{address, change, kernel_feature, link, neighbour, netns_id, route, rule, sysctl, tc};
 
-/// The running kernel. Requests go to the host's network namespace, or to the namespace of one sandbox.
+/// Access to the running kernel. Requests go to the host's network namespace, or to one container's (the sandbox).
 pub struct Linux {
     pub(crate) sockets: Sockets,
     firewall: HostFirewall,
     state_files: HostStateFiles,
     dns_server: Option<Box<dyn DnsServer + Send + Sync>>,
-    /// The locked `/run/cnm.lock`, while this call holds the lock. It protects the links and firewall rules that
-    /// several endpoints share.
+    /// The open file `/run/cnm.lock` while that host-wide lock is held, otherwise `None`. The lock protects the links
+    /// and firewall rules that several endpoints share.
     lock: Option<File>,
 }
 
@@ -215,8 +218,8 @@ impl Kernel for Linux {
             )
         };
         let server = self.dns_server.as_deref_mut().ok_or_else(missing)?;
-        // The DNS server recognises a sandbox by the unique id of its network namespace (`SO_NETNS_COOKIE`). Pass that
-        // id if this call has a sandbox.
+        // The DNS server recognises a container by the unique id of its network namespace (`SO_NETNS_COOKIE`). If
+        // `self` was opened with a container's namespace, pass that namespace's id to the server.
         let socket = self.sockets.socket(Netns::Sandbox).ok();
         server.set_netns_cookie(socket.and_then(|socket| crate::netns_cookie(socket.socket().as_fd())));
         Ok(server)

@@ -1,7 +1,7 @@
 //! Turns the raw trace of a packet into the lines (steps) that `cnm trace` prints, like `masqueraded as 192.0.2.1`.
 //!
-//! The raw trace has a `Hop` for the beginning and the end of each netfilter hook that the packet has passed. Only hops
-//! at which something happens, such as routing, NAT or delivery, become steps.
+//! The raw trace is a list of *hops*. A [`Hop`] is a point at which the packet was seen: the beginning or the end of a
+//! netfilter hook. Only hops at which something happens, such as routing, NAT or delivery, become steps.
 
 use std::net::SocketAddr;
 
@@ -16,6 +16,7 @@ use crate::report::{Step, StepKind};
 /// Collects the steps of a request (the test packet) and its reply.
 pub(crate) struct StepList<'a> {
     containers: &'a [Container],
+    /// Whether each firewall rule that matches gets a step (`cnm trace --verbose`).
     lists_rules: bool,
     steps: Vec<Step>,
 }
@@ -34,8 +35,10 @@ impl<'a> StepList<'a> {
         self.steps
     }
 
+    /// Adds the steps for the path of the test packet.
     pub(crate) fn add_request(&mut self, path: &[Hop<'_>]) -> Result<(), Error> {
-        // With `br_netfilter`, bridged packets pass the IP hooks, too. `routed` omits these hops: they use no route.
+        // With `br_netfilter`, a bridged packet passes the IP hooks although it is not routed. `routed` has only the
+        // hops at which the packet is really routed.
         let routed = routed_hops(path);
         for (index, hop) in path.iter().enumerate() {
             let previous = path[..index].last();
@@ -48,7 +51,8 @@ impl<'a> StepList<'a> {
                 self.add_translation(previous, hop)?;
             }
 
-            // Report a local packet's route only after the output hook, where NAT and firewall marks can change it.
+            // Report a forwarded packet's route at the beginning of the forward hook. For a locally generated packet,
+            // wait until after the output hook, because NAT and firewall marks in that hook can still change the route.
             let has_new_route = hop.is_at(Layer::Ip, HookPoint::Forward, Position::First)
                 || previous.is_some_and(|previous| previous.is_at(Layer::Ip, HookPoint::Output, Position::Last));
             if has_new_route && routed.iter().any(|other| std::ptr::eq(*other, hop)) {
@@ -71,6 +75,7 @@ impl<'a> StepList<'a> {
         Ok(())
     }
 
+    /// Adds the steps for the path of the reply to the test packet.
     pub(crate) fn add_reply(&mut self, path: &[Hop<'_>]) -> Result<(), Error> {
         let Some(first) = path.first() else { return Ok(()) };
         // A reply without an input link (0) comes from the traced namespace itself.
@@ -85,7 +90,8 @@ impl<'a> StepList<'a> {
             if hop.is_delivered() {
                 self.push(StepKind::Delivery, format!("the reply is delivered to {}", hop.namespace.name));
             } else if hop.checkpoint.is_stopped {
-                // The trace's own rule has dropped the reply on purpose, so that it travels no further.
+                // The test packet has imitated another machine's packet. That machine expects no reply, so `cnm trace`
+                // has dropped the reply just before it would leave.
                 let link = hop.namespace.link_name(hop.checkpoint.output);
                 self.push(StepKind::Route, format!("the reply would leave by {link}"));
             }
@@ -132,10 +138,11 @@ impl<'a> StepList<'a> {
     }
 }
 
-/// Describes the NAT rule that has changed a packet's destination to `target`. `hop` is the last sighting of the packet
-/// before that change.
+/// Describes the NAT rule that has changed a packet's destination to `target`. `hop` is the last point of the trace at
+/// which the packet still had its old destination.
 pub(crate) fn describe_redirection(hop: &Hop<'_>, target: &str) -> Result<String, Error> {
-    // The trace reports a NAT rule with the verdict accept. An entry without a handle is a chain's policy.
+    // In the kernel's trace, a NAT rule has the verdict `accept`. A chain's policy can have that verdict, too, but it
+    // has no rule handle.
     for rule in hop.rules.iter().filter(|rule| rule.action == Action::Accept && rule.handle.is_some()) {
         // Recognise the chains of published ports: cnm's chains in nftables, and `CNI-DN-…` in iptables.
         let is_cnm_port_chain =

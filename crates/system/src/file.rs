@@ -8,9 +8,9 @@ use std::path::Path;
 /// Who can read a new file, and the directories that are created for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Only the owner.
+    /// Only the file's owner can read it.
     Private,
-    /// All users.
+    /// All users can read the file, unless the umask forbids that.
     Public,
 }
 
@@ -30,7 +30,8 @@ pub enum Durability {
 /// path at the same time.
 ///
 /// # Errors
-/// If the file cannot be written. Then an existing file is unchanged.
+/// If the file cannot be written. An existing file is then unchanged, unless only the last step of
+/// [`Durability::Synced`] has failed, which syncs the directory.
 pub fn replace(
     path: &Path,
     temporary: &Path,
@@ -118,8 +119,10 @@ pub fn is_same_file(first: &Path, second: &Path) -> bool {
     identity(first).is_some_and(|first| Some(first) == identity(second))
 }
 
-/// Returns a file's size and modification time (seconds, nanoseconds), to recognise copies of a binary. All copies that
-/// one `cnm install` has written have the same values, until a copy is overwritten.
+/// Returns a file's size and modification time (seconds, nanoseconds). Comparing these values shows cheaply whether two
+/// files are copies of the same cnm binary.
+///
+/// `cnm install` gives all its copies the same modification time. A copy that is overwritten later gets another time.
 #[must_use]
 pub fn copy_identity(file: &fs::Metadata) -> (u64, i64, i64) {
     (file.size(), file.mtime(), file.mtime_nsec())

@@ -40,8 +40,8 @@ impl RunningProcess {
     /// Opens the process `id`. Returns `None` if it does not exist, or its arguments do not begin with `arguments`.
     #[must_use]
     pub fn open(id: u32, arguments: &[&str]) -> Option<Self> {
-        // Open the pidfd before reading the arguments. If the PID is reused in between, signals cannot reach the new
-        // process.
+        // Open the pidfd first, and check the arguments afterwards. In the opposite order, an unrelated process could
+        // reuse the PID between the two steps, and would then get the signals.
         Some(Self { id, pidfd: pidfd(id)? }).filter(|process| arguments.is_empty() || process.has_arguments(arguments))
     }
 
@@ -118,8 +118,8 @@ impl RunningProcess {
     /// # Errors
     /// If the caller has no permission to signal the process.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
-        // SAFETY: the call takes a descriptor that is open, integers, and a null pointer, which means no further
-        // information.
+        // SAFETY: the arguments are an open descriptor, integers, and a null `siginfo_t` pointer, which
+        // pidfd_send_signal(2) allows.
         let result = unsafe {
             let none = std::ptr::null::<libc::siginfo_t>();
             libc::syscall(libc::SYS_pidfd_send_signal, self.pidfd.as_raw_fd(), signal as libc::c_int, none, 0)

@@ -1,4 +1,5 @@
-//! Separates a rootless runtime's files in `/run` from root's files.
+//! Detects whether this process runs in the user namespace of a rootless runtime. If so, chooses paths in `/run` that
+//! do not collide with root's files.
 
 use std::fs;
 use std::path::{Path, PathBuf};

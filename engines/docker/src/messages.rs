@@ -1,4 +1,6 @@
-//! The JSON bodies of Docker's calls. Docker omits empty fields, or sends them as `null`.
+//! The JSON bodies of the requests that Docker sends to cnm's network and IPAM driver.
+//!
+//! Docker omits an empty field, or sends it as `null`. It may also send a missing address as an empty string.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,7 +1,10 @@
-//! Handles `CreateNetwork` and `DeleteNetwork`, and fetches a network's name, which only Docker's API reports.
+//! Handles Docker's calls `CreateNetwork` and `DeleteNetwork` for cnm's overlay driver.
 //!
-//! `CreateNetwork` saves the network without a name. The function `complete_from_api` adds the name as soon as Docker
-//! lists the network. Docker, podman and `cnm` share one overlay if they create it with the same name and subnets.
+//! The driver saves each network's settings in a file. Docker passes the network's id to `CreateNetwork`, but not its
+//! name, so the saved settings lack the name at first. As soon as Docker's API lists the network, `complete_from_api`
+//! fetches the name and saves it.
+//!
+//! Docker, podman and `cnm` share one overlay if they create it with the same name and subnets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -69,14 +72,14 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     let network = new.to_cni(&runtime.config_dir)?;
     // Refuse a bandwidth limit whose burst is smaller than one packet.
     check_bursts(&network)?;
-    // If `cnm` or podman has created an overlay with the same subnets on this host, Docker shares that overlay. The two
-    // network names must match, too. The function `complete_from_api` checks that later, because Docker does not pass
-    // the network's name to `CreateNetwork`.
+    // If `cnm` or podman has created an overlay with the same subnets on this host, Docker shares that overlay. Sharing
+    // also requires that both networks have the same name. Docker does not pass the name to `CreateNetwork`, so
+    // `complete_from_api` compares the names later.
     if let Some(existing) = find_overlay_with(&networks, &new.subnets)
         && !is_any_used_by_docker(&new.subnets)
     {
-        // Copy the existing overlay's options right away, because the user may remove that overlay from `cnm` or podman
-        // before Docker starts its first container.
+        // Copy the existing overlay's options into Docker's network right away. The user may delete that overlay with
+        // `cnm rm` or `podman network rm` before Docker starts its first container.
         let mut with_inherited = NewNetwork { name: existing.name.clone(), ..new.to_new_network() };
         multi_engine::inherit_options(&mut with_inherited, Origin::Docker, &networks)?;
         check_inherited_options(&new, &with_inherited)?;
@@ -104,12 +107,14 @@ fn find_overlay_with<'a>(networks: &'a [NetworkConfig], subnets: &[IpNet]) -> Op
     overlays.find(|network| BTreeSet::from_iter(network.ip_subnets()) == subnets)
 }
 
-/// Advertises a new network with its options to the cluster, and lets this host publish the network's ingress ports.
+/// Advertises a new overlay and its settings to the other hosts of the cluster. If the overlay has a routing mesh
+/// (`ingress`), also creates its links and rules on this host, so that the host publishes the mesh's ports.
+///
 /// Call this after responding to `CreateNetwork`: until then, Docker's API does not report the network's name.
 ///
 /// # Errors
-/// If Docker does not report the name, the network conflicts with another one, or the links cannot be created. The
-/// first container's start then retries, and shows the error to the user.
+/// If Docker does not report the name, the network conflicts with another one, or its links cannot be created. The
+/// driver then tries again when the first container starts, and at that point the user sees the error.
 pub(crate) fn announce(runtime: &Runtime, request: &NetworkRequest) -> Result<(), Error> {
     let Some(network) = saved::read::<DockerNetwork>(&saved::path(&request.id))? else { return Ok(()) };
     // Poll, because Docker does not notify the driver when it has finished creating the network.
@@ -126,8 +131,9 @@ pub(crate) fn announce(runtime: &Runtime, request: &NetworkRequest) -> Result<()
 
 /// `DeleteNetwork`: removes a network.
 ///
-/// Namespaces that were added with `cnm connect` may still use the network. Refusing would not help them, because
-/// Docker ignores the driver's error. So they are disconnected, unless `cnm` or podman also defines this overlay.
+/// Network namespaces that were connected with `cnm connect` may still use the network. The driver cannot refuse the
+/// removal for their sake, because Docker ignores the driver's error. So it disconnects them. They stay connected only
+/// if the overlay lives on as a network of `cnm` or podman.
 pub(crate) fn delete(runtime: &Runtime, request: &NetworkRequest) -> Result<Value, Error> {
     let file = saved::path(&request.id);
     let _lock = runtime.lock_configurations()?;
@@ -156,8 +162,8 @@ fn recover_from_attachments(runtime: &Runtime, id: &str) -> Result<Option<Networ
 }
 
 fn remove(runtime: &Runtime, network: &DockerNetwork) -> Result<(), Error> {
-    // The name is saved before the first container starts. So a network without a name has never had a container, and
-    // only its file must be deleted.
+    // The driver fetches a network's name from Docker before the first container starts. So if `name` is still missing,
+    // the network has never had a container, and there is nothing to delete but its file.
     if network.name.is_some() {
         remove_forgotten(runtime, &network.to_cni(&runtime.config_dir)?)?;
     }
@@ -167,7 +173,7 @@ fn remove(runtime: &Runtime, network: &DockerNetwork) -> Result<(), Error> {
 /// Removes a network that Docker has deleted, and the stale state of its endpoints.
 pub fn remove_forgotten(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let attachments = runtime.attachments()?;
-    // If `cnm` or podman also defines this overlay on this host, disconnect only Docker's containers.
+    // If the same overlay is also a network of `cnm` or podman on this host, disconnect only Docker's containers.
     let is_shared = multi_engine::other_engine(runtime, network)?.is_some();
     attached_to(&attachments, &network.name)
         .filter(|attachment| !is_shared || is_docker_endpoint(network, attachment))
@@ -178,8 +184,8 @@ pub fn remove_forgotten(runtime: &Runtime, network: &NetworkConfig) -> Result<()
 
 /// Removes the saved networks that Docker does not know, for example because its data directory was deleted.
 fn forget_deleted_networks(runtime: &Runtime) {
-    // Keep a network that was saved recently and has no name yet. Docker may still be creating it, and does not list it
-    // until that is finished.
+    // Docker's API does not list a network while Docker is still creating it. So keep a network if its file is recent
+    // and the driver has not yet been able to fetch its name.
     let is_recent = |file: &Path| {
         let created = fs::metadata(file).and_then(|file| file.modified());
         created.is_ok_and(|time| SystemTime::now().duration_since(time).is_ok_and(|age| age < CREATION_TIME))
@@ -217,10 +223,11 @@ pub(crate) fn find_by_subnet(subnet: IpNet) -> Result<Option<DockerNetwork>, Err
     )))
 }
 
-/// Returns a network's CNI configuration. If the network's file has no name yet, fetches the name, IP ranges and labels
-/// from Docker's API, and saves them.
+/// Returns a network's CNI configuration. If the saved settings do not yet include the network's name, first fetches
+/// the name, IP ranges and labels from Docker's API, and saves them.
 ///
-/// The name is needed because the default VNI is derived from it. Docker's network id differs from host to host.
+/// The name is needed to derive the default VNI, which must be the same on all hosts. Docker's network id cannot serve
+/// for that, because it differs from host to host.
 ///
 /// # Errors
 /// If Docker does not report the name, or the network conflicts with an existing network.
@@ -275,20 +282,21 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
     // Fail if another network uses the same bridge.
     check_bridge(&cni, &networks)?;
     definitions::check_against_cluster(runtime, &cni)?;
-    // `CreateNetwork` ran this check without the network's name. With the name, `overlay-agent` can compare the
-    // settings with the settings that the network's running containers use.
+    // Repeat the check of `CreateNetwork`, which did not know the network's name. Given the name, `overlay-agent` can
+    // also detect a conflict with the settings of the overlay's running containers.
     check_configuration(runtime, &cni)?;
     network.write()?;
-    // Advertise the overlay's settings to the other hosts.
+    // Advertise the new network's settings to the other hosts of the cluster.
     definitions::define(&cni);
     Ok(cni)
 }
 
-/// Completes the saved Docker networks that lack their name: fetches each name from Docker's API, and saves it if
-/// `is_wanted` accepts it. Ignores errors, because Docker may be stopped.
+/// Fetches the missing names of saved Docker networks from Docker's API, and saves each name that `is_wanted` accepts.
+/// Ignores errors, because Docker may be stopped.
 ///
-/// The name is missing for a moment after `docker network create`. It is also missing if cnm before 0.4.0 created the
-/// network, and no container has used the network since.
+/// Docker does not pass a network's name to the driver, so the saved settings lack the name for a moment after
+/// `docker network create`. They also lack it if a cnm version before 0.4.0 created the network, and no container has
+/// used the network since.
 pub fn learn_names(runtime: &Runtime, is_wanted: impl Fn(&str) -> bool) {
     let unnamed =
         saved::read_all().into_iter().filter_map(|(_, network)| network.ok()).filter(|network| network.name.is_none());

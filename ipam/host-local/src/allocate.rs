@@ -1,10 +1,14 @@
 //! ADD: chooses an address from each range set, and reserves it.
 //!
+//! A *range set* is one entry of `ipam.ranges`: a list of ranges that together supply one address. To *reserve* an
+//! address is to write a file that is named after the address. The file names the address's *owner*, a container's
+//! interface.
+//!
 //! Addresses are assigned round-robin, as in the reference plugin. [`Preferences`] can override that order, so that a
 //! restarted container gets its earlier address back.
 //!
-//! A *range set* is one entry of `ipam.ranges`: a list of ranges that together supply one address. The *owner* is the
-//! container interface that gets the addresses. `store.index` is a cache of the reservation files.
+//! If the containers are directly on the host's LAN, the host and its router may have addresses in a range, without any
+//! reservation. The code calls these machines *LAN users*, and never assigns their addresses.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -21,20 +25,20 @@ use crate::owner::Owner;
 use crate::range::{self, Range, RangeSet};
 use crate::store::FindLanUser;
 
-/// How often ADD searches a range set for a free address before it gives up. Before each retry, it reads all
+/// The maximum number of times that ADD searches a range set for a free address. Before each retry, it reads all
 /// reservation files again.
 const ATTEMPTS: usize = 4;
 
-/// The search for a free address gives up after skipping this many of the host's own addresses. With a route like
-/// `local 10.0.0.0/8 dev lo`, the host has millions of addresses.
+/// The search for a free address skips addresses that the host or its router uses, and gives up after this many.
+/// Without a limit, a route like `local 10.0.0.0/8 dev lo` would make it try millions of the host's addresses.
 const MAX_SKIPPED: usize = 1000;
 
 /// Where the next search for a free address begins after ADD has reserved a requested (static) address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NextSearch {
-    /// After the requested address, as in the reference plugin.
+    /// The next search begins after the requested address, as in the reference plugin.
     AfterRequested,
-    /// The static address has no effect on where the next search begins.
+    /// The next search begins where it would have begun without the request for a static address.
     Unchanged,
 }
 
@@ -49,14 +53,16 @@ pub(crate) struct Preferences {
 }
 
 impl Preferences {
-    /// Splits the released addresses into the earlier addresses of the container `identity`, and all others.
+    /// Splits the released addresses into the addresses that the container `identity` had earlier, and all others.
     ///
-    /// The container's addresses are ordered: matches by container id come before matches by name only. Within each
-    /// group, the most recently released address comes first.
+    /// An address counts as the container's if its last user had the same container id or the same name. Addresses with
+    /// the same id are tried first, then addresses with only the same name. Within each of these groups, the most
+    /// recently released address comes first.
     pub(crate) fn new(holders: &Holders, identity: &Identity) -> Self {
         let (mut earlier, avoided): (Vec<&Holder>, Vec<&Holder>) =
             holders.released.iter().partition(|holder| holder.identity.matches(identity));
-        // This stable sort puts the best match last, so the list is reversed below.
+        // `released` has the oldest release first. The stable sort keeps that order, but moves the addresses with the
+        // same container id to the end. Reversing the list then puts the preferred address first.
         earlier.sort_by_key(|holder| holder.identity.has_same_id(identity));
         Self {
             earlier: earlier.iter().rev().map(|holder| holder.address.into()).collect(),
@@ -101,6 +107,7 @@ pub(crate) fn allocate<F: FileSystem>(
         let set = &sets[set_index];
         let result = match choice {
             Choice::Requested(range, address) => reserve_requested(store, set, range, address, owner).inspect(|_| {
+                // A static address may lie outside of the range. The next search cannot begin after such an address.
                 if next_search == NextSearch::AfterRequested && range.contains(address) {
                     store.set_last_reserved(&store.last_reserved(set_index), address);
                 }
@@ -177,7 +184,7 @@ fn reserve_requested<F: FileSystem>(
     }
 
     let taken = |holder| Error::Taken { address: address.to_string(), set: set.to_string(), holder };
-    // Refuse an address that the host or its router uses without a reservation.
+    // The host and its router have no reservation files for their addresses, so check these separately.
     if let Some(lan_user) = store.find_lan_user(address)? {
         return Err(taken(lan_user.to_owned()));
     }
@@ -190,7 +197,7 @@ fn reserve_requested<F: FileSystem>(
 /// Reserves a free address of a range set. Tries, in this order:
 ///
 /// 1. An address that this container had before.
-/// 2. The next address that is not remembered as another container's earlier address.
+/// 2. The next free address in round-robin order, skipping the addresses that other containers had before.
 /// 3. Another container's earlier address, beginning with the address that has been free the longest.
 fn reserve_free<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
@@ -230,6 +237,8 @@ fn reserve_first<F: FileSystem>(
 }
 
 /// Reserves the next free address after the range set's last reserved address. Skips the `avoided` addresses.
+///
+/// For speed, the search uses `store.index`, a cache of which addresses have a reservation file.
 fn reserve_next<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
     set_index: usize,
@@ -251,10 +260,10 @@ fn reserve_next<F: FileSystem>(
                 store.set_last_reserved(&last, address);
                 return Ok((range, address));
             }
-            // The cache of reserved addresses (`store.index`) listed the address as free, but it has a reservation
-            // file. Another program has written the file without taking the lock. Rebuild the cache.
+            // The address is already reserved, although the cache (`store.index`) lists it as free. Another program has
+            // written the reservation file without taking the lock. Rebuild the cache, and search again.
             Some(_) => store.rebuild_index()?,
-            // The range set is full. Release the reservations that predate the boot, and search again.
+            // The range set is full. Release the stale reservations from before the last reboot, and search again.
             None if store.release_old_reservations()? => {}
             None => break,
         }
@@ -262,8 +271,10 @@ fn reserve_next<F: FileSystem>(
     Err(Error::Exhausted { set: set.to_string() })
 }
 
-/// Returns a range set's next free address after `last`. Skips gateways, and addresses that `find_lan_user` reports as
-/// used. The callback `first_unreserved(from, to)` returns the first unreserved address in `from..=to`.
+/// Returns a range set's next free address after `last`. Skips the gateways. Also skips an address if `find_lan_user`
+/// reports that the host or its router has it.
+///
+/// The callback `first_unreserved(from, to)` must return the first address in `from..=to` that has no reservation.
 pub(crate) fn next_free(
     set: &RangeSet,
     last: Option<Address>,

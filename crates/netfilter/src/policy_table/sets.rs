@@ -1,12 +1,16 @@
-//! The nftables sets for a [`Condition`]: one test in a rule of a Kubernetes NetworkPolicy, which the kernel checks by
-//! one set look-up. The *peer* is the other end of the filtered pod's connection.
+//! The nftables sets with which the rules of Kubernetes NetworkPolicies match packets.
 //!
-//! Each kind of condition has its own kind of set, here for IPv4 and with the condition's number N:
+//! A policy rule consists of [`Condition`]s, such as "the peer is one of these pods" or "the port is in this range".
+//! The *peer* is the other end of the filtered pod's connection. The kernel checks a condition by one set look-up.
+//!
+//! Each condition has a number N, which is part of the names of its sets. There are four kinds of sets:
 //!
 //! - `peers4_N` has the addresses of the pods that a selector matches.
 //! - `named_port4_N` has pairs of a pod's address and the number that a named port has in that pod.
 //! - `blocks4_N` has the address ranges of an `ipBlock`.
 //! - `ports_N` has port ranges, and serves both address families.
+//!
+//! The sets for IPv6 have a 6 in their names instead of the 4.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,8 +24,8 @@ use crate::nftables::definition::set;
 use crate::wire::DataType::{self, Ipv4, Ipv6, Port};
 use crate::wire::{Element, Key, Rule, Selector, Set};
 
-/// The nftables sets for one test in a NetworkPolicy rule. A test of addresses has an IPv4 and an IPv6 set. A test of
-/// port numbers has a single set.
+/// The nftables sets for one condition of a NetworkPolicy rule. A condition that involves addresses has an IPv4 set and
+/// an IPv6 set. A condition on port numbers alone has a single set.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ConditionSets {
     /// The number at the end of the sets' names.
@@ -37,11 +41,12 @@ impl ConditionSets {
                 (Condition::Peers(_), Family::V6) => ("peers6", &[Ipv6]),
                 (Condition::NamedPort(..), Family::V4) => ("named_port4", &[Ipv4, Port]),
                 (Condition::NamedPort(..), Family::V6) => ("named_port6", &[Ipv6, Port]),
-                // These keys repeat their field, as in `th dport . th dport`, because cnm's netlink code supports
-                // ranges only in concatenated keys. Do not use `protocol . port` instead: when nft 1.0.6 loads a saved
-                // ruleset, new kernels refuse a rule with that key.
+                // cnm's netlink code supports ranges only in sets whose key is a concatenation. So a set of ranges has
+                // the same field twice in its key, as in `ip saddr . ip saddr`.
                 (Condition::AddressRanges(_), Family::V4) => ("blocks4", &[Ipv4; 2]),
                 (Condition::AddressRanges(_), Family::V6) => ("blocks6", &[Ipv6; 2]),
+                // The protocol is tested outside of the set. With the key `meta l4proto . th dport`, a saved ruleset
+                // could not be restored: new kernels refuse such a rule when nft 1.0.6 loads it.
                 (Condition::PortRanges(..), _) => ("ports", &[Port; 2]),
             };
             let intervals = matches!(condition, Condition::AddressRanges(_) | Condition::PortRanges(..));
@@ -59,7 +64,8 @@ impl ConditionSets {
         self.by_family[Family::of(address) as usize]
     }
 
-    /// Returns the element for a pod's address. `port` is part of the key only in the sets for a named port.
+    /// Returns the set element for a pod. Its key is `address . port` in a set for a named port, and just the address
+    /// in a set of peers.
     pub(super) fn element(self, (address, port): Member) -> Element {
         let set = self.set_for(address);
         let key = Key::default().address(address);
@@ -103,13 +109,15 @@ impl ConditionSets {
     }
 }
 
-/// Returns the distinct address and port tests in all allow rules of `ruleset`.
+/// Returns the conditions (on peers, addresses or ports) of all allow rules in `ruleset`, without duplicates.
 pub(super) fn conditions(ruleset: &Ruleset) -> BTreeSet<&Condition> {
     ruleset.filters.keys().flat_map(|filter| &filter.permits).flat_map(|permit| &permit.conditions).collect()
 }
 
-/// Returns a `'static` definition of the set `name`, by leaking it on the first call for that name. The leak is
-/// bounded, because a name like `peers4_7` is reused after its set is deleted.
+/// Returns the definition of the set `name` as a `'static` reference. The first call for a name creates the definition
+/// with `define` and leaks it; later calls return the same definition.
+///
+/// The leaked memory does not grow without limit, because new sets reuse the names of deleted sets, like `peers4_7`.
 fn intern(name: String, define: impl FnOnce(&'static str) -> Set) -> &'static Set {
     static SETS: Mutex<BTreeMap<String, &'static Set>> = Mutex::new(BTreeMap::new());
     let mut sets = SETS.lock().unwrap_or_else(PoisonError::into_inner);

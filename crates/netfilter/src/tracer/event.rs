@@ -1,8 +1,13 @@
 //! Parses the kernel's trace events (`NFT_MSG_TRACE`).
 //!
-//! The kernel sends an event whenever a rule or a chain's policy applies to a packet that has `nftrace` set. The
-//! `Tracer` sets that flag in its own chains, the *checkpoints*, which run first and last in each hook. Their events
-//! show the packet's path and headers. Events from all other chains show what the firewalls have decided.
+//! The kernel sends an event whenever a rule or a chain's policy applies to a packet that has the flag `nftrace`.
+//!
+//! The `Tracer`, on which `cnm trace` is built, has its own nftables table with two chains in each hook. These
+//! *checkpoints* run before and after all other chains. They set `nftrace` on each packet that matches one of the
+//! tracer's *patterns*, which describe the packets to trace.
+//!
+//! Events from the checkpoints show the packet's path and headers. Events from all other chains show what the firewalls
+//! have decided.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -16,7 +21,7 @@ use crate::wire::{HEADER, HookPoint, Table, TableFamily, be32};
 /// Something that has happened to a traced packet.
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// The packet has reached one of the tracer's own chains.
+    /// The packet has reached a chain that the `Tracer` has added at the beginning or the end of a netfilter hook.
     Checkpoint(Checkpoint),
     /// A rule or chain policy outside of the tracer's own table has applied to the packet.
     Rule(MatchedRule),
@@ -27,19 +32,20 @@ pub enum Event {
 pub struct Checkpoint {
     /// Whether the hook belongs to the nftables family `netdev`, to `bridge`, or to IPv4 and IPv6.
     pub layer: Layer,
-    /// The hook. A device's ingress hook counts as prerouting.
+    /// The netfilter hook that the packet is passing. A device's ingress hook is reported as `Prerouting`.
     pub hook: HookPoint,
-    /// Whether the other programs' chains in this hook have already seen the packet.
+    /// Whether the packet is at the beginning of the hook, or at the end, after all other programs' chains.
     pub position: Position,
     /// The packet's headers at this point.
     pub headers: Headers,
-    /// The index of the input link, or 0.
+    /// The index of the input link, or 0 if the packet has no input link at this point.
     pub input: u32,
-    /// The index of the output link, or 0.
+    /// The index of the output link, or 0 if the packet has no output link at this point.
     pub output: u32,
     /// The packet's firewall mark.
     pub mark: u32,
-    /// Whether the tracer's own rule has dropped the packet here on purpose, so that it travels no further.
+    /// Whether the `Tracer` itself has dropped the packet here, as `Pattern::stop` demands. No firewall is to blame for
+    /// such a drop.
     pub is_stopped: bool,
 }
 
@@ -82,24 +88,24 @@ pub struct MatchedRule {
     pub(super) table: Table,
     /// The name of the chain.
     pub chain: String,
-    /// The rule's handle. `None` for a policy.
+    /// The rule's handle. `None` if the chain's policy has applied instead of a rule.
     pub handle: Option<u64>,
-    /// What the rule or policy has done with the packet.
+    /// What the rule, or the chain's policy, has done with the packet.
     pub action: Action,
 }
 
-/// The verdict of a rule or policy.
+/// The verdict of an nftables rule or of a chain's policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// The packet was accepted. The kernel also reports NAT rules with this verdict.
     Accept,
     /// The packet was dropped. The kernel also reports `reject` with this verdict.
     Drop,
-    /// The packet was handed over to something else, as by `queue` or `synproxy`.
+    /// A statement like `queue` or `synproxy` has taken over the packet (`NF_QUEUE` or `NF_STOLEN`).
     Divert,
     /// `jump` or `goto`, with the name of the target chain.
     Jump(String),
-    /// The rule has no verdict, or `return`.
+    /// The packet goes on to further rules: the rule has no verdict, or its verdict is `return`.
     Continue,
 }
 
@@ -124,7 +130,8 @@ pub(super) fn parse(
     let action = parse_action(attributes)?;
 
     if table == own_table {
-        // The tracer's rules jump to a chain `pass-N` or `stop-N`. N is the index of the matching pattern.
+        // A rule in the tracer's table sends a matching packet to the chain `pass-N`, which lets it continue, or to
+        // `stop-N`, which drops it. N is the index of the `Pattern` that the packet matches.
         let Action::Jump(target) = action else { return None };
         let (verb, pattern) = target.split_once('-')?;
         let pattern = pattern.parse().ok()?;
@@ -136,7 +143,8 @@ pub(super) fn parse(
     let is_policy = attributes.find(NFTA_TRACE_POLICY).is_some();
     let handle = attributes.find(NFTA_TRACE_RULE_HANDLE).and_then(|bytes| bytes.try_into().ok());
     let is_end_of_chain = !is_policy && handle.is_none();
-    // A table with `TABLE_PREFIX` belongs to another `cnm trace` that runs at the same time.
+    // Ignore the event that only reports the end of a chain. Also ignore the tables of other `cnm trace` processes that
+    // run at the same time; their names begin with `TABLE_PREFIX`.
     if is_end_of_chain || table.starts_with(TABLE_PREFIX) {
         return None;
     }

@@ -35,7 +35,8 @@ impl ListedChain {
 /// The use count and the policy of a chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ChainState {
-    /// The number of the chain's rules, plus the rules and elements that jump to the chain.
+    /// The kernel's reference count of the chain. Each rule in the chain counts, and so does each rule or map element
+    /// that jumps to the chain.
     pub(crate) use_count: u32,
     /// Whether the chain is a base chain with the policy drop.
     pub(crate) has_policy_drop: bool,
@@ -81,7 +82,7 @@ pub(super) fn table_comment(message: &Message<'_>) -> String {
     message.attributes(HEADER).find(NFTA_TABLE_USERDATA).map(read_comment).unwrap_or_default()
 }
 
-/// Reads the generation from `NFTA_GEN_ID`.
+/// Reads `NFTA_GEN_ID`, the ruleset's generation: a counter that the kernel increments with each change.
 pub(super) fn generation(message: &Message<'_>) -> u32 {
     message.attributes(HEADER).find(NFTA_GEN_ID).map_or(0, be32)
 }
@@ -145,6 +146,8 @@ fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
     // nft(8) puts an implicit protocol match before `reject with tcp reset` and `reject with icmp …`. Skip its two
     // expressions (a load and a comparison), so that they do not count as a condition of the rule.
     for (name, data) in expressions(rule).skip(if partial_rejection.is_some() { 2 } else { 0 }) {
+        // iptables-nft stores an extension like `LOG` or `REJECT` as an expression `match` or `target`. For these, use
+        // the extension's name.
         let belongs_to_iptables = matches!(name, b"match\0" | b"target\0");
         let name = if belongs_to_iptables { data.find(NFTA_TARGET_NAME).unwrap_or_default() } else { name };
         match name {
@@ -160,19 +163,24 @@ fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
         Some(Verdict::Accept) => Effect::Accept,
         None if !rejects && !has_other_expression => Effect::Log,
         _ if has_limit || has_other_expression => Effect::Other,
-        // A rule without a verdict gets here only if it has a `reject`.
+        // `None` means a `reject` rule here: the arms above have handled all other rules without a verdict.
         None | Some(Verdict::Drop) => partial_rejection.unwrap_or(Effect::RefuseAll),
         Some(Verdict::Jump(chain) | Verdict::Goto(chain)) => Effect::Jump(chain.clone()),
         Some(Verdict::Return) => Effect::Other,
     }
 }
 
-/// Recognises a `reject` that applies to only one protocol because nft(8) has added an implicit match. nft adds
-/// `meta nfproto` to `reject with icmp type …` in an `inet` table, and `meta l4proto` to `reject with tcp reset`.
+/// Recognises a `reject` rule that is written without a condition, but rejects the packets of only one protocol.
+///
+/// nft(8) implicitly puts a protocol match before two forms of `reject`:
+///
+/// - `meta l4proto` before `reject with tcp reset`.
+/// - `meta nfproto` before `reject with icmp type …` or `reject with icmpv6 type …` in an `inet` table.
 fn find_partial_rejection(rule: Attributes<'_>) -> Option<Effect> {
     const TCP_RESET: u32 = 1;
-    /// The ICMP and ICMPv6 codes for `port-unreachable`, which a plain `reject` sends. If such a rule has a
-    /// `meta nfproto` match, the administrator wrote it: nft(8) adds none to a plain `reject`.
+    /// The ICMP and ICMPv6 codes for `port-unreachable`, which a plain `reject` (without `with …`) sends. nft(8) adds
+    /// no implicit match to a plain `reject`. So if a rule has one of these codes, its `meta nfproto` match counts as a
+    /// real condition, written by the administrator.
     const PLAIN_CODES: [[u8; 1]; 2] = [[3], [4]];
     let Some((b"meta\0", meta)) = expressions(rule).next() else { return None };
     let Some((b"reject\0", reject)) = expressions(rule).last() else { return None };
@@ -203,7 +211,8 @@ pub(crate) fn expressions(rule: Attributes<'_>) -> impl Iterator<Item = (&[u8], 
     })
 }
 
-/// Parses the verdict of an `immediate` expression or a map element. Both use the same attribute number.
+/// Parses the verdict of an `immediate` expression or of a map element. One function serves both, because the
+/// attributes `NFTA_IMMEDIATE_DATA` and `NFTA_SET_ELEM_DATA` have the same number.
 pub(crate) fn verdict(data: Attributes<'_>) -> Option<Verdict> {
     let verdict = Attributes::inside(Attributes::inside(data.find(NFTA_IMMEDIATE_DATA)?).find(NFTA_DATA_VERDICT)?);
     Verdict::read(
@@ -244,7 +253,8 @@ fn element(set: &'static Set, attributes: Attributes<'_>) -> Option<Element> {
         verdict: verdict(attributes),
         data: value(NFTA_SET_ELEM_DATA).unwrap_or_default(),
         comment: read_comment(user_data),
-        // The mark distinguishes elements that cnm has written from possibly outdated ones that `nft -f` has restored.
+        // cnm puts `WRITER_MARK` into the user data of the elements that it writes. An element that `nft -f` has
+        // restored from a saved ruleset lacks this marker, and may be outdated.
         has_writer_mark: find_user_data(user_data, WRITER_MARK).is_some(),
     })
 }

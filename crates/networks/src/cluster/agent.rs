@@ -58,8 +58,9 @@ pub fn examine_hosts() -> Result<Status, Error> {
 
 /// Parses the agent's status. Adds a problem to the status and to its JSON if the agent is outdated.
 fn parse_status(mut json: Value) -> Result<(Status, Value), Error> {
-    // COMPAT(0.1.0-beta): that version's agent omits `firewallLayout`, the layout version of the nftables sets that
-    // the agent writes. A missing or lower version shows that the agent was not restarted after an upgrade.
+    // `firewallLayout` is the format version of the nftables sets that the agent writes. If it is lower than this
+    // binary's version of the format, the agent was not restarted after an upgrade.
+    // COMPAT(0.1.0-beta): that release's agent omits the field, so a missing field counts as 0.
     if json["firewallLayout"].as_u64().unwrap_or_default() < FIREWALL_LAYOUT.into()
         && let Some(problems) = json["problems"].as_array_mut()
     {

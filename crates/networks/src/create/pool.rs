@@ -1,4 +1,7 @@
 //! Chooses subnets for new networks.
+//!
+//! A network on one host gets the first free subnet of an address pool. An overlay needs the same subnet on all hosts,
+//! so its subnet is derived from a hash of its name.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -20,7 +23,7 @@ const DEFAULT_POOLS: [(IpNet, u8); 3] = [
 /// The start of 10.128.0.0/9, the range from which an overlay gets its subnet if the user has chosen none.
 const OVERLAY_POOL_START: Ipv4Addr = Ipv4Addr::new(10, 128, 0, 0);
 const OVERLAY_POOL_PREFIX: u8 = 9;
-/// The prefix length of an overlay's default subnet. It has room for 256 hosts, each with a /26 for 61 containers.
+/// The prefix length of an overlay's default subnet. A /18 has room for 256 hosts, each with a /26 for 61 containers.
 const OVERLAY_SUBNET_PREFIX: u8 = 18;
 
 /// A subnet that is divided into the subnets of new networks, like an entry of Docker's `default-address-pools`.

@@ -25,7 +25,8 @@ const WITHOUT_INTERFACE: [&str; 12] = [
 /// true for macvlan and ipvlan, which have their own [`Driver`] variants.
 const NOT_ROUTED_BY_HOST: [&str; 9] =
     ["vlan", "host-device", "tap", "dummy", "sriov", "ib-sriov", "ipoib", "macvtap", "ovs"];
-/// The names of cnm's network drivers that [`NOT_ROUTED_BY_HOST`] does not list. `--ipam-driver` refuses these names.
+/// The remaining plugins that can be a network's driver, in addition to [`NOT_ROUTED_BY_HOST`]. They are listed so that
+/// `--ipam-driver` can refuse them.
 const OTHER_DRIVERS: [&str; 7] = ["bridge", "macvlan", "ipvlan", "vxlan-overlay", "ptp", "host", "none"];
 
 /// A network driver.
@@ -38,7 +39,7 @@ pub enum Driver {
     UnmanagedBridge,
     /// Each container has its own MAC address on the host's LAN.
     Macvlan,
-    /// Containers share the MAC address of the host on its LAN.
+    /// Containers are on the host's LAN, and all of them use the MAC address of the host's interface.
     Ipvlan,
     /// VXLAN between several hosts.
     Overlay,

@@ -1,8 +1,14 @@
-//! `cnm repair --watch`: waits for kernel notifications, and restores what other programs have deleted.
+//! The main loop of `cnm repair --watch` (the *watcher*). It waits for kernel notifications, and restores the firewall
+//! rules and links that other programs have deleted.
 //!
-//! The watcher works in rounds; a round is one pass of checks and repairs. `events` and `polled` collect what may be
-//! broken, `schedule` decides when the next round begins, `round` checks and repairs the containers, and `failures`
-//! tracks the repairs that must be retried.
+//! The watcher works in *rounds*; a round is one pass of checks and repairs. It finds the containers by their *saved
+//! results*: the files in which runtimes store the output of ADD. The submodules divide the work:
+//!
+//! - `events` reads netlink notifications, and sums up what may be broken.
+//! - `polled` detects what netlink does not report, such as changed files and killed daemons.
+//! - `schedule` decides when the next round begins.
+//! - `round` checks and repairs the containers.
+//! - `failures` tracks the repairs that must be retried.
 
 mod events;
 mod failures;
@@ -31,9 +37,9 @@ use schedule::{RoundOutcome, SAMPLE_INTERVAL, Schedule};
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest expected duration of an ADD.
 ///
-/// The watcher finds containers by their saved results, so it misses a container whose ADD is still running when
-/// another program deletes rules or links. For this long after such an event, it therefore also checks each newly saved
-/// result.
+/// The watcher learns of a container only after ADD, when the runtime saves the CNI result in a file. If another
+/// program deletes rules or links during an ADD, the next check therefore misses that container. To catch it, the
+/// watcher also checks each newly connected container for this long after a deletion.
 const LONGEST_ADD: Duration = Duration::from_secs(300);
 
 /// Watches the network with this name, or all networks, until the process is ended.
@@ -90,10 +96,10 @@ struct Watcher<'a> {
     summary: EventSummary,
     failures: Failures,
     known_attachments: KnownAttachments,
-    /// The start time of the last round whose events suggested that rules or links were damaged.
+    /// The start time of the last round that had to handle a sign of damage, such as a deleted rule or link.
     last_damage: Option<Instant>,
-    /// Whether newly connected containers are checked, because their ADD may have been running while another program
-    /// deleted rules or links.
+    /// Whether the watcher checks each newly connected container. This is true for [`LONGEST_ADD`] after `last_damage`,
+    /// because the damage may have happened during that container's ADD.
     checks_new_results: bool,
     is_first_round: bool,
 }
@@ -138,8 +144,8 @@ impl<'a> Watcher<'a> {
         if summary.has_link_improved {
             self.failures.retry_soon();
         }
-        // cnm enables IPv6 forwarding, which makes a new uplink ignore router advertisements. Correct that only if all
-        // networks are watched, because uplinks belong to the whole host.
+        // cnm enables IPv6 forwarding, which makes a new uplink ignore router advertisements unless it has
+        // `accept_ra=2`. Uplinks belong to the whole host, so leave them alone if the user watches only one network.
         if self.network.is_none() && (summary.has_link_improved || self.is_first_round) {
             accept_router_advertisements();
         }
@@ -152,15 +158,16 @@ impl<'a> Watcher<'a> {
         }
         self.check_and_repair(summary, start);
 
-        // Log "is watching" only after the initial check of all containers. The message then separates the repairs of
-        // old damage from the repairs of damage that the watcher has seen happen.
+        // Log "is watching" only after the initial check of all containers. The log then shows when damage happened:
+        // repairs above this message concern damage from before the watcher started.
         if self.is_first_round {
             self.is_first_round = false;
             log::info(format!("cnm {} is watching the firewall and the links of this host", cni::OWN_VERSION));
         }
     }
 
-    /// Returns what a round must check: what the recorded events may have broken, plus the periodic check if it is due.
+    /// Returns what the round that begins at `start` must check: everything that the recorded events may have broken,
+    /// and further containers if a periodic check is due. Clears the recorded events.
     fn take_summary(&mut self, start: Instant) -> EventSummary {
         let mut summary = std::mem::take(&mut self.summary);
         if summary.has_damage() {
@@ -175,9 +182,9 @@ impl<'a> Watcher<'a> {
 
     /// Checks and repairs the containers that may be broken according to `summary`, and schedules the next check.
     fn check_and_repair(&mut self, mut summary: EventSummary, start: Instant) {
-        // If rules or links were deleted recently, also check newly connected containers: their ADD may have been
-        // running during the deletion. Look for their saved CNI results at once, because the thread that polls these
-        // files may report them late.
+        // For a while after a deletion of rules or links, newly connected containers are checked, too (see
+        // `LONGEST_ADD`). During that time, every round looks for new CNI result files itself, because the polling
+        // thread may report them late.
         summary.has_new_results = self.checks_new_results;
         // `batched` reuses one process for the calls of each cnm plugin, which is faster for many containers.
         let round =
@@ -187,8 +194,8 @@ impl<'a> Watcher<'a> {
             Err(error) => {
                 self.schedule.end_round(start, Instant::now(), RoundOutcome::NothingRepaired);
                 log::error(format!("{error}; trying again in {SAMPLE_INTERVAL:?}"));
-                // The whole pass has failed, not one container's repair. Replace the pending retries of single
-                // containers with one check of all containers.
+                // The round as a whole has failed, not just the repair of one container. Forget the pending retries of
+                // single containers, and schedule a check of all containers instead.
                 self.failures = Failures::default();
                 self.schedule.next_full_check = start + SAMPLE_INTERVAL;
             }

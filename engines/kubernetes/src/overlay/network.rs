@@ -24,7 +24,8 @@ pub fn configuration(node: &str, settings: &OverlaySettings, pod_cidrs: &[IpNet]
     let ranges = pod_cidrs.iter().map(|pod_cidr| Ok([range(node, settings, *pod_cidr)?]));
     let ranges = ranges.collect::<anyhow::Result<Vec<_>>>()?;
 
-    // `podNetwork` keeps the overlay's links on a node without pods, and makes kube-proxy's rules see bridged packets.
+    // `"podNetwork": true` makes the plugin keep the overlay's bridge and VXLAN device after the node's last pod is
+    // deleted. It also passes bridged packets through iptables, so that kube-proxy's rules apply to them.
     let mut overlay = json!({
         "type": "vxlan-overlay",
         "vni": 244,
@@ -38,8 +39,9 @@ pub fn configuration(node: &str, settings: &OverlaySettings, pod_cidrs: &[IpNet]
         conflist::set_plugin_mtu(&mut overlay, mtu.into());
     }
 
-    // If the node runs Multus, CRI-O counts all pods as members of Multus's network. Without `disableGC`, a starting
-    // CRI-O would call GC on this network with an empty list of pods to keep, and so disconnect the running pods.
+    // `disableGC` is for nodes with CRI-O and Multus. There, CRI-O connects all pods through Multus's configuration, so
+    // it believes that this network has no pods. When CRI-O starts, it would call GC on this network with an empty list
+    // of pods to keep, and that would disconnect the running pods.
     Ok(json!({
         "cniVersion": "1.0.0",
         "disableGC": true,

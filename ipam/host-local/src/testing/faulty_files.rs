@@ -1,4 +1,5 @@
-//! A file system in which one system call fails, or the process is killed at it.
+//! A file system for tests that injects a fault into one chosen system call. Either that call fails, or the process
+//! behaves as if it were killed during that call.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -12,11 +13,12 @@ use crate::file_system::{FileSystem, HostFiles, Stat};
 pub(crate) enum Fault {
     /// The system call fails with this errno. Later calls work.
     Error(i32),
-    /// The process is killed: this call and all later calls do nothing. A write to a new file stores half of its bytes.
+    /// Simulates that the process is killed during the system call: that call and all later calls fail. If the
+    /// interrupted call is a `write`, it still stores the first half of its bytes.
     Kill,
 }
 
-/// The real file system, with a fault at one call.
+/// A wrapper around the real file system that counts the system calls, and injects `fault` into the call number `at`.
 #[derive(Debug)]
 pub(crate) struct FaultyFiles {
     /// The index of the system call that gets the fault, from 0.
@@ -35,6 +37,7 @@ impl FaultyFiles {
         self.calls.get() > self.at
     }
 
+    /// Counts a system call. Returns an error if the injected fault makes this call fail.
     fn step(&self) -> io::Result<()> {
         let call = self.calls.get();
         self.calls.set(call + 1);
@@ -77,6 +80,7 @@ impl FileSystem for FaultyFiles {
 
     fn write(&self, file: &File, content: &[u8]) -> io::Result<()> {
         self.step().or_else(|error| {
+            // If this is the call that gets the fault, simulate a partial write.
             if self.calls.get() == self.at + 1 {
                 HostFiles.write(file, &content[..content.len() / 2])?;
             }

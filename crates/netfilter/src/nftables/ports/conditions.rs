@@ -1,11 +1,12 @@
-//! Publishes ports only for the packets that match portmap's `conditionsV4` or `conditionsV6`, such as
-//! `["ip", "saddr", "192.0.2.0/24"]`.
+//! Publishes ports that only certain packets may reach. The keys `conditionsV4` and `conditionsV6` of the plugin
+//! `portmap` select these packets with nft matches, such as `["ip", "saddr", "192.0.2.0/24"]`.
 //!
-//! Each attachment (`owner`) gets a chain `published-<hashes>` with its DNAT rules. A rule in the chain
-//! `publish-conditional` tests the conditions, and jumps there.
+//! Each attachment gets its own chain `published-TAG`, which has the DNAT rules. The *tag* consists of two hashes that
+//! identify the attachment; the code calls the attachment `owner`. In the shared chain `publish-conditional`, a rule
+//! tests the conditions and jumps to the attachment's chain. That rule's comment begins with the tag.
 //!
-//! Conditions are written in the syntax of nft(8), so ADD runs that binary. DEL uses netlink, and finds the chain by
-//! its name and the jumps by their comment.
+//! The conditions are written in the syntax of nft(8), so ADD runs that binary to add the rules. DEL needs only
+//! netlink: it finds the chain by its name, and the jump rules by their comment.
 
 use model::{Family, KernelError, Owner, OwnerTag, Publication};
 
@@ -23,8 +24,8 @@ fn with_conditions<'a>(publications: &[&'a Publication]) -> Vec<&'a Publication>
     publications.iter().copied().filter(|publication| !publication.conditions.is_empty()).collect()
 }
 
-/// Publishes the ports that portmap's `conditionsV4` or `conditionsV6` restrict. The chain [`CONDITIONAL_CHAIN`] must
-/// exist.
+/// Adds the DNAT rules for the `publications` that have conditions (portmap's `conditionsV4` or `conditionsV6`), and
+/// ignores the other publications. The chain [`CONDITIONAL_CHAIN`] must exist.
 pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication]) -> Result<(), KernelError> {
     let publications = with_conditions(publications);
     if publications.is_empty() {
