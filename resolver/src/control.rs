@@ -1,8 +1,11 @@
-//! The resolver's main loop: handles the plugins' requests on the control socket, and notices network namespaces that
-//! are deleted without DEL.
+//! The main loop of the DNS server `cnm-resolver`. It handles the CNI plugins' requests on the *control socket*, a Unix
+//! socket, and notices network namespaces that are deleted without DEL.
 //!
-//! The resolver has DNS sockets inside each container's network namespace (sandbox). An open socket keeps its namespace
-//! alive, so the resolver must close the sockets when the container is gone.
+//! The plugins describe the networks and containers in files under `/run/cnm-dns`. After changing a file, a plugin
+//! sends a request, so that the resolver applies the change.
+//!
+//! The resolver has DNS sockets inside each container's network namespace (*sandbox*). An open socket keeps its
+//! namespace alive, so the resolver must close the sockets when the container is gone.
 
 use std::cell::RefCell;
 use std::fs::{self, File};
@@ -27,7 +30,7 @@ use crate::inherited_sockets::InheritedSockets;
 use crate::sandboxes::Sandboxes;
 use crate::upgrade;
 
-/// How long a plugin may need to send its request.
+/// How long the resolver waits for a CNI plugin to send its request on the control socket.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest request, in bytes.
 const MAX_REQUEST: u64 = 1024;
@@ -35,14 +38,15 @@ const MAX_REQUEST: u64 = 1024;
 const MOUNTS_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after accept(2) has failed on the control socket.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
-/// How often to check whether a sandbox still has a process. This detects deleted sandboxes whose mount the resolver
-/// cannot see, as with rootless podman.
+/// How often to check whether any process still runs in a container's network namespace. The resolver needs this check
+/// to notice that a namespace was deleted if it cannot see the namespace's mount, as with rootless podman.
 const PROCESSES_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Answers queries and requests until no container is left. Executes the new binary after an upgrade.
+/// Answers DNS queries and the CNI plugins' requests until no container is left. If an upgrade replaces the resolver's
+/// binary, this process executes the new binary.
 ///
-/// `lock` holds the flock(2) that keeps a second resolver from running. `inherited` has the previous resolver's
-/// sockets.
+/// `lock` holds the flock(2) that keeps a second resolver from running. `inherited` has the open sockets of the
+/// resolver that ran before an upgrade.
 pub(crate) async fn serve(directory: Directory, lock: &File, inherited: InheritedSockets) -> io::Result<()> {
     let socket = directory.socket();
     let log = directory.log();
@@ -50,8 +54,9 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
     let sandboxes = Rc::new(RefCell::new(Sandboxes::new(directory, inherited)));
-    // Read the containers' files only after the control socket exists. Otherwise a plugin could change a file that was
-    // already read, and find no socket on which to report the change.
+    // The CNI plugins describe the containers in files under `/run/cnm-dns`, and report each change on the control
+    // socket. Read these files only after the socket exists. Otherwise a plugin could change a file that was already
+    // read, and find no socket on which to report the change.
     for error in sandboxes.borrow_mut().update_all() {
         log::warn(format!(
             "cannot restore container DNS: {error}; `cnm status` shows whether a running container is affected"
@@ -67,7 +72,8 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
             accepted = listener.accept() => accepted,
             Some(binary) = upgrades.recv() => {
                 let sandboxes = sandboxes.borrow();
-                // Release 0.1.0 cannot take over sockets. If `binary` is that release, execute it without them.
+                // COMPAT(0.1.0): that release's resolver cannot reuse inherited sockets. So on a downgrade to 0.1.0,
+                // execute the binary here, without passing the sockets to it.
                 upgrade::downgrade_if_0_1_0(&binary, sandboxes.paths())?;
                 // Pass the sockets and the lock to the new binary. `execute` returns only if it fails.
                 let descriptors: Vec<_> = sandboxes.descriptors().chain([lock.as_fd()]).collect();
@@ -80,8 +86,8 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
             sleep(ERROR_PAUSE).await;
             continue;
         };
-        // Handle one request at a time, because two requests may change the same sockets. Ignore errors: the plugin
-        // reports a missing response.
+        // Handle one request at a time, because two requests may change the same sockets. Ignore errors: the CNI plugin
+        // that has sent the request then gets no response, and reports that itself.
         let _ = timeout(REQUEST_TIMEOUT, handle_request(stream, &sandboxes)).await;
     }
     let _ = fs::remove_file(log);
@@ -92,10 +98,12 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
 async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) -> io::Result<()> {
     let mut request = String::new();
     (&mut stream).take(MAX_REQUEST).read_to_string(&mut request).await?;
-    // The plugin's PID is needed to open a sandbox path that exists only in the plugin's mount namespace.
+    // Get the PID of the CNI plugin that has sent the request. The path of a container's network namespace may exist
+    // only in that plugin's mount namespace, and can then be opened only with the help of this PID.
     let plugin_pid = stream.peer_cred()?.pid();
-    // `tag` is the name of a file in /run/cnm-dns/sandboxes, which holds the path of a container's network namespace.
-    // `crates/dns/src/request.rs` describes the requests.
+    // A request is a verb, optionally followed by a tag; see `crates/dns/src/request.rs`. The tag identifies a
+    // container's connection to a network. The file `/run/cnm-dns/sandboxes/TAG` holds the path of that container's
+    // network namespace.
     let line = request.trim();
     let error = match line.split_once(' ') {
         Some(("add" | "update", tag)) => sandboxes.borrow_mut().update(tag, plugin_pid).err(),
@@ -106,8 +114,8 @@ async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) 
         None if line == "check" => sandboxes.borrow_mut().check_gateways().err(),
         _ => Some(format!("{UNKNOWN_REQUEST} {request:?}")),
     };
-    // Yield, so that aborted tasks drop their sockets before the response. An open socket keeps its network namespace
-    // alive.
+    // To close a DNS socket, the resolver aborts the task that owns it, but tokio drops that task only later. Yield, so
+    // that this happens before the response is sent: an open socket keeps its network namespace alive.
     for _ in 0..2 {
         yield_now().await;
     }
@@ -124,8 +132,10 @@ async fn close_unmounted(sandboxes: Rc<RefCell<Sandboxes>>) -> io::Result<()> {
     }
 }
 
-/// Returns a `Notify` that fires when a mount changes. It uses a thread, because tokio cannot poll `mountinfo` without
-/// unsafe code.
+/// Returns a `Notify` that fires whenever something is mounted or unmounted. `mounts` is the open file
+/// `/proc/self/mountinfo`.
+///
+/// A separate thread polls the file, because tokio cannot wait for its events without unsafe code.
 fn watch_mounts(mounts: File) -> Arc<Notify> {
     let changed = Arc::new(Notify::new());
     let notified = Arc::clone(&changed);
@@ -138,8 +148,8 @@ fn watch_mounts(mounts: File) -> Arc<Notify> {
     changed
 }
 
-/// Periodically closes the DNS sockets in deleted sandboxes whose unmounting the resolver cannot see, as with rootless
-/// podman.
+/// Periodically closes the DNS sockets in deleted network namespaces. This covers the namespaces that `close_unmounted`
+/// misses because the resolver cannot see their mounts, as with rootless podman.
 async fn close_abandoned(sandboxes: Rc<RefCell<Sandboxes>>) {
     loop {
         sleep(PROCESSES_INTERVAL).await;

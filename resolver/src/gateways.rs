@@ -1,8 +1,14 @@
 //! The resolver's sockets on the gateway addresses, which are the host's own addresses in the container networks.
 //!
 //! Most containers use the resolver's sockets inside their own network namespace. The gateways' sockets serve the
-//! remaining clients: the host itself, Kata Containers' virtual machines, containers of earlier releases, and
-//! containers that use another host's gateway as their DNS server.
+//! remaining clients:
+//! - the host itself;
+//! - Kata Containers' virtual machines;
+//! - containers that an earlier release of cnm has connected;
+//! - containers that use another host's gateway as their DNS server.
+//!
+//! The sockets normally bind `REDIRECTED_PORT`, and nftables rules redirect the queries for port 53 to it. This leaves
+//! port 53 free for another DNS server on the host.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,7 +25,8 @@ use crate::networks::Networks;
 use crate::upgrade;
 use crate::upstream::{DNS_PORT, Upstream};
 
-/// For each gateway address, the file names of the networks that use it.
+/// Maps each gateway address to the networks that use it. A network is identified by the name of its file in
+/// `/run/cnm-dns/networks`.
 type NetworksByGateway = BTreeMap<IpAddr, Vec<String>>;
 
 /// The sockets at all gateways, and the rules that redirect queries to them.
@@ -27,11 +34,13 @@ pub(crate) struct Gateways {
     networks: Rc<Networks>,
     upstream: Rc<Upstream>,
     listeners: BTreeMap<IpAddr, Listener>,
-    /// The rules that redirect port 53 to the sockets' port, so that another DNS server can still bind port 53. `None`
-    /// if the kernel has refused the rules; then the sockets bind port 53.
+    /// The nftables rules that redirect queries from port 53 to `REDIRECTED_PORT`. The resolver listens on that port,
+    /// so that another DNS server can still bind port 53.
+    ///
+    /// `None` if the kernel has refused the rules. The resolver then listens on port 53 itself.
     redirection: Option<GatewayRedirection>,
-    /// Whether the rules that redirect port 53 have ever been installed. If so, a failure to update them is treated as
-    /// temporary.
+    /// Whether the rules that redirect port 53 have ever been installed. If so, the resolver treats a failure to update
+    /// them as temporary, and does not fall back to listening on port 53.
     has_redirected: bool,
 }
 
@@ -55,13 +64,15 @@ impl Gateways {
         self.listeners.is_empty()
     }
 
-    /// Listens on the gateway addresses of the networks `names`, and closes the sockets on all other gateways. A
-    /// failure is only logged, because most containers use the sockets in their own sandbox. `inherited` has the open
-    /// sockets of the resolver that ran before an upgrade.
+    /// Listens on the gateway addresses of the networks in `names`, and closes the sockets on all other gateways.
+    /// `inherited` has the open sockets of the resolver that ran before an upgrade.
+    ///
+    /// A failure is at most logged, because most containers do not depend on these sockets: they query the resolver
+    /// inside their own network namespace.
     pub(crate) fn update(&mut self, names: &[String], inherited: &mut InheritedSockets) {
         let mut networks_by_gateway = NetworksByGateway::new();
-        // The local containers of each gateway. Their queries are redirected to this resolver even if another DNS
-        // server listens on the gateway's port 53.
+        // For each gateway, collect the addresses of this host's containers in the gateway's networks. Queries from
+        // these addresses are redirected to this resolver even if another DNS server listens on the gateway's port 53.
         let mut clients = GatewayClients::new();
         for name in names {
             let Some(network) = self.networks.get(name) else { continue };
@@ -80,8 +91,8 @@ impl Gateways {
             Ok(()) => {
                 self.has_redirected |= !self.listeners.is_empty();
                 for (&gateway, names) in &networks_by_gateway {
-                    // The resolver of cnm 0.1.0 listened on port 53 itself. After an upgrade, answer the queries that
-                    // still wait in the sockets inherited from it.
+                    // COMPAT(0.1.0): that release's resolver listens on port 53 itself. After an upgrade from it,
+                    // answer the queries that still wait in the inherited sockets.
                     upgrade::drain_port_53(gateway, inherited, || self.handler(names));
                 }
             }

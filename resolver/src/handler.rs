@@ -32,15 +32,18 @@ pub(crate) enum SocketLocation {
     Gateway,
 }
 
-/// Handles the queries that arrive at the sockets of one sandbox or one gateway.
+/// Handles the DNS queries that arrive in one place: either inside one container's network namespace, or at one gateway
+/// address on the host.
 #[derive(Debug)]
 pub(crate) struct Handler {
     location: SocketLocation,
-    /// The networks whose container names this handler resolves, each by its file name in `/run/cnm-dns/networks`.
+    /// The networks whose container names this handler resolves. Each string is the name of a network's file in
+    /// `/run/cnm-dns/networks`.
     network_names: RefCell<Vec<String>>,
     networks: Rc<Networks>,
     upstream: Rc<Upstream>,
-    /// The health of the upstream servers that are queried from inside the sandbox.
+    /// How each upstream server has responded to earlier queries that were sent from the container's network namespace.
+    /// For queries from the host's namespace, `upstream.health` has this information.
     health: HealthByServer,
     forwarded: Limit,
     connections: Limit,
@@ -60,7 +63,8 @@ pub(crate) enum Reply {
 pub(crate) struct Forwarding {
     query: Rc<Query>,
     attempts: Vec<Attempt>,
-    /// Whether the name exists in a container network. If so, NXDOMAIN from an upstream server becomes an empty
+    /// Whether the queried name exists in a container network, though without the requested record type. If so, the
+    /// client must not be told that the name does not exist, so an upstream server's NXDOMAIN becomes an empty
     /// response.
     name_exists: bool,
     /// Counts the query against its container's `MAX_FORWARDED` until this value is dropped.
@@ -97,8 +101,10 @@ impl Handler {
         self.connections.acquire(self.client(peer))
     }
 
-    /// Returns the networks whose names a client may resolve, or `None` if the client must be ignored. A gateway serves
-    /// only the containers of its networks, and the host.
+    /// Returns the networks whose container names the client `peer` may resolve, or `None` if the client must be
+    /// ignored.
+    ///
+    /// At a gateway address, the resolver answers only the host itself and the containers in that gateway's networks.
     fn networks_of(&self, peer: SocketAddr) -> Option<Vec<Rc<NetworkIndex>>> {
         let mut networks = self.networks.get_all(&self.network_names.borrow());
         if self.location == SocketLocation::Sandbox {
@@ -114,8 +120,10 @@ impl Handler {
         (is_gateway || linux::is_own_address(peer.ip()) == Ok(true)).then_some(networks)
     }
 
-    /// Returns the key under which a client's concurrent queries and connections are counted. Sockets on a gateway
-    /// address count by source address. Sockets in a sandbox serve one container, so their key is always `None`.
+    /// Returns the key that identifies a client for the limits on concurrent queries and connections.
+    ///
+    /// At a gateway address, the key is the client's source address. A handler inside a container's network namespace
+    /// has only one client, so the key is `None` there.
     fn client(&self, peer: SocketAddr) -> Client {
         (self.location == SocketLocation::Gateway).then(|| peer.ip())
     }
@@ -160,9 +168,9 @@ impl Handler {
 
     /// Handles a query that this resolver has forwarded to itself.
     ///
-    /// Many networks name their gateway as the upstream server, but only this resolver listens on the gateway. For such
-    /// a network, the query goes on to the servers in the host's `resolv.conf`. The host's own non-loopback addresses
-    /// are skipped, because they could lead back to this resolver again.
+    /// This happens if a network configures its own gateway as the upstream server, as many do, and no other DNS server
+    /// listens there. For such a network, the query is passed on to the servers in the host's `resolv.conf`. Servers at
+    /// the host's own non-loopback addresses are skipped, because they could lead back to this resolver again.
     fn reply_to_own_query(&self, query: Query, networks: &[Rc<NetworkIndex>]) -> Reply {
         let uses_gateway_as_upstream =
             |network: &Rc<NetworkIndex>| !network.internal && network.forwards_only_to_gateways();
@@ -183,12 +191,15 @@ impl Handler {
         Reply::Forward(Forwarding { attempts: attempts.collect(), query, name_exists: false, _permit: None })
     }
 
-    /// Chooses the upstream servers for a query: the servers of the first network that configures any, or else the
-    /// servers in the host's `resolv.conf`.
+    /// Chooses the upstream servers for a query, and the network namespace from which each server is queried.
     ///
-    /// A sandbox's handler normally queries a network's own servers from inside the sandbox. Other queries are sent
-    /// from the host. If all of a container's networks are internal, the host queries only servers on the network's
-    /// gateway addresses, so that it leaks no query to other machines.
+    /// The servers come from the first of `networks` that configures any. If the query has arrived inside a container's
+    /// namespace, these servers are normally queried from that namespace. Otherwise they are queried from the host.
+    ///
+    /// If no network configures servers, the servers in the host's `resolv.conf` are queried from the host.
+    ///
+    /// If all of a container's networks are internal, the host must not carry the container's queries to other
+    /// machines. A server is then queried from the host only if its address is the network's gateway.
     fn attempts(
         &self,
         query: &Rc<Query>,
@@ -217,8 +228,8 @@ impl Handler {
             if forwarding_network.is_some() && self.location == SocketLocation::Sandbox && !runs_on_host() {
                 let health = self.health.get(server);
                 attempts.push(attempt(Origin::Sandbox(listening_socket.clone()), Rc::clone(&health)));
-                // Fall back to the host's namespace: the sandbox may be unable to reach the server, for example without
-                // masquerading.
+                // The container may be unable to reach the server, for example if its network does not masquerade. So
+                // until the server has answered in the container's namespace, also plan a fallback query from the host.
                 if !is_internal_only && !health.is_reachable.get() {
                     fallbacks.push(attempt(Origin::HostFallback(health), self.upstream.health.get(server)));
                 }

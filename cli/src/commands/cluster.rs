@@ -57,6 +57,7 @@ fn init(runtime: &Runtime, address: Option<IpAddr>, style: Style) -> Result<Outp
     Ok(Output::new(text, json!({"token": token.to_string(), "running": started == Started::Running})))
 }
 
+/// Returns the instructions for starting the agent's binary `program` by hand, on a host without systemd.
 fn start_advice(program: &Path) -> String {
     format!(
         "{CONFIG_FILE} is written. This host has no systemd, so keep the agent running with:\n\n  {}\n\n",
@@ -96,7 +97,7 @@ fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error>
 
     let mut status = membership::wait_for_contact(token)?;
     for host in &status.hosts {
-        // Report a closed VXLAN port only if the agent has not already reported a problem with this host.
+        // Report a closed VXLAN port of `host` only if the agent has not already reported a problem with `host`.
         let is_reported = status.problems.iter().any(|problem| problem.host.as_ref() == Some(&host.name));
         if let Some(closed) = host.ports.iter().find(|port| !port.open && !is_reported) {
             let msg = format!("VXLAN packets do not pass between this host and {}", host.name);
@@ -116,8 +117,10 @@ fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error>
     Ok(Output::new(text, json).with_problems(&status.problems))
 }
 
-/// Lists the hosts, with the address ranges that each has reserved in the overlays (host subnets). In the JSON, `alive`
-/// means that a heartbeat has arrived recently, and `down` that the host answers no pings either.
+/// Lists the cluster's hosts, each with its host subnets: the address ranges that it has reserved in the overlays.
+///
+/// In the JSON output, `alive` means that a heartbeat from the host has arrived recently. `down` means that the host
+/// neither sends heartbeats nor answers pings.
 fn list(style: Style) -> Result<Output, Error> {
     let mut status = agent::status()?;
     status.hosts.sort_by_cached_key(|host| sort_key(&host.name));

@@ -25,7 +25,7 @@ pub struct Metadata {
     pub id: String,
     /// The network's labels, read from the keys in which podman and nerdctl save them.
     pub labels: BTreeMap<String, String>,
-    /// The options of the driver.
+    /// The options of the network driver (`--opt`), read from the key `args.podman_options`.
     pub options: BTreeMap<String, String>,
     /// The options of the IPAM driver.
     pub ipam_options: BTreeMap<String, String>,

@@ -1,5 +1,7 @@
-//! Entries of forwarding and neighbour tables (`bridge fdb`, `ip neigh`). Both use `RTM_NEWNEIGH`, `RTM_DELNEIGH` and
-//! `RTM_GETNEIGH`; forwarding tables have the family `AF_BRIDGE` (`linux/neighbour.h`).
+//! Adds, deletes and lists the entries of forwarding tables (`bridge fdb`) and neighbour tables (`ip neigh`).
+//!
+//! Both kinds of table use the rtnetlink messages `RTM_NEWNEIGH`, `RTM_DELNEIGH` and `RTM_GETNEIGH`
+//! (`linux/neighbour.h`). A message about a forwarding table has the address family `AF_BRIDGE`.
 
 use std::net::IpAddr;
 
@@ -20,7 +22,8 @@ use crate::sockets::Sockets;
 const NTF_EXT_LEARNED: u8 = 0x10;
 /// Length of `struct ndmsg`.
 const HEADER: usize = 12;
-/// The all-zeros address. Its entries in a VXLAN device list the hosts to which broadcasts and multicasts are sent.
+/// The MAC address 00:00:00:00:00:00, which stands for broadcasts and multicasts in a VXLAN device's forwarding table.
+/// The device sends a copy of such frames to every host that has an entry with this address.
 pub const BROADCAST: Mac = Mac([0; 6]);
 
 /// An entry of a forwarding or neighbour table.
@@ -31,7 +34,7 @@ pub enum Entry {
     Tunnel {
         /// The MAC address.
         mac: Mac,
-        /// The host's tunnel address.
+        /// The tunnel address (VTEP) of the remote host to which the frames are sent.
         vtep: IpAddr,
     },
     /// In the forwarding table of a bridge: a MAC address is reached through the bridge port that the entry belongs to.
@@ -83,7 +86,7 @@ pub struct ListedEntry {
 }
 
 impl ListedEntry {
-    /// Whether the entry does not age, and packets do not change it.
+    /// Whether the entry is static, which means that it never expires.
     #[must_use]
     pub const fn is_static(&self) -> bool {
         self.state & (NUD_NOARP | NUD_PERMANENT) != 0
@@ -102,7 +105,7 @@ impl ListedEntry {
     }
 }
 
-/// `struct ndmsg`.
+/// Encodes `struct ndmsg`, the header of a netlink message about a forwarding or neighbour entry.
 fn header(family: u8, index: u32, state: u16, flags: u8) -> [u8; HEADER] {
     let mut bytes = [0; HEADER];
     bytes[0] = family;
@@ -183,6 +186,7 @@ fn parse_entry(header: &[u8], attributes: Attributes<'_>, mac: Mac) -> Option<Li
     let is_fdb_entry = header[0] == AF_BRIDGE;
     let entry = match (is_fdb_entry, ip) {
         (true, Some(vtep)) => Entry::Tunnel { mac, vtep },
+        // Without `NTF_SELF`, the entry is in the bridge's table rather than in the link's own table.
         (true, None) if flags & NTF_SELF == 0 => Entry::Port { mac },
         (false, Some(ip)) => Entry::Neighbour { ip, mac },
         (true | false, None) => return None,

@@ -1,5 +1,8 @@
-//! Reads and writes the files ([`model::StateFiles`]) in which the plugin `tuning` saves a link's previous settings. A
-//! new file gets its name after it was written, so it is never seen incomplete.
+//! Reads and writes *state files* ([`model::StateFiles`]), in which the plugin `tuning` saves a link's previous
+//! settings.
+//!
+//! Files are written atomically, so that no process reads a half-written file. The content first goes to a temporary
+//! file, which is then linked or renamed to the final path.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -14,7 +17,7 @@ use nix::unistd::linkat;
 use system::file::{self, Access, Durability, file_names};
 use system::user_namespace::run_path;
 
-/// The state files of this host.
+/// Implements [`StateFiles`] with real files in the host's file system.
 #[derive(Debug, Default)]
 pub(crate) struct HostStateFiles;
 
@@ -32,8 +35,10 @@ fn write_then_link(directory: &Path, path: &Path, text: &str) -> io::Result<()> 
     Ok(linkat(nix::fcntl::AT_FDCWD, nameless.as_str(), nix::fcntl::AT_FDCWD, path, AtFlags::AT_SYMLINK_FOLLOW)?)
 }
 
-/// Writes a file with a temporary name and renames it. Needed if the file system has no `O_TMPFILE`, and to replace an
-/// older file, which linkat(2) cannot do.
+/// Writes a file under a temporary name, and renames it to `path`.
+///
+/// This is the fallback for two cases in which `write_then_link` fails: the file system does not support `O_TMPFILE`,
+/// or `path` already exists (linkat(2) cannot replace a file).
 fn write_then_rename(directory: &Path, name: &str, path: &Path, text: &str) -> io::Result<()> {
     file::replace(path, &temporary_path(directory, name), text.as_bytes(), Access::Private, Durability::Volatile)
 }
@@ -54,7 +59,8 @@ fn is_missing(error: &io::Error) -> bool {
 
 impl StateFiles for HostStateFiles {
     fn read(&mut self, directory: &str, name: &str) -> Result<Option<String>, KernelError> {
-        // Under RootlessKit, `/run/NAME` may belong to the host's root user. `run_path` then uses `/run/NAME.rootless`.
+        // Under RootlessKit, a directory such as `/run/cni` may be a symbolic link to root's files. `run_path` then
+        // returns the user's own directory, `/run/cni.rootless`.
         match fs::read(run_path(directory).join(name)) {
             Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
             Err(error) if is_missing(&error) => Ok(None),

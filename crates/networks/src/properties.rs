@@ -4,7 +4,7 @@ use libcni::configuration::NetworkConfig;
 use libcni::plugin_kind::PluginKind;
 use model::Family;
 
-/// The name of the interface in a sandbox if the user names none.
+/// The name of the interface in a container's network namespace if the user does not specify one.
 pub(crate) const DEFAULT_IFNAME: &str = "eth0";
 
 /// The name of Docker's built-in IPAM driver.
@@ -60,8 +60,10 @@ pub fn ipam_driver(network: &NetworkConfig) -> &str {
     }
 }
 
-/// Returns the interface through which the host routes a network's packets: the bridge's name, or for `ptp` the name
-/// prefix `veth`. `None` if the host does not route the packets.
+/// Returns the name of the host interface through which a network's packets are routed, which is normally the network's
+/// bridge. `None` if the host does not route the packets.
+///
+/// A `ptp` network has one host interface per container, so the result is then their common name prefix, `veth`.
 pub(crate) fn forwarding_device(network: &NetworkConfig) -> Option<String> {
     if network.main_plugin().kind() == PluginKind::Ptp {
         return Some("veth".into());

@@ -1,7 +1,8 @@
 //! Sends probe packets, and explains where the kernel drops them. `docs/design/trace.md` describes the method.
 //!
 //! [`trace`] follows one connection for `cnm trace`. [`HostProbes`] sends the probes of `cnm status`, which stay inside
-//! the host. This crate knows no networks and no runtimes: the caller lists the containers.
+//! the host. This crate does not read network configurations or query container runtimes, so the caller must pass in
+//! the list of containers.
 
 mod connection;
 mod diagnosis;

@@ -26,7 +26,8 @@ use crate::user_namespace::run_path;
 ///
 /// Only root can open the file, like `/run/xtables.lock`. Otherwise any user could take the lock and block all plugins.
 pub const HOST_LOCK: &str = "/run/cnm.lock";
-/// Keeps two `cnm` commands from changing a sandbox at once. Each sandbox has a byte-range lock in this file.
+/// The lock file that keeps two `cnm` commands from changing the same sandbox (a container's network namespace) at
+/// once. Each sandbox has a byte-range lock in this file.
 pub const SANDBOX_LOCKS: &str = "/run/cnm-sandboxes.lock";
 /// Keeps a `cnm` command from removing or pruning a network while another command connects a container to it.
 ///
@@ -44,7 +45,7 @@ const FALLBACK_DIRECTORY: &str = "/var/lib/cni/";
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout that replaces [`TIMEOUT`] in this process.
 static PROCESS_TIMEOUT: OnceLock<Duration> = OnceLock::new();
-/// How often the wait is interrupted to check the timeout.
+/// How often a thread that waits for a lock is woken up to check whether its timeout has expired.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Whether this process's last wait for a lock has timed out. The next attempt then does not wait: otherwise the
 /// rollback of the failed ADD, which needs the lock too, would wait for a second timeout.
@@ -79,7 +80,8 @@ impl Lock {
     }
 }
 
-/// Turns an inode number or a hash into the offset of a byte-range lock. A 32-bit `off_t` keeps the low bits.
+/// Turns an inode number or a hash into the offset of a byte-range lock. An offset must not be negative, so the sign
+/// bit is cleared. Where `off_t` has only 32 bits, the number's upper bits are dropped, too.
 const fn byte_offset(number: u64) -> libc::off_t {
     number as libc::off_t & libc::off_t::MAX
 }
@@ -139,8 +141,8 @@ pub fn lock_dns() -> Result<File, KernelError> {
     open_and_lock(DNS_LOCK, Lock::File(LockMode::Exclusive))
 }
 
-/// Locks a sandbox against other `cnm` commands. `namespace` is its network namespace. The lock is released when the
-/// returned file is closed.
+/// Locks a sandbox (a container's network namespace) against other `cnm` commands. `namespace` is the open file of that
+/// namespace. The lock is released when the returned file is closed.
 ///
 /// # Errors
 /// If another command holds the lock for more than 30 seconds.
@@ -170,8 +172,8 @@ pub fn lock_zone_member(name: &str) -> Result<File, KernelError> {
     lock_network(&format!("zone {name}"), LockMode::Exclusive)
 }
 
-/// Locks an endpoint, so that a repair does not overlap with the DEL that deletes the endpoint's interface. The lock is
-/// released when the returned file is closed.
+/// Locks an endpoint (one container's interface in one network), so that cnm does not repair the endpoint's links and
+/// rules while a DEL deletes them. The lock is released when the returned file is closed.
 ///
 /// # Errors
 /// If another process holds the lock for more than 30 seconds.
@@ -258,12 +260,13 @@ struct Alarm(#[expect(dead_code, reason = "dropping the timer stops it")] Timer)
 impl Alarm {
     fn start(period: Duration) -> io::Result<Self> {
         extern "C" fn ignore(_signal: libc::c_int) {}
-        // Without `SA_RESTART`: with it, the kernel would continue the system call after the signal.
+        // Do not set `SA_RESTART`: the system call must fail with EINTR after the signal, instead of being restarted.
         let action = SigAction::new(SigHandler::Handler(ignore), SaFlags::empty(), SigSet::empty());
         // SAFETY: the handler does nothing, so it can run at any time.
         unsafe { sigaction(Signal::SIGALRM, &action) }?;
 
-        // Direct the signal to this thread by hand: with musl, the crate nix does not offer `SIGEV_THREAD_ID`.
+        // The timer's signal must go to this thread, which is the one that waits for the lock. With musl, the crate
+        // `nix` does not offer `SIGEV_THREAD_ID` for this, so fill in the `sigevent` fields directly.
         const SIGEV_THREAD_ID: libc::c_int = 4;
         let mut event = SigEvent::new(SigevNotify::SigevSignal { signal: Signal::SIGALRM, si_value: 0 }).sigevent();
         event.sigev_notify = SIGEV_THREAD_ID;

@@ -1,4 +1,13 @@
-//! Handles Docker's calls for a container: `CreateEndpoint`, `Join` and `DeleteEndpoint`.
+//! Handles Docker's calls for an *endpoint*, which is a container's connection to a network of the driver
+//! `cnm-overlay`:
+//!
+//! - `CreateEndpoint` only saves the endpoint's addresses and options.
+//! - `Join` runs the CNI plugins' ADD. The arguments and the result of ADD are saved as the *attachment*.
+//! - `DeleteEndpoint` runs DEL.
+//!
+//! Docker requests an address (`RequestAddress`) before the endpoint exists, and releases it (`ReleaseAddress`) after
+//! the endpoint is gone. While the container is not connected, the address is reserved under a *placeholder*, a made-up
+//! container id.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -53,8 +62,10 @@ pub(crate) fn create(request: &EndpointRequest) -> Result<Value, Error> {
     Ok(derived_mac.map_or_else(|| json!({}), |mac| json!({"Interface": {"MacAddress": mac}})))
 }
 
-/// `Join`: connects a container. The response names no gateway, so Docker adds a second interface with the default
-/// route.
+/// `Join`: connects a container by running the CNI plugins.
+///
+/// The response deliberately names no gateway. Docker then gives the container a second interface, in
+/// `docker_gwbridge`, which has the default route.
 ///
 /// # Errors
 /// If any step fails. The completed steps are then undone.
@@ -93,13 +104,15 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
         capabilities: Object::from_iter([
             ("ips".into(), json!(addresses)),
             ("mac".into(), json!(mac)),
-            // Docker's embedded DNS server occupies 127.0.0.11 in the container. So cnm's resolver must listen only at
-            // the gateway address and at 169.254.53.53.
+            // cnm's resolver normally listens at 127.0.0.11 in the container, but Docker's embedded DNS server occupies
+            // that address. So tell the resolver to use only its other addresses: the network's gateway and
+            // 169.254.53.53.
             (GATEWAY_ONLY.into(), json!(true)),
             // If Docker has requested no IPv6 address, keep ADD from assigning one: the container may have IPv6
             // disabled.
             (IPV4_ONLY.into(), json!(addresses.iter().all(IpAddr::is_ipv4))),
-            // Mark the container as starting, until its names and ports are fetched from Docker's API.
+            // Docker's API reports the container's DNS names and published ports only after the container has started.
+            // Mark the container as starting until the driver has fetched these details.
             (STARTING_UNTIL.into(), json!(unix_time() + START_TIMEOUT.as_secs())),
         ]),
         ..Attachment::default()
@@ -122,7 +135,8 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
 /// `Leave` would be too early for this, because Docker calls it before it removes the interface from the container.
 pub(crate) fn delete(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
     let endpoint_id = &request.id;
-    // Continue even if the network's file is damaged: the saved attachment has all that DEL needs.
+    // Continue even if the network's file is damaged. `Join` has saved the configuration and the arguments of ADD, and
+    // DEL needs nothing else.
     let network = read_network(runtime, request).inspect_err(|error| eprintln!("{error}")).ok();
     let _network_lock = network.as_ref().map(|network| lock_network(&network.name, LockMode::Exclusive)).transpose()?;
     if let Some(attachment) = find_attachment(runtime, endpoint_id)? {
@@ -141,8 +155,11 @@ fn endpoint_file(request: &EndpointRequest) -> PathBuf {
     saved::endpoint_path(&request.network_id, &request.id)
 }
 
-/// Reserves a disconnected container's addresses until Docker calls `ReleaseAddress`. Otherwise that call could release
-/// an address that has meanwhile been given to another container.
+/// Reserves the addresses of a disconnected container again, under a placeholder container id, until Docker calls
+/// `ReleaseAddress`.
+///
+/// If an address were free in the meantime, another container could get it. `ReleaseAddress` could then release an
+/// address that is in use.
 fn reserve_again(runtime: &Runtime, network: &NetworkConfig, addresses: impl IntoIterator<Item = IpAddr>) {
     for address in addresses {
         if let Err(error) = reserve_placeholder(runtime, network, address) {
@@ -151,8 +168,10 @@ fn reserve_again(runtime: &Runtime, network: &NetworkConfig, addresses: impl Int
     }
 }
 
-/// Returns the CNI configuration of an endpoint's network. Docker's calls have only the network's id, so this fails
-/// until the driver has fetched the name, in `RequestAddress` at the latest.
+/// Returns the CNI configuration of an endpoint's network.
+///
+/// The configuration needs the network's name, but Docker's calls contain only its id. The driver fetches the name from
+/// Docker's API and saves it, at the latest while it handles `RequestAddress`. Until then, this function fails.
 pub(crate) fn read_network(runtime: &Runtime, request: &EndpointRequest) -> Result<NetworkConfig, Error> {
     let id = &request.network_id;
     let network = saved::read::<DockerNetwork>(&saved::path(id))?.filter(|network| network.name.is_some());

@@ -1,4 +1,7 @@
-//! The JSON documents of netavark's plugin interface.
+//! The JSON messages of netavark's plugin API, through which podman 5 calls cnm's network drivers.
+//!
+//! netavark, podman's network backend, runs a driver with the command `setup` to connect a container, and with
+//! `teardown` to disconnect it. The driver reads the request from stdin.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -54,7 +57,8 @@ pub(crate) struct NetworkOptions {
 }
 
 impl PortMapping {
-    /// Returns one `portMappings` entry for each port in the range.
+    /// Converts these published ports to entries of the CNI capability `portMappings`. CNI has no port ranges, so each
+    /// port gets its own entry.
     pub(crate) fn to_capability(&self) -> Vec<Value> {
         let mut entries = Vec::new();
         for offset in 0..u32::from(self.range.max(1)) {

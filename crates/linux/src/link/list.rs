@@ -1,4 +1,7 @@
-//! Looks up one link, or lists links.
+//! Looks up one link (network interface) or lists links by rtnetlink, like `ip link show`.
+//!
+//! A process that handles many networks can enable a cache of the links (the module `cache`). The host's links are then
+//! listed from that cache instead of by a netlink dump.
 
 use model::{ALL_LINKS, KernelError, Link, LinkName, Netns};
 use netlink::{Batch, Message};
@@ -83,8 +86,10 @@ pub(crate) fn group_exists(sockets: &mut Sockets, master: u32, group: u32) -> Re
     }
 }
 
-/// Whether the kernel knows a kind of link without loading a module. A link dump filtered by `kind` shows this: for an
-/// unknown kind, the kernel ignores the filter and lists all links.
+/// Whether the kernel supports a kind of link, such as `vxlan`, without having to load a module first.
+///
+/// To find out, this function asks the kernel to list only the links of that kind. If the kernel does not know the
+/// kind, it ignores the filter, so the response contains links of other kinds.
 pub(crate) fn is_known_kind(sockets: &mut Sockets, kind: &str) -> Result<bool, KernelError> {
     let request = |batch: &mut Batch| {
         request_all(batch);

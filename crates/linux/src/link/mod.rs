@@ -1,6 +1,7 @@
-//! Links (network interfaces).
+//! Creates, lists, changes and deletes links (network interfaces), like `ip link`.
 //!
-//! `message` has the messages for all kinds of links, `kind` the settings of each kind.
+//! The module `message` builds and parses the rtnetlink messages that are common to all links. The module `kind`
+//! handles the settings that are specific to one kind of link, such as a bridge.
 
 mod alternative_name;
 pub(crate) mod bridge_port;

@@ -1,13 +1,13 @@
 //! Lists the owners of all firewall rules, and deletes stale rules.
 //!
-//! An owner is the network, endpoint, container or subnet for which a rule was created. A rule is stale if its owner
-//! does not exist any more, or if the owner's configuration has changed.
+//! An *owner* is the network, endpoint, container or subnet for which a rule was created. A rule is stale if its owner
+//! does not exist any more, or if the owner's configuration has changed. Stale rules appear, for example, when a host
+//! restores a saved ruleset at boot. The caller decides which of the listed owners are gone.
 //!
-//! Stale rules appear, for example, when a host restores a saved ruleset at boot. The caller decides which of the
-//! listed owners are gone.
-//!
-//! Accept rules are cnm's rules in other programs' firewalls. cnm records them in the name of an empty chain in
-//! `inet cnm`, such as `accept-cni0-10.1.2.0/24`. If that chain is missing, the rules are called unrecorded.
+//! cnm also adds *accept rules* to other programs' firewalls, to let a subnet's packets through. To remember these
+//! rules, cnm creates an empty *marker chain* in its own table `inet cnm`. The chain's name describes the rules, as in
+//! `accept-cni0-10.1.2.0/24`. Accept rules whose marker chain is missing are called *unrecorded*, and can be found only
+//! by their comments.
 
 use std::collections::HashSet;
 
@@ -48,7 +48,7 @@ impl HostFirewall {
             Iptables::new(program, self.nft()?).read(&[FILTER], |tables| {
                 let owners = cni_forward::list_owners(tables)?;
                 rule_owners.extend(
-                    // These rules name no interface (`""`).
+                    // The rules that `list_owners` has found do not match on an interface, so pass `""` as the device.
                     owners.iter().filter_map(|(owner, net)| RuleOwner::of_comment(owner, "", Some(net.addr()))),
                 );
                 comments.extend(iptables_accept::list_comments(tables)?);
@@ -66,7 +66,8 @@ impl HostFirewall {
     /// Deletes all rules of the given networks, endpoints, containers and subnets. Implements
     /// [`Firewall::remove_rule_owners`].
     pub(super) fn delete_owners(&mut self, rule_owners: &[RuleOwnerId]) -> Result<(), KernelError> {
-        // First convert any tables that an older cnm has created.
+        // COMPAT(0.2.0): if that release or an older one has created cnm's nftables tables, first convert them to the
+        // current layout.
         self.upgrade()?;
         let mut errors = Errors::default();
         let mut redirections = Vec::new();
@@ -89,8 +90,8 @@ impl HostFirewall {
         errors.into_result()
     }
 
-    /// Returns a message for each chain that is left from the network's earlier configuration, and contradicts the
-    /// rules that the plugin requests in `intents`.
+    /// Finds the chains that were created for an earlier configuration of the network and contradict the current one.
+    /// Returns a message for each chain. `intents` describes the rules that the current configuration needs.
     pub(super) fn find_contradictions(
         &mut self,
         owner: &Owner,
@@ -102,7 +103,8 @@ impl HostFirewall {
         Ok(chains.map(|chain| format!("chain {chain} is from an earlier configuration of the network")).collect())
     }
 
-    /// Deletes the chains that stem from an earlier configuration of the network. Returns whether any existed.
+    /// Deletes the chains that were created for an earlier configuration of the network and contradict the current one,
+    /// which `intents` describes. Returns whether there were such chains.
     pub(super) fn delete_contradicting(&mut self, owner: &Owner, intents: &[Intent]) -> Result<bool, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(false) };
         let chain_owners = nft.elements(&[&CHAIN_OWNERS])?;
@@ -115,17 +117,20 @@ impl HostFirewall {
             )?;
         }
 
-        // Update cnm's accept rules in other programs' firewalls to match the network's current `acceptPublishedPorts`.
+        // The `firewall` plugin's option `acceptPublishedPorts` decides whether cnm's accept rules open published ports
+        // in other programs' firewalls. If the option is set, or if the network's configuration has changed, update
+        // these rules to match the option.
         for forwarding in forwardings(intents) {
             if !stale.is_empty() || forwarding.accepts_published.is_some() {
                 self.correct_accepts_of_network(forwarding)?;
             }
         }
 
-        // `has_found_restored_rules` makes ADD search for stale rules from a restored ruleset. Set it in two cases:
-        // - `is_loaded` has found a set element that `nft -f` has restored.
-        // - `acceptPublishedPorts` is false. Old rules from `iptables-restore` could reopen the ports, and `is_loaded`
-        //   cannot detect such rules.
+        // If the host has restored a saved ruleset, rules of deleted containers may be back. ADD searches for such
+        // rules if `has_found_restored_rules` is set. Set it in two cases:
+        // - An element of the map `CHAIN_OWNERS` seems to have been loaded by `nft -f` (`is_loaded`).
+        // - `acceptPublishedPorts` is false. Old rules that `iptables-restore` has loaded could then reopen the
+        //   published ports, and `is_loaded` cannot detect iptables rules.
         let closes_ports = forwardings(intents).any(|forwarding| forwarding.accepts_published == Some(false));
         self.has_found_restored_rules |= chain_owners.iter().any(owners::is_loaded) || closes_ports;
         Ok(!stale.is_empty())
@@ -135,7 +140,8 @@ impl HostFirewall {
     fn delete_endpoint(&mut self, tag: &OwnerTag, network: &str) -> Result<(), KernelError> {
         let is_endpoint_tag = |other: &OwnerTag| other == tag;
         let programs = find_iptables_variants(self.nft()?, FILTER, Some(CNI_FORWARD))?;
-        // Pass no addresses (`&[]`): they are needed only to find the reference plugin's rules.
+        // Pass no addresses (`&[]`), because cnm's rules are found by the endpoint's tag. Addresses are needed only to
+        // find rules that the CNI project's own `firewall` plugin has created.
         cni_forward::remove(self.nft()?, &programs, &[], &is_endpoint_tag)?;
 
         let Some(nft) = self.nft()? else { return Ok(()) };
@@ -145,10 +151,11 @@ impl HostFirewall {
     }
 }
 
-/// Returns the subnets that have unrecorded accept rules in other programs' firewalls.
+/// Returns the subnets for which other programs' firewalls still have cnm's accept rules, although the rules' marker
+/// chain is gone.
 ///
-/// cnm records a subnet's accept rules in the name of an empty chain, such as `accept-cni0-10.1.2.0/24`. The rules are
-/// unrecorded if that chain is gone. `comments` holds the comments of the accept rules in iptables.
+/// The marker chain is an empty chain in the table `inet cnm`, by which cnm remembers that a subnet needs accept rules.
+/// `comments` holds the comments of the accept rules in iptables; this function reads the rules in nftables itself.
 fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec<RuleOwner>, KernelError> {
     for chain in ForwardChain::list(nft)?.into_iter().filter(ForwardChain::can_hold_native_rules) {
         comments.extend(nft.rules(chain.table, &chain.name)?.into_iter().map(|rule| rule.comment));
@@ -159,19 +166,20 @@ fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<V
     let mut subnets = Vec::new();
     for comment in comments.iter().filter(|comment| !recorded_comments.contains(comment.as_str())) {
         let Some(ForwardAccept { device, subnet, comment, .. }) = parse_comment(comment) else { continue };
-        // The rules are redundant if recorded rules accept the same subnet on the same device.
+        // These rules are redundant if other accept rules, which do have a marker chain, cover the same subnet on the
+        // same device.
         let is_replaced = recorded.iter().any(|other| other.device == device && other.subnet == subnet);
         let address = if subnet.prefix_len() == subnet.max_prefix_len() { Some(subnet.addr()) } else { None };
         let id = RuleOwnerId::Subnet { subnet, comment, is_replaced };
-        // `is_traceable` lets cnm delete the rules once the subnet is unused. This is safe, because the rules' comment
-        // proves that cnm has created them.
+        // The rules' comment proves that cnm has created them. So set `is_traceable`, which allows cnm to delete them
+        // once the subnet is unused.
         subnets.push(RuleOwner { id, device, address, is_traceable: true });
     }
     Ok(subnets)
 }
 
-/// Deletes cnm's accept rules `accepts` from iptables and from other programs' nftables tables. Use it for rules that
-/// are not recorded in the table `inet cnm`.
+/// Deletes the given accept rules of cnm from iptables and from other programs' nftables tables. Use it for rules whose
+/// marker chain (such as `accept-cni0-10.1.2.0/24`) is missing from the table `inet cnm`.
 fn delete_unrecorded(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let generation = nft.generation()?;
@@ -182,8 +190,10 @@ fn delete_unrecorded(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), Ker
     })
 }
 
-/// Unpublishes the routing mesh's ports if no overlay with `"ingress": true` is set up on this host. Normally
-/// `overlay-agent` does this, but it may have stopped.
+/// Deletes this host's rules for the ports of the routing mesh (the ports that every host of the cluster publishes),
+/// unless an overlay with `"ingress": true` is still set up here.
+///
+/// Normally `overlay-agent` deletes these rules, but it may have stopped.
 fn delete_ingress_ports_without_overlay(nft: &mut Nft) -> Result<(), KernelError> {
     if ingress::has_overlay(nft)? {
         return Ok(());

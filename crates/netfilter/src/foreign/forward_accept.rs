@@ -10,7 +10,8 @@ use model::{Family, Intent, OwnerTag};
 
 /// The chain of iptables that every forwarded packet passes.
 pub(crate) const FORWARD: &str = "FORWARD";
-/// The reference plugin's chain with accept rules. `FORWARD` jumps to it.
+/// The iptables chain in which the CNI project's `firewall` plugin accepts the containers' packets. cnm uses the same
+/// chain. `FORWARD` jumps to it.
 pub(crate) const CNI_FORWARD: &str = "CNI-FORWARD";
 /// An iptables chain that exists only while ufw is active. ufw's jumps in `FORWARD` are no such evidence, because
 /// `ufw disable` leaves them in place.
@@ -27,35 +28,41 @@ pub(crate) const ADMIN_COMMENT: &str = "CNI firewall plugin admin overrides";
 /// subnet needs accept rules.
 pub(crate) const COMMENT_PREFIX: &str = "cnm ";
 
-/// The accept rules for one subnet. All endpoints in it share them.
+/// The rules that let one subnet's packets through another program's firewall. All containers in the subnet share these
+/// rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ForwardAccept {
     /// The host interface that leads to the subnet, such as its bridge. With `None`, the rules match any interface.
     pub(crate) device: Option<String>,
     pub(crate) subnet: IpNet,
     pub(crate) inbound: InboundConnections,
-    /// `acceptPublishedPorts`: whether the `inbound` connections are accepted. With `None`, they are accepted
-    /// everywhere except in a `FORWARD` chain that ufw manages.
+    /// Whether the rules accept new connections to the subnet (the field `inbound` says which ones). This is the
+    /// `firewall` plugin's option `acceptPublishedPorts`.
+    ///
+    /// With `None`, such connections are accepted in every firewall except a `FORWARD` chain that ufw manages.
     pub(crate) accepts_published: Option<bool>,
-    /// The chains that may exist to store the subnet's `acceptPublishedPorts` in the kernel.
+    /// The chains to look for in order to read the subnet's `acceptPublishedPorts` from the kernel. cnm stores that
+    /// option by creating an empty chain, whose name depends on the value.
     pub(crate) setting_chains: Vec<SettingChain>,
-    /// Whether iptables accepts the subnet's outgoing packets and their responses before the host's own rules, as with
-    /// the reference plugin.
+    /// Whether cnm inserts the iptables rules for the subnet's outgoing packets and their responses before the host's
+    /// own rules, as the CNI project's `firewall` plugin does.
     pub(crate) precedes_host_rules: bool,
-    /// Comment of the rules.
+    /// The comment by which cnm recognises these accept rules, such as `cnm accept-cni0-10.1.2.0/24`.
     pub(crate) comment: String,
-    /// Name of the iptables chain that accepts packets from the subnet, and responses.
+    /// The name of the iptables chain that accepts the subnet's outgoing packets and the responses to them.
     pub(crate) chain: String,
 }
 
-/// An empty chain that stores a value of `acceptPublishedPorts`: if the chain exists, the subnet has that value.
+/// The name of an empty nftables chain, and the value of the option `acceptPublishedPorts` that this name stands for.
+///
+/// For example, if the chain `accept-cni0-10.1.2.0/24//outbound` exists, the option is false for that subnet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SettingChain {
     pub(crate) name: String,
     pub(crate) accepts_published: bool,
 }
 
-/// The new connections to a subnet that may be accepted.
+/// Which new connections to a subnet cnm lets through another program's firewall, if it lets any through.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InboundConnections {
     /// Only connections that the host has redirected (DNAT), for example from a published port.
@@ -64,11 +71,14 @@ pub(crate) enum InboundConnections {
 }
 
 impl ForwardAccept {
-    /// Describes the accept rules of a subnet. `record`, like `accept-cni0-10.1.2.0/24`, names the empty chain in the
-    /// table `inet cnm` that records that the subnet needs these rules.
-    pub(crate) fn new(record: &str, device: Option<String>, subnet: IpNet, inbound: InboundConnections) -> Self {
-        let comment = format!("{COMMENT_PREFIX}{record}");
-        let chain = format!("CNM-{}", OwnerTag::short_hash(record));
+    /// Describes the accept rules of a subnet.
+    ///
+    /// cnm remembers that a subnet needs accept rules by creating an empty chain in the table `inet cnm`.
+    /// `marker_chain` is that chain's name, such as `accept-cni0-10.1.2.0/24`. The rules' comment and the name of their
+    /// iptables chain are derived from it.
+    pub(crate) fn new(marker_chain: &str, device: Option<String>, subnet: IpNet, inbound: InboundConnections) -> Self {
+        let comment = format!("{COMMENT_PREFIX}{marker_chain}");
+        let chain = format!("CNM-{}", OwnerTag::short_hash(marker_chain));
         Self {
             device,
             subnet,
@@ -81,7 +91,8 @@ impl ForwardAccept {
         }
     }
 
-    /// Returns the rules that accept connections to the published ports of a single address, on any interface.
+    /// Describes the accept rules for one container's `address` instead of a whole subnet. They accept connections to
+    /// the container's published ports, on any interface.
     pub(crate) fn of_address(address: IpNet) -> Self {
         Self::new(&address.to_string(), None, address, InboundConnections::Redirected)
     }

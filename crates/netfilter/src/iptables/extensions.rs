@@ -1,6 +1,8 @@
-//! Encodes and decodes iptables matches and targets as the kernel's C structures (`linux/netfilter/xt_*.h`).
-//! `iptables-nft` embeds these structures in nf_tables rules. The bare numbers in this file are the structures'
-//! revisions, sizes and field offsets; see `Extension::new`.
+//! Encodes and decodes iptables matches and targets (*extensions*) as the kernel's C structures
+//! (`linux/netfilter/xt_*.h`). `iptables-nft` embeds these structures in nf_tables rules.
+//!
+//! Each structure is built by a call of the form `Extension::new(name, revision, size, &[(offset, bytes), …])`. The
+//! list gives the structure's fields by their byte offsets, and all other bytes are zero.
 
 use model::{Family, Protocol};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -85,11 +87,13 @@ fn destination_port(protocol: u8, port: u16) -> Option<Extension> {
     let port_range = [port.to_ne_bytes(), port.to_ne_bytes()].concat();
     let all_ports = [0u16.to_ne_bytes(), u16::MAX.to_ne_bytes()].concat();
     Some(match Protocol::of_number(protocol)? {
-        // The first and last source port, then the first and last destination port.
+        // The TCP and UDP structures begin with the range of source ports, followed by the range of destination ports.
         Protocol::Tcp => Extension::new("tcp", 0, 16, &[(0, &all_ports), (offset::DESTINATION_PORTS, &port_range)]),
         Protocol::Udp => Extension::new("udp", 0, 16, &[(0, &all_ports), (offset::DESTINATION_PORTS, &port_range)]),
         Protocol::Sctp => {
-            // `struct xt_sctp_info` with the flag `XT_SCTP_DEST_PORTS`, and its four chunk type slots unused.
+            // `struct xt_sctp_info` begins with the range of destination ports, and the flag `XT_SCTP_DEST_PORTS` (2)
+            // enables that range. The structure also has four entries for matching the flags of SCTP chunks
+            // (`flag_info`). They are not needed here, and get the chunk type 0xff.
             let flags = 2u32.to_ne_bytes();
             let none = [0xff];
             let values: [(usize, &[u8]); 6] =
@@ -106,9 +110,9 @@ fn connection_state(states: u16) -> Extension {
     Extension::new("conntrack", 3, 168, &[(offset::MATCH_FLAGS, &flags), (offset::STATE_MASK, &states.to_ne_bytes())])
 }
 
-/// `IP_CT_ESTABLISHED` and `IP_CT_RELATED` as bits.
+/// The bit mask for `--ctstate RELATED,ESTABLISHED` in a `conntrack` match.
 const ESTABLISHED: u16 = 1 << 1 | 1 << 2;
-/// `XT_CONNTRACK_STATE_DNAT`.
+/// The bit mask for `--ctstate DNAT` in a `conntrack` match (`XT_CONNTRACK_STATE_DNAT`).
 const DNAT: u16 = 1 << 7;
 
 impl Match {
@@ -146,7 +150,8 @@ impl Match {
         })
     }
 
-    /// Decodes a match. Returns [`Match::Other`] unless [`Match::to_kernel`] would produce the same bytes.
+    /// Decodes a match. Returns [`Match::Other`] unless [`Match::to_kernel`] would produce the same bytes. A `comment`
+    /// match is exempt from this comparison.
     pub(super) fn from_kernel(name: &[u8], revision: u32, data: &[u8], protocol: Option<u8>) -> Self {
         let parse = || {
             Some(match name {
@@ -180,14 +185,19 @@ impl Match {
 }
 
 impl Target {
-    /// Encodes the target. Returns `None` for [`Target::Other`], and for verdicts, which are native to nf_tables.
+    /// Encodes the target as the kernel's C structure.
+    ///
+    /// Returns `None` for [`Target::Other`]. Also returns `None` for verdicts such as `ACCEPT` or a jump, because
+    /// nf_tables expresses them itself, without an iptables extension.
     pub(super) fn to_kernel(&self, family: Family) -> Option<Extension> {
         Some(match self {
-            // An empty NAT range. The IPv4 structure begins with the number of ranges.
+            // `MASQUERADE` takes a range of addresses and ports, which is all zeros here. For IPv4, the range is
+            // preceded by the number of ranges, which is 1.
             Self::Masquerade if family.is_v6() => Extension::new("MASQUERADE", 0, 40, &[]),
             Self::Masquerade => Extension::new("MASQUERADE", 0, 24, &[(0, &1u32.to_ne_bytes())]),
-            // The fields are the number of NAT ranges (IPv4 only), the flag `NF_NAT_RANGE_MAP_IPS`, and the range's
-            // first and last address.
+            // For IPv4, `SNAT` takes the number of address ranges (1), the flags (1 is `NF_NAT_RANGE_MAP_IPS`), and the
+            // range's first and last address. The IPv6 structure below has the same fields, except for the number of
+            // ranges.
             Self::Snat(source @ IpAddr::V4(_)) => {
                 let one = 1u32.to_ne_bytes();
                 let address = octets(*source);

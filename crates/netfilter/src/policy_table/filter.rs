@@ -1,8 +1,10 @@
-//! Builds the nftables chain for a [`Filter`]: what the Kubernetes NetworkPolicies allow a pod in one direction.
+//! Builds the nftables chain that enforces a pod's Kubernetes NetworkPolicies in one direction, ingress or egress.
 //!
-//! The chain has one rule per address family for each `Permit` (a kind of connection that a policy allows), and refuses
-//! all other packets. The rules' comments name the policies. `cnm trace` reads these comments to show which policy has
-//! decided about a packet.
+//! The input is a [`Filter`], which has a `Permit` for each kind of connection that the policies allow. The chain has
+//! one rule per `Permit` and address family, and refuses all other packets.
+//!
+//! The rules' comments name the policies. `cnm trace` reads these comments to show which policy has allowed or refused
+//! a packet ([`Decision`]).
 
 use std::collections::BTreeMap;
 
@@ -17,6 +19,7 @@ use crate::wire::{Nft, Rule, Verdict};
 
 /// The longest comment that nft(8) can load from a saved ruleset.
 const MAX_COMMENT: usize = 127;
+/// The start of the comment on a rule that refuses packets. The name of a policy follows.
 const ISOLATED_BY: &str = "isolated by ";
 
 /// Returns a name like `ingress_7`. The caller gives each filter a different `number`.
@@ -58,7 +61,7 @@ pub(super) fn chain(filter: &Filter, number: u32, sets: &BTreeMap<Condition, Con
 /// What the policies of one pod have decided about a traced packet.
 #[derive(Debug)]
 pub struct Decision {
-    /// Whether the connection is ingress or egress for the pod whose policies have decided.
+    /// Whether the pod receives the connection (ingress) or opens it (egress).
     pub direction: Direction,
     /// The policies that isolate the pod. Empty if the pod's connections are refused because the Kubernetes API does
     /// not list the pod, so that its labels are unknown.
@@ -77,7 +80,7 @@ impl Decision {
         }
         let Some(direction) = Direction::BOTH.into_iter().find(is_prefix) else { return Ok(None) };
 
-        // Open a netlink socket without initial requests, and list the chain's rules.
+        // Open a netlink socket, and list the chain's rules. `&[]` means that `open` itself queries nothing.
         let rules = Nft::open(&[])?.0.rules(TABLE, &matched.chain)?;
         let Some(rule) = rules.iter().find(|rule| Some(rule.handle) == matched.handle) else { return Ok(None) };
         let policies = rules.iter().filter_map(|rule| rule.comment.strip_prefix(ISOLATED_BY));

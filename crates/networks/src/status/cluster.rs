@@ -26,7 +26,8 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
         networks.iter().filter_map(|network| Some((definitions::definition(network)?.vni, &network.name))).collect();
     for problem in &status.problems {
         let network = overlays.iter().find(|(vni, _)| Some(*vni) == problem.vni).map(|(_, name)| (*name).clone());
-        // A problem without a VNI is not specific to one overlay, so it is always reported.
+        // With `OnlyNetworks`, skip the problems of overlays that are not in `networks`. A problem without a VNI is not
+        // specific to one overlay, so it is never skipped.
         if coverage == Coverage::WholeHost || problem.vni.is_none() || network.is_some() {
             findings.add(Problem { network, ..problem.clone() });
         }
@@ -45,8 +46,8 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
         }
     }
 
-    // Tell the user whether test packets were sent to the other hosts' VXLAN ports. `host.ports` holds the results, and
-    // is empty for an untested host.
+    // `cnm status` also lists what it has examined and what it has not. Add the test of the other hosts' VXLAN ports to
+    // these lists. `host.ports` holds the test's results, and is empty for a host that was not tested.
     if status.hosts.iter().any(|host| !host.ports.is_empty()) {
         findings.record_check("the paths to other hosts", Ok(()));
     }
@@ -62,7 +63,8 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
 /// Otherwise only its agent may have failed.
 fn unreachable_host_problem(Host { name, down, address, .. }: &Host) -> Problem {
     let problem = if *down {
-        // A name with a space would not be one shell argument, so the command then uses the host's address.
+        // The advice below suggests `cnm cluster rm HOST`. The shell would split a host name that contains a space, so
+        // use the host's address in that case.
         let argument = if name.contains(' ') { address.ip().to_string() } else { name.clone() };
         Problem::error(
             format!("{name} is down"),

@@ -1,4 +1,4 @@
-//! JSON with its keys in the order that people expect.
+//! Serializes JSON for people to read: well-known keys such as `name` and `type` come first in each object.
 
 use serde::{Serialize, Serializer};
 use serde_json::Value;

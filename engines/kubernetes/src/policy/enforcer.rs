@@ -76,7 +76,9 @@ pub struct Report {
 /// Enforces the policies in the network namespace of the calling thread.
 pub struct Enforcer {
     enforcement: Enforcement,
+    /// The cached policies, pods and namespaces, and the interfaces of this node's pods.
     cluster: Cluster,
+    /// Computes the desired firewall rules from `cluster`, and caches them.
     translator: Translator,
     table: PolicyTable,
     /// The object kinds (policies, pods, namespaces) for which the API has delivered a complete list.
@@ -93,18 +95,20 @@ pub struct Enforcer {
     ///
     /// With this snapshot, the conntrack table need not be searched for each new pod.
     initial_conntrack_addresses: Option<BTreeSet<IpAddr>>,
-    /// A pod that another project's CNI plugin has connected, as an example for the error message.
+    /// One of the pods that were connected by another project's `ptp` plugin instead of cnm's, if there are any.
+    /// [`Enforcer::report`] names this pod in an error message.
     pod_with_foreign_plugin: Option<ObjectName>,
 }
 
 impl Enforcer {
-    /// Creates the state for the node with this name. Nothing changes in the kernel yet.
+    /// Creates the enforcer for the node named `this_node`. Nothing changes in the kernel yet.
     pub fn new(this_node: &str) -> anyhow::Result<Self> {
         Ok(Self {
             enforcement: Enforcement::Undecided,
             cluster: Cluster::new(this_node),
             translator: Translator::default(),
-            // The rules recognise the pods' interfaces by the network's link group.
+            // The pods' host-side veths are all in one link group (`IFLA_GROUP`), which is derived from the pod
+            // network's name. The rules recognise these interfaces by that group.
             table: PolicyTable::open(network_group(NETWORK))?,
             listed_kinds: BTreeSet::new(),
             watch_errors: BTreeMap::new(),
@@ -116,8 +120,9 @@ impl Enforcer {
         })
     }
 
-    /// Sets whether policies are enforced, and the nodes' addresses. `gateways` maps the first address of each
-    /// `podCIDR` to the addresses of its node.
+    /// Sets whether policies are enforced, and updates the addresses of the cluster's nodes.
+    ///
+    /// `gateways` maps each node's gateway address (the first address of its `podCIDR`) to the node's own addresses.
     pub fn configure(&mut self, enforcement: Enforcement, gateways: BTreeMap<IpAddr, Vec<IpAddr>>) {
         self.needs_scan |= self.enforcement != enforcement;
         self.enforcement = enforcement;
@@ -193,7 +198,8 @@ impl Enforcer {
         }
         self.cluster.set_sandboxes(BTreeMap::new());
         self.cluster.released.clear();
-        // Also remove the pods from the ruleset that the translator has cached.
+        // `translator` caches the firewall rules that it has computed. Update it, so that it drops the pods' rules,
+        // too.
         self.translator.update(&mut self.cluster);
         self.initial_conntrack_addresses = None;
         self.pod_with_foreign_plugin = None;
@@ -211,8 +217,9 @@ impl Enforcer {
             self.cluster.set_sandboxes(scan.by_link);
             self.pod_with_foreign_plugin = scan.with_foreign_plugin;
         }
-        // If a new pod has a deleted pod's address, delete the old conntrack entries at once, or the new pod would
-        // inherit the connections. Otherwise leave them to the periodic `inspect`: deleting scans all of conntrack.
+        // Deleting conntrack entries scans the whole conntrack table, so a deleted pod's entries normally stay until
+        // the periodic `inspect`. But if a new pod already has the same address, delete them at once, or the new pod
+        // would inherit the old connections.
         let has_reused_address = self.cluster.has_reused_address();
         let changes = self.translator.update(&mut self.cluster);
         self.table.apply(self.translator.ruleset(), &changes)?;
@@ -231,10 +238,11 @@ impl Enforcer {
         Ok(())
     }
 
-    /// Restores a table that another program has flushed, and runs [`Enforcer::inspect`] when it is due. Call this
-    /// several times per second.
+    /// Restores the policies' nftables table if another program has flushed it, and runs [`Enforcer::inspect`] when it
+    /// is due. Call this several times per second.
     pub fn maintain(&mut self) {
-        // Ignore errors: after a failed check, `synchronize` rewrites the nftables table, and reports its own errors.
+        // If this check finds a difference or fails, the next `synchronize` rewrites the nftables table and reports any
+        // error. So the check's own error can be ignored.
         let _ = self.table.check_quickly();
         if Instant::now() >= self.next_inspection { self.inspect() } else { self.synchronize() }
     }
@@ -243,7 +251,8 @@ impl Enforcer {
     /// entries of deleted pods.
     pub fn inspect(&mut self) {
         let start = Instant::now();
-        // Ignore errors: after a failed check, `synchronize` rewrites the nftables table, and reports its own errors.
+        // If this check finds a difference or fails, the next `synchronize` rewrites the nftables table and reports any
+        // error. So the check's own error can be ignored.
         let _ = self.table.check_thoroughly(self.translator.ruleset());
         self.needs_scan = true;
         self.synchronize();
@@ -259,6 +268,8 @@ impl Enforcer {
         self.admit(request).map_or_else(|error| format!("{error:#}"), |()| DONE.to_owned())
     }
 
+    /// Brings the firewall rules up to date for a CNI plugin's `request`, which is a verb and the name of a pod's
+    /// host-side veth. Fails if the pod's rules cannot be written yet.
     fn admit(&mut self, request: &str) -> anyhow::Result<()> {
         let (verb, link) = request
             .trim()
@@ -278,7 +289,8 @@ impl Enforcer {
              node's directory again",
         )?;
         ensure!(self.cluster.has_pod(&sandbox.pod), "the API has not reported this pod to cnm yet");
-        // ADD sends `ADMIT` once the new pod has its addresses.
+        // The CNI plugin sends the verb `ADMIT` during ADD, once the new pod has its addresses. An earlier pod may have
+        // left conntrack entries for these addresses.
         if verb == ADMIT {
             self.delete_inherited_connections(&sandbox.addresses.clone())?;
         }

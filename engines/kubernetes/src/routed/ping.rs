@@ -10,6 +10,7 @@ use monitoring::echo;
 use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
 
+/// How long to wait for the replies after all echo requests have been sent.
 const TIMEOUT: Duration = Duration::from_millis(700);
 const BUFFER_BYTES: usize = 4 << 20;
 /// The `size` of a ping without padding.
@@ -60,7 +61,8 @@ fn open_icmp_socket(source: IpAddr) -> io::Result<UdpSocket> {
         IpAddr::V4(_) => Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4))?,
         IpAddr::V6(_) => Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?,
     };
-    // Ignore errors: the default buffers are too small only for many pings with jumbo frames.
+    // Enlarge the socket's buffers, so that many pings with jumbo frames fit. Ignore errors, because the default size
+    // is enough in all other cases.
     let _ = setsockopt(&socket, sockopt::RcvBufForce, &BUFFER_BYTES);
     let _ = setsockopt(&socket, sockopt::SndBufForce, &BUFFER_BYTES);
     socket.bind(&SocketAddr::new(source, 0).into())?;

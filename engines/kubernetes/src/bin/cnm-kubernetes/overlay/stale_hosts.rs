@@ -1,6 +1,7 @@
-//! Makes `overlay-agent` forget the hosts of deleted nodes, because Kubernetes gives their `podCIDR` to other nodes.
+//! Removes deleted Kubernetes nodes from the list of hosts that `overlay-agent` (the agent) keeps. This is necessary
+//! because Kubernetes gives a deleted node's `podCIDR` to another node.
 //!
-//! A stale host is a host that the agent still lists, although no Kubernetes node matches it any more.
+//! A *stale host* is a host that the agent still lists, although no Kubernetes node matches it any more.
 
 use std::time::Duration;
 
@@ -18,17 +19,22 @@ use tokio::time::{Instant, timeout};
 
 use super::objects::Objects;
 
-/// The pause between two searches for deleted nodes in the agent's host list, while a removal is pending or the nodes
-/// have changed recently.
+/// The shortened pause between two searches for deleted nodes in `overlay-agent`'s list of hosts. It applies as long as
+/// a deleted node is still in that list. It also applies for `SETTLING_TIME` after this process has started or the
+/// nodes have changed.
 const SHORT_PAUSE: Duration = Duration::from_secs(1);
-/// The pause between two searches for deleted nodes while no removal is pending. It is long, because each search
-/// requests the agent's status, which pings all hosts.
+/// The normal pause between two searches for deleted nodes in `overlay-agent`'s list of hosts. It is long, because each
+/// search requests the agent's status, and that makes the agent ping all hosts.
 const LONG_PAUSE: Duration = Duration::from_secs(60);
-/// How long the search for deleted nodes stays frequent after a start or a change. A newly started agent learns of
-/// stopped hosts from its peers, so a deleted node can appear in its list with a delay.
+/// How long to keep searching for deleted nodes at short intervals after this process has started or the nodes have
+/// changed.
+///
+/// One search would not be enough. A newly started `overlay-agent` learns from the other agents about hosts that have
+/// stopped, so a deleted node can appear in its list with a delay.
 const SETTLING_TIME: Duration = Duration::from_secs(15);
 
-/// Removes deleted nodes from the agent's host list, whenever the Kubernetes nodes change and also periodically.
+/// Removes deleted Kubernetes nodes from `overlay-agent`'s list of hosts. Does so periodically, and whenever the nodes
+/// change.
 pub(crate) async fn forget_continually(mut objects: watch::Receiver<Objects>) {
     let mut settled_at = Instant::now() + SETTLING_TIME;
     loop {
@@ -50,11 +56,11 @@ pub(crate) async fn forget_continually(mut objects: watch::Receiver<Objects>) {
     }
 }
 
-/// Asks the agent to remove the hosts that match no Kubernetes node. Returns `true` if all were removed. A host cannot
-/// be removed while its own agent is still running.
+/// Asks the local `overlay-agent` to remove the hosts that match no Kubernetes node. Returns `true` if all were
+/// removed. A host cannot be removed as long as the agent on that host still sends heartbeats.
 ///
 /// # Errors
-/// If the agent does not run.
+/// If the local agent is not running.
 async fn remove_stale_hosts(nodes: &Nodes) -> anyhow::Result<bool> {
     let status: Status = serde_json::from_value(ask_agent(&Request::Status {}).await?)?;
     let mut all_removed = true;
@@ -73,7 +79,8 @@ async fn remove_stale_hosts(nodes: &Nodes) -> anyhow::Result<bool> {
     Ok(all_removed)
 }
 
-/// Sends a request to the agent. The agent closes the connection after five seconds at most.
+/// Sends a request to the local `overlay-agent`, and returns its response. No timeout is needed here, because the agent
+/// closes the connection after five seconds at most.
 async fn ask_agent(request: &Request) -> anyhow::Result<Value> {
     let mut socket = UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).await?;
     socket.write_all(format!("{}\n", json!(request)).as_bytes()).await?;
