@@ -1,19 +1,19 @@
 //! The daemon `cnm-resolver`: the DNS server that containers reach at 127.0.0.11, as in Docker.
 //!
-//! One process on the host answers in all sandboxes. It has sockets in their network namespaces, so it works in every
-//! kind of network, and no firewall of the host is in between.
+//! One process serves all containers of the host. It opens sockets inside each container's network namespace
+//! (*sandbox*). So it works in every kind of network, and the queries pass no firewall of the host.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `control` | the requests of plugins; ends the process when no container is left |
+//! | `control` | handles the plugins' requests; ends the process when no container is left |
 //! | `sandboxes` | opens and closes the sockets in the sandboxes |
-//! | `redirection` | redirects a sandbox's queries to the resolver's sockets |
-//! | `gateways` | the sockets at the host's addresses in the networks |
+//! | `redirection` | redirects a container's queries from port 53 to the ports of the resolver's sockets |
+//! | `gateways` | additional sockets on the networks' gateway addresses, for clients such as the host itself |
 //! | `listener` | receives queries, by UDP and TCP |
 //! | `handler` | answers or forwards the queries of one sandbox or gateway |
 //! | `limit` | limits each client's concurrent queries and connections |
 //! | `message` | parses queries and builds responses |
-//! | `lookup` | looks up a query among the names of containers |
+//! | `lookup` | looks up the queried name or address among the containers' DNS names |
 //! | `network` | the containers of one network, by name and address |
 //! | `networks` | reloads the networks from the files that plugins and `overlay-agent` write |
 //! | `upstream` | the upstream servers, and the exchange with one of them |
@@ -61,7 +61,8 @@ use crate::inherited_sockets::InheritedSockets;
 const MAX_OPEN_FILES: rlim_t = 1 << 20;
 /// How long to wait for another resolver process to exit and release its lock.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often the resolver's lock is polled, because flock(2) has no timeout.
+/// How often a starting resolver tries to take the lock that allows only one resolver to run. It has to poll, because
+/// flock(2) has no timeout.
 const LOCK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Runs the resolver until no container needs it.
@@ -88,30 +89,31 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Prints a line on stdout, which may be closed.
+/// Prints a line on stdout. Unlike `println!`, it does not panic if the write fails, for example on a closed pipe.
 fn println_or_ignore(line: &str) {
     let _ = io::Write::write_all(&mut io::stdout(), format!("{line}\n").as_bytes());
 }
 
 fn run() -> io::Result<()> {
     let mut descriptors = system::process::take_inherited_descriptors();
-    // Raise `RLIMIT_NOFILE`: each sandbox needs four sockets, and the usual limit is 1,024. Fall back to the current
-    // hard limit, which root in a user namespace cannot raise.
+    // Raise `RLIMIT_NOFILE`: each sandbox needs four sockets, and the usual limit is 1,024. In a user namespace, even
+    // root cannot raise the hard limit. In that case, raise only the soft limit, up to the hard limit.
     let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, MAX_OPEN_FILES, MAX_OPEN_FILES)
         .or_else(|_| setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit))?;
 
     let directory = Directory::unlocked();
     directory.create()?;
-    // If a resolver of version 0.1.0 is running, copy its sockets and stop it. Later versions need no such help on an
-    // upgrade: they execute the new binary, which inherits their sockets.
+    // COMPAT(0.1.0): if a resolver of that version is running, copy its sockets and stop it. A later resolver upgrades
+    // itself instead: it executes the new binary, which inherits the sockets.
     descriptors.extend(upgrade::replace_0_1_0(&directory)?);
     let mut inherited = InheritedSockets::new(descriptors);
     let lock_file = match inherited.lock.take() {
         Some(file) => file,
         None => File::open(directory.path())?,
     };
-    // Exit if another resolver keeps holding the lock.
+    // Only one resolver may run, so lock the resolver's directory. If another resolver holds that lock and does not
+    // exit in time, leave the work to that resolver.
     if !wait_until(END_TIMEOUT, LOCK_INTERVAL, || lock_file.try_lock().is_ok()) {
         return Ok(());
     }

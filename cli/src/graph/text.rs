@@ -1,15 +1,15 @@
-//! Draws networks as text for terminals.
+//! Draws the output of `cnm graph` as text for terminals: each network is a tree, and its containers are the branches.
 
 use super::content::{Container, GraphNetwork, wrap};
 use crate::output::{Style, fit};
 
 /// The width of the output, in characters.
 const WIDTH: usize = 80;
-/// Longer names are shortened to this width.
+/// The maximum width of a network's or container's name. A longer name is shortened.
 const NAME_WIDTH: usize = 24;
 /// The width of a branch of the tree, like `├─ `.
 const BRANCH_WIDTH: usize = 3;
-/// The width of the gap after a name, and of the mark before a problem.
+/// The width of the two spaces after a name. The `! ` that precedes a problem's text has the same width.
 const GAP_WIDTH: usize = 2;
 
 /// Draws each network as a tree with its containers. A tree that has more than one line is set off by empty lines.

@@ -1,4 +1,5 @@
-//! Writes the installation's directories into the systemd units, and starts the enabled units.
+//! Adapts cnm's systemd units to the directories in which its binaries and plugins are installed, and starts the
+//! enabled units.
 
 use std::io;
 use std::path::Path;
@@ -47,7 +48,8 @@ pub(crate) fn with_directories(template: &str, bin_dir: &Path, plugin_dir: &Path
     let mut unit = String::new();
     for line in template.lines() {
         if let Some(command) = line.strip_prefix("ExecStart=") {
-            // Keep systemd's prefix `@`, which passes the second word as `argv[0]`, in front of the path.
+            // A command line may begin with `@`, as in `ExecStart=@cnm cnm-overlay`. systemd then runs `cnm` with
+            // `cnm-overlay` as its `argv[0]`. The `@` must stay in front when the directory is inserted.
             let (prefix, command) = command.split_at(usize::from(command.starts_with('@')));
             let (program, arguments) = command.split_at(command.find(' ').unwrap_or(command.len()));
             if !is_default_plugin_dir(plugin_dir) && program == "cnm" {

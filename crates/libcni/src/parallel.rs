@@ -1,4 +1,5 @@
-//! Processes many containers in parallel threads.
+//! Processes many containers in parallel threads, for commands that call the plugins for every container. Each thread
+//! takes the next container from a shared queue.
 
 use std::num::NonZero;
 use std::sync::{Mutex, PoisonError};
@@ -8,8 +9,8 @@ use system::progress;
 
 use crate::runtime::Runtime;
 
-/// The minimum number of containers for each thread. Every thread starts its own plugin processes, which costs more
-/// time than it saves with fewer containers.
+/// The minimum number of containers per thread. Every thread has to start its own plugin processes. For fewer
+/// containers, starting these processes would take more time than the thread saves.
 const CONTAINERS_PER_THREAD: usize = 50;
 /// The maximum number of threads. With more, the plugins would mostly wait for kernel locks and for replies from the
 /// containers' DNS server, `cnm-resolver`.

@@ -1,5 +1,9 @@
-//! Finds and executes CNI plugins as a container runtime does. Also locates and locks the runtime's files: network
-//! configurations and saved results.
+//! Finds and executes CNI plugins as a container runtime does. Also locates and locks the runtime's files: the network
+//! configurations, and the CNI cache. For each attachment (a container's connection to a network), the cache saves the
+//! configuration and the result of ADD.
+//!
+//! Normally, each call of a plugin starts a new process. A [batched](Runtime::batched) runtime keeps cnm's plugins
+//! running, and sends many requests to the same process.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -90,7 +94,8 @@ impl Runtime {
         }
     }
 
-    /// Warns that files are ignored, each with its reason. A process warns only once of each file.
+    /// Warns that each of `files` is ignored. An entry is a file's path and the reason why the file is invalid. This
+    /// process warns about each file only once.
     pub fn warn_of_invalid_files(&self, files: &[(PathBuf, String)]) {
         static WARNED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
         let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -101,8 +106,11 @@ impl Runtime {
         }
     }
 
-    /// Returns a copy of the runtime that reuses one process for the calls of each cnm plugin, except ADD and DEL. This
-    /// speeds up commands that visit many containers or networks. The processes run until the copy is dropped.
+    /// Returns a copy of the runtime that starts each of cnm's plugins only once, and sends further calls to the
+    /// running process. This speeds up commands that visit many containers or networks. The processes run until the
+    /// copy is dropped.
+    ///
+    /// ADD and DEL are exceptions: each of these calls still starts a new process.
     #[must_use]
     pub fn batched(&self) -> Self {
         Self { batch: Some(self.batch.clone().unwrap_or_default()), ..self.clone() }
@@ -137,7 +145,8 @@ impl Runtime {
     /// [`cni::REPAIR`].
     ///
     /// # Errors
-    /// The error of the plugin, with the names of the plugin and the command.
+    /// If the plugin cannot be executed, or reports an error. The plugin's name and the command are added to the
+    /// error's message.
     pub fn call(
         &self,
         command: &str,
@@ -180,7 +189,8 @@ impl Runtime {
         self.supported_keys(plugin_name).is_some()
     }
 
-    /// The configuration keys that a plugin supports, or `None` if it does not list them. The reference plugins do not.
+    /// Asks a plugin which configuration keys it supports. Returns `None` if the plugin is not installed, or cannot
+    /// list its keys. The CNI reference plugins, for example, cannot.
     pub fn supported_keys(&self, plugin_name: &str) -> Option<Vec<String>> {
         self.supported_keys_of_binary(&delegate::find(&self.path, plugin_name).ok()?)
     }
@@ -191,10 +201,12 @@ impl Runtime {
         batch.keys.entry(program.to_owned()).or_insert_with(|| delegate::ask_for_keys(program)).clone()
     }
 
-    /// Copies the [current value](crate::published_ports) of `acceptPublishedPorts` from the network's file into
-    /// `network`, a configuration that was saved at ADD.
+    /// Updates the key `acceptPublishedPorts` in `network`, a configuration that was saved at ADD. The new value comes
+    /// from the network's configuration file, which may have been edited since then. See [`crate::published_ports`] for
+    /// the reason.
     ///
-    /// If the file cannot be read, uses the last known value and returns `Certainty::MayBeOutdated`.
+    /// If that file cannot be read, uses the value that the most recent ADD or repair has applied, and returns
+    /// `Certainty::MayBeOutdated`.
     pub fn refresh_accept_published_ports(&self, network: &mut NetworkConfig) -> Certainty {
         match self.batch() {
             Some(mut batch) => batch.networks.update(network, &self.config_dir, &self.cache),
@@ -255,9 +267,6 @@ pub fn lock_network(name: &str, mode: LockMode) -> Result<File, Error> {
 }
 
 /// Returns the path of `cnm-plugins`, the multicall binary with all plugins, which `cargo install` puts next to `cnm`.
-///
-/// # Errors
-/// If the path of the running binary cannot be read.
 pub fn multicall_binary_path() -> io::Result<PathBuf> {
     std::env::current_exe().and_then(fs::canonicalize).map(|cnm| cnm.with_file_name("cnm-plugins"))
 }
@@ -269,8 +278,9 @@ pub fn is_rootless_podman() -> bool {
 
 /// Returns the directory in which libcni and the plugins save their state.
 ///
-/// Rootless podman cannot write to `/var/lib/cni`, so `/run/cni` is used there. podman mounts a user-owned directory
-/// over `/run`, and deletes that directory together with its network namespace.
+/// Under rootless podman, this is `/run/cni`, because the user cannot write to `/var/lib/cni`. podman runs the plugins
+/// in its own mount and network namespaces, and mounts a user-owned directory over `/run` there. It deletes that
+/// directory when it deletes the network namespace.
 pub fn state_directory() -> &'static Path {
     Path::new(if is_rootless_podman() { "/run/cni" } else { "/var/lib/cni" })
 }

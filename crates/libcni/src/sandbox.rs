@@ -1,5 +1,5 @@
-//! Resolves the argument SANDBOX of commands like `cnm connect`. A sandbox is a container's network namespace, given by
-//! its name in `/run/netns` or by its path.
+//! Finds, opens and locks the sandbox that a command like `cnm connect` gets as its argument SANDBOX. A sandbox is a
+//! container's network namespace, given by its name in `/run/netns` or by its path.
 
 use std::fs::File;
 use std::path::{Component, Path, PathBuf};
@@ -10,7 +10,7 @@ use model::{Kernel, KernelError, LinkName, Netns};
 use sha2::{Digest, Sha512};
 use system::lock::lock_sandbox;
 
-/// The network namespace that an argument names. It may not exist.
+/// A container's network namespace, identified by its path. The namespace need not exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sandbox {
     /// The name or path as the user typed it, for messages.
@@ -20,7 +20,8 @@ pub struct Sandbox {
 }
 
 impl Sandbox {
-    /// Reads an argument: a path if it contains a slash, otherwise a name.
+    /// Parses the command-line argument SANDBOX. An argument with a slash is a path. Any other argument is a name in
+    /// `/run/netns`.
     ///
     /// # Errors
     /// [`Code::InvalidNetns`] if the argument is neither a path nor a valid name.
@@ -117,8 +118,8 @@ impl Sandbox {
     }
 }
 
-/// Locks the network namespace at `path`, until the returned file is closed. Waits while another process connects or
-/// disconnects it. Returns `None` if there is no network namespace.
+/// Locks the network namespace at `path` until the returned file is closed. Waits if another process holds the lock to
+/// connect the namespace to a network, or to disconnect it. Returns `None` if there is no network namespace at `path`.
 ///
 /// # Errors
 /// [`Code::TryAgain`] if another process holds the lock for too long.

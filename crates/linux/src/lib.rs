@@ -34,8 +34,10 @@ pub use netns::{Sandbox, SandboxError, netns_cookie, netns_of_socket, run_in_net
 pub use route::{find_lan_user, is_own_address, outside_address};
 pub use router_solicitation::solicit_routers;
 
-/// Enables a process-wide cache of the host's links and of nftables sets and chains, which are then listed again only
-/// after a change. For commands that visit every network or container. Call it in the host's network namespace.
+/// Enables a process-wide cache of the host's links and of nftables sets and chains. They are then read from the kernel
+/// again only after a change, which speeds up commands that visit every network or container.
+///
+/// Call this function in the host's network namespace.
 pub fn cache_lists() {
     link::cache::enable();
     netfilter::cache_lists();

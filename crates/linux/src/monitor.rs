@@ -81,7 +81,8 @@ impl HostMonitor {
     pub fn read(&mut self) -> io::Result<Vec<HostChange>> {
         let mut changes = Vec::new();
         loop {
-            // The closure returns `true` to get all messages. `received` says whether a datagram was queued.
+            // `receive_now` reads one datagram, and returns `Ok(false)` if none is waiting. It passes the datagram's
+            // messages to the closure for as long as the closure returns `true`.
             let received = self.0.receive_now(|message| {
                 changes.extend(parse(&message));
                 true
@@ -122,10 +123,12 @@ fn parse(message: &Message<'_>) -> Option<HostChange> {
             // The parser accepts only `RTM_NEWLINK`, which has the same layout.
             parse_link(&Message { kind: RTM_NEWLINK, ..*message }).map(Box::new).map(HostChange::LinkDeleted)
         }
-        // `ifi_change` has the flags that have changed, `ifi_flags` their values.
+        // Ignore a link notification unless the flag `IFF_UP` has changed. `ifi_change` is the mask of the changed
+        // flags, and `ifi_flags` has their new values.
         RTM_NEWLINK if !has_up_flag(IFI_CHANGE) => None,
         RTM_NEWLINK if has_up_flag(IFI_FLAGS) => Some(HostChange::LinkImproved),
-        // A new link is reported with all bits of `ifi_change` set. It has not gone down.
+        // Ignore a link that was just created and is still down. The kernel reports a new link with all bits of
+        // `ifi_change` set, which would otherwise look like a change from up to down.
         RTM_NEWLINK if number_at(IFI_CHANGE) == Some(u32::MAX) => None,
         RTM_NEWLINK => number_at(IFI_INDEX).map(HostChange::LinkDegraded),
         // Ignore link-local addresses.
@@ -137,6 +140,8 @@ fn parse(message: &Message<'_>) -> Option<HostChange> {
         }
         // A default route was added.
         RTM_NEWROUTE if message.payload.get(offset::DST_LEN) == Some(&0) => Some(HostChange::LinkImproved),
+        // `rule::parse` accepts only `RTM_NEWRULE`, which has the same layout. It returns `None` for a rule that
+        // belongs neither to cnm nor to the kernel.
         RTM_DELRULE => rule::parse(&Message { kind: RTM_NEWRULE, ..*message }).map(|_| HostChange::RuleDeleted),
         RTM_NEWNETCONF => {
             let value = |attribute| message.attributes(NETCONF_HEADER).find(attribute).map(read_u32);

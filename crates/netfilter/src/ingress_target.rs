@@ -1,28 +1,33 @@
-//! The DNAT rules in a container's network namespace (sandbox) that let it serve a port which all hosts of an overlay
-//! publish (routing mesh).
+//! The DNAT rules that let a container receive connections from an overlay's routing mesh, in which every host
+//! publishes the container's port. The rules are in the container's own network namespace (sandbox).
 //!
-//! When a client connects to another host, that host forwards the connection to an *ingress address*: an alias for this
-//! container, from 240.0.0.0/4 for IPv4. Each host uses a different alias. The rules translate all aliases to the
-//! container's own address.
+//! A client may connect to a host other than the container's. That host does not forward the connection to the
+//! container's real address, but to an *ingress address*: a stand-in for the container, from 240.0.0.0/4 for IPv4. Each
+//! forwarding host uses a different ingress address for the same container. The DNAT rules translate all ingress
+//! addresses to the container's real address.
 //!
-//! Conntrack changes the source of each response back to the ingress address. The container's host uses this source
-//! address to route the response back to the host that forwarded the connection.
+//! In each response, conntrack changes the source back to the ingress address. From this source address, the
+//! container's host can tell which host has forwarded the connection, and routes the response back to that host.
 
 use model::{Family, IngressTarget, KernelError, ingress_addresses};
 
 use crate::wire::{Expression, Hook, HookPoint, Nft, Request, Rule, Step, Table, TableFamily};
 
-/// Returns the table for a link in the sandbox. It is not named `inet cnm`, because a cnm that runs inside the
-/// container would use that name.
+/// Returns the nftables table that holds the DNAT rules for the container's interface `link`.
+///
+/// The usual table name `inet cnm` is avoided: the container may itself run cnm for nested containers, and that cnm
+/// would use the same table.
 fn table(link: &str) -> Table {
     Table::with_name(TableFamily::Inet, format!("{TABLE_PREFIX}{link}"))
 }
 
-/// The prefix of the table names. The name of the sandbox's link follows.
+/// The name prefix of the nftables tables with the routing mesh's DNAT rules. The name of the container's interface is
+/// appended, as in `cnm-ingress-eth0`.
 pub(crate) const TABLE_PREFIX: &str = "cnm-ingress-";
 const CHAIN: &str = "redirect-ingress";
 
-/// Replaces the DNAT rules in the calling thread's network namespace. Deletes them if `target` has no addresses.
+/// Creates or replaces the DNAT rules that translate the routing mesh's ingress addresses to the container's addresses
+/// in `target`. Deletes the rules if `target` has no addresses. Call it in the container's network namespace.
 pub fn set(target: &IngressTarget) -> Result<(), KernelError> {
     let table = table(&target.link);
     let (mut nft, view) = Nft::open(&[Request::Table(table)])?;
@@ -31,7 +36,8 @@ pub fn set(target: &IngressTarget) -> Result<(), KernelError> {
         steps.push(Step::DeleteTable(table));
     }
     if !target.addresses.is_empty() {
-        // Run after the container's own iptables chains, so that they win: only the first DNAT of a connection counts.
+        // Use priority -99, just after iptables' `nat` table at -100. Only the first DNAT of a connection takes effect,
+        // so the container's own iptables rules take precedence over cnm's rules.
         let hook = Hook::nat(HookPoint::Prerouting, -99);
         let comment = "published ports of all hosts; made by cnm";
         steps.extend([Step::AddTable(table, comment), Step::AddChain(table, CHAIN.into(), Some(hook))]);
@@ -44,6 +50,7 @@ fn rules(target: &IngressTarget) -> impl Iterator<Item = Rule> {
     target.addresses.iter().map(|address| {
         let family = Family::of(*address);
         let address = crate::wire::octets(*address);
+        // Translate every ingress address to the container's real address, for packets that arrive on `target.link`.
         Rule::default()
             .iifname(&target.link)
             .daddr(ingress_addresses(family))

@@ -1,4 +1,5 @@
-//! A child process that answers many requests, each with one line.
+//! A child process that keeps running to serve many requests. It reads each request from its stdin, and responds with
+//! one line on its stdout.
 //!
 //! A command that visits every container uses this to start a plugin once, instead of once for each container.
 
@@ -16,7 +17,7 @@ pub struct Coprocess {
 }
 
 impl Coprocess {
-    /// Starts a program. The input and the limits of `call` are not used.
+    /// Starts the program that `call` describes. Ignores the fields `call.stdin` and `call.limits`.
     pub fn start(call: &Call<'_>) -> io::Result<Self> {
         let mut child = process::start(call, Stdio::inherit())?;
         match (child.stdin.take(), child.stdout.take()) {
@@ -25,7 +26,8 @@ impl Coprocess {
         }
     }
 
-    /// Writes a request, and returns the next line of the output without its line end.
+    /// Writes `request` unchanged to the child's stdin, and waits for the response: the next line on the child's
+    /// stdout. Returns that line without its newline.
     ///
     /// # Errors
     /// If the child has ended.

@@ -1,4 +1,7 @@
-//! The progress of a long command: loops count their steps, and the command may show them on its terminal.
+//! Shows the progress of a long command in one line on the terminal, like `network 3 of 500, container 7 of 20`.
+//!
+//! A loop wraps its items in [`count`], which keeps the loop's position in a process-wide list. If the command has
+//! called [`show`], a background thread periodically draws the *progress line* from that list.
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
@@ -20,7 +23,8 @@ struct Position {
     steps: usize,
 }
 
-/// Locks and returns the positions of the running loops, the outermost first.
+/// Locks and returns the process-wide list that says how far each running [`count`] loop has got. With nested loops,
+/// the outermost loop comes first.
 fn positions() -> MutexGuard<'static, Vec<Position>> {
     static POSITIONS: Mutex<Vec<Position>> = Mutex::new(Vec::new());
     POSITIONS.lock().unwrap_or_else(PoisonError::into_inner)
@@ -30,6 +34,7 @@ fn positions() -> MutexGuard<'static, Vec<Position>> {
 #[derive(Debug)]
 pub struct Counted<I> {
     items: I,
+    /// The index of this loop in the list that [`positions`] returns.
     depth: usize,
 }
 
@@ -63,8 +68,10 @@ impl<I> Drop for Counted<I> {
 #[derive(Debug)]
 pub struct Display(Option<(Sender<()>, JoinHandle<()>)>);
 
-/// Shows the progress after two seconds, if stderr is a terminal. Block signals before calling this, so that the new
-/// thread inherits the signal mask.
+/// Starts a thread that shows the progress on stderr, beginning after two seconds. Does nothing unless stderr is a
+/// terminal.
+///
+/// A caller that blocks signals must do so before this call, so that the thread inherits the signal mask.
 #[must_use]
 pub fn show() -> Display {
     if !io::stderr().is_terminal() || std::env::var_os("TERM").is_some_and(|terminal| terminal == "dumb") {
@@ -97,6 +104,7 @@ fn write_line(text: &str) {
 impl Drop for Display {
     fn drop(&mut self) {
         if let Some((stop, thread)) = self.0.take() {
+            // Closing the channel ends the thread's loop.
             drop(stop);
             let _ = thread.join();
         }

@@ -1,8 +1,8 @@
 //! Sets up the Kubernetes pod network on one node. Most clusters use [`routed`]; [`overlay`] is for clusters that were
 //! installed with cnm 0.2.0.
 //!
-//! The binary `cnm-kubernetes` reads the API and runs the daemons. This library has everything that needs no client of
-//! the API, so it can be tested without a cluster.
+//! The binary `cnm-kubernetes` runs as a daemon on each node, and has the client for the Kubernetes API. This library
+//! has all the code that needs no API client, so it can be tested without a cluster.
 
 #![forbid(unsafe_code)]
 

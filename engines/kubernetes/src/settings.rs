@@ -1,4 +1,8 @@
 //! Parses the pod network's settings: the environment variables in the DaemonSet's manifest.
+//!
+//! Each node also publishes the settings that it uses in its Node annotation `cnm.dev/pod-network` (the field
+//! `advertisement` in the code). If the manifest omits a variable, these annotations can supply the value, so that the
+//! cluster keeps its behaviour.
 
 use std::net::SocketAddr;
 
@@ -11,7 +15,8 @@ use pod_routes::{Mode, Node, Nodes, OverlaySettings};
 const MAX_UNMASQUERADED: usize = 100;
 const IPV4_MIN_MTU: u16 = 68;
 
-/// What the manifest says about the pod network. A variable that is not set gives `None` or an empty list.
+/// The pod network's settings from the DaemonSet's environment variables. A variable that is not set gives `None` or an
+/// empty value, except for `METRICS_ADDRESS`, which has a default.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     /// `NODE_NAME`: the name of this node.
@@ -36,7 +41,8 @@ pub struct Settings {
     pub metrics: SocketAddr,
     /// `POD_SUBNETS`: the subnets of all pods. Only the mode `overlay`, the pod network of cnm 0.2.0, uses them.
     pub subnets: Vec<IpNet>,
-    /// `ENCRYPTED`: whether WireGuard encrypts pods' packets. This variable comes from the manifest of cnm 0.2.0.
+    /// COMPAT(0.2.0): `ENCRYPTED`, a variable in that release's manifest. It says whether WireGuard encrypts pods'
+    /// packets.
     pub encrypted: Option<bool>,
 }
 
@@ -117,8 +123,11 @@ impl Settings {
         }
     }
 
-    /// Chooses this node's mode. If `MODE` is not set, an encrypted cluster stays encrypted: the node keeps `wireguard`
-    /// if its annotation has that mode. A node without an annotation selects `wireguard` if any other node has it.
+    /// Chooses this node's mode. `MODE` decides if it is set.
+    ///
+    /// Otherwise, an encrypted cluster must stay encrypted. Each node publishes its mode in a Node annotation, and this
+    /// node keeps `wireguard` if its own annotation has that mode. If it has no annotation yet, it selects `wireguard`
+    /// if any other node uses that mode.
     #[must_use]
     pub fn mode_among(&self, nodes: &Nodes) -> Mode {
         // `advertisement` is the parsed annotation `cnm.dev/pod-network`, in which a node publishes its settings.
@@ -132,26 +141,28 @@ impl Settings {
 
     /// Decides whether this node enforces NetworkPolicies.
     ///
-    /// `NETWORK_POLICY` decides if it is set. Otherwise the cluster keeps the behaviour that cnm's Node annotations
-    /// record:
-    /// - A node with an annotation does what its annotation says.
-    /// - A new node enforces policies if any other node does.
-    /// - If no node has an annotation, the result is `None`.
+    /// `NETWORK_POLICY` decides if it is set. Otherwise, the cluster keeps its behaviour. Each node publishes in the
+    /// Node annotation `cnm.dev/pod-network` whether it enforces policies:
+    ///
+    /// - If this node has the annotation, it continues as before.
+    /// - If this node is new, it enforces policies if any other node does.
+    /// - If no node has the annotation, the result is `None`, and the caller must decide.
     #[must_use]
     pub fn network_policy_among(&self, nodes: &Nodes) -> Option<bool> {
         let enforces = |node: &Node| Some(node.advertisement.as_ref()?.network_policy);
         let any_node_enforces = nodes.values().filter_map(enforces).max();
         let advertised = nodes.get(&self.node).and_then(enforces).or(any_node_enforces);
-        // COMPAT(0.3.0): default to "off" under that release's manifest, whose RBAC rules do not allow reading
-        // policies. That manifest is recognised by its missing `POD_NAME`.
+        // COMPAT(0.3.0): if the DaemonSet still has the manifest of 0.3.0, do not enforce policies by default. Its RBAC
+        // rules do not allow reading NetworkPolicies. That manifest is recognised because it does not set `POD_NAME`.
         self.network_policy.or(if self.pod_name.is_empty() { Some(false) } else { advertised })
     }
 
-    /// Returns the settings for the mode `overlay`. The manifest's variables override `current`, the settings that the
-    /// overlay has so far. Returns `None` if there is neither `current` nor `POD_SUBNETS`.
+    /// Returns the settings for the mode `overlay`. Starts from `current`, the settings with which the overlay is
+    /// running, and overrides them with the variables that the manifest sets. Returns `None` if the subnets are
+    /// unknown, because there is neither `current` nor `POD_SUBNETS`.
     ///
-    /// If `POD_SUBNETS` is set and `MTU` is not, the overlay gets the largest MTU that fits, as in 0.2.0. In all other
-    /// cases, a variable that is not set keeps its current value.
+    /// One value is not always inherited from `current`: if `POD_SUBNETS` is set and `MTU` is not, `mtu` is `None`.
+    /// That selects the largest MTU that fits into the tunnel, as in cnm 0.2.0.
     #[must_use]
     pub fn overlay(&self, current: Option<OverlaySettings>) -> Option<OverlaySettings> {
         let was_encrypted = current.as_ref().is_some_and(|current| current.encrypted);

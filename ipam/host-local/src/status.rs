@@ -1,4 +1,8 @@
-//! STATUS: checks whether ADD would find an address, without waiting for the lock or changing a file.
+//! The CNI command STATUS for `host-local`: checks whether an ADD would find a free address. It never waits for the
+//! network's lock, and changes no file.
+//!
+//! Each reserved address is a file in the network's directory. The *index* is a cache file that lists these
+//! reservations.
 
 use std::io;
 use std::path::Path;
@@ -12,7 +16,8 @@ use crate::index::Index;
 use crate::range::RangeSet;
 use crate::store::Store;
 
-/// Fails if ADD could not write to the directory, or would find no address in one of the range sets.
+/// Fails if ADD could not create a reservation file in the network's directory, or would find no free address in one of
+/// the range sets.
 pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Result<(), Error> {
     check_writable(&store.paths.directory)?;
     if sets.is_empty() {
@@ -26,7 +31,8 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
     let directory = if lock.is_some() { files.stat(&paths.directory).ok() } else { None };
     let mut index = match directory.and_then(|directory| Index::open(files, &paths.index, &directory, boot)) {
         Some(index) => index,
-        // Build the index, the cache of reserved addresses, in memory from the files. The callback keeps every file.
+        // The index file cannot be used, so build an index in memory by reading all reservation files. `retain` deletes
+        // none of them, because the callback always returns `true`.
         None => store.retain(&mut |_, _| true)?.0,
     };
     let index_predates_boot = || {
@@ -35,8 +41,9 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
     };
     for set in sets {
         let free = next_free(set, None, *find_lan_user, |from, to| index.next_free(from, to))?;
-        // Do not report a full range if there are reservations from before the last boot, because the next ADD releases
-        // them. They exist if the index file or the oldest reservation file predates the boot.
+        // A full range is not an error if it may have reservations from before the last boot, because the next ADD
+        // releases those. Assume that such reservations exist if the index file or the oldest reservation file was
+        // written before the boot.
         if free.is_none() && !index_predates_boot() && index.oldest_mtime >= boot.stale_cutoff() {
             return Err(Error::Exhausted { set: set.to_string() });
         }

@@ -16,8 +16,8 @@ use super::message::{header, parse};
 use crate::netns_id;
 use crate::sockets::{Sockets, refused};
 
-/// Lists the links of `kind` (`None` for all) in other network namespaces, until `wanted` returns `true` for one of
-/// them.
+/// Searches the network namespaces other than the host's, and returns the first link for which `wanted` returns `true`.
+/// `kind` limits the search to one link type, such as `macvlan`.
 pub(crate) fn find_in_other_netns(
     sockets: &mut Sockets,
     kind: Option<&str>,
@@ -63,8 +63,11 @@ fn get_host_id(sockets: &mut Sockets) -> Result<Option<i32>, KernelError> {
 
 /// Returns the links in the network namespace `netns_id`. `kind` is passed to the kernel as a filter.
 ///
-/// A link whose parent is on the host gets `parent_netns: None`. Such a parent is recognised by `host_id`, the netns ID
-/// of the host's own namespace. This function fills in `host_id` if the kernel assigns that ID during the dump.
+/// Each link's `parent_netns` is converted to the host's point of view: it is `None` if the link's parent is on the
+/// host, and otherwise the netns ID of the parent's namespace.
+///
+/// The conversion needs `host_id`, the netns ID of the host's own namespace. If that ID does not exist yet, the kernel
+/// may assign it during the dump. This function then stores it in `host_id`.
 fn list(
     sockets: &mut Sockets,
     netns_id: i32,
@@ -73,14 +76,14 @@ fn list(
 ) -> Result<Vec<LinkInOtherNetns>, KernelError> {
     let links = dump(sockets, netns_id, kind)?;
     if host_id.is_none() && links.iter().any(|link| link.parent_netns.is_some()) {
-        // Look up `host_id` again. The kernel assigns a netns ID to the host's own namespace when a dump first reports
-        // a link whose parent is on the host.
+        // The host's own namespace had no netns ID before this dump, but may have one now. The kernel assigns that ID
+        // when a dump first reports a link whose parent is on the host.
         *host_id = get_host_id(sockets)?;
     }
 
     let seen_from_host = |link: Link| {
         let parent_netns = match link.parent_netns {
-            // The kernel names no namespace if the parent is in the link's own namespace.
+            // The kernel reports no netns ID for a parent that is in the same namespace as the link.
             None => Some(netns_id),
             id if id == *host_id => None,
             id => id,

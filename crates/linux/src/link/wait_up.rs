@@ -17,7 +17,8 @@ use crate::sockets::{Sockets, open_rtnetlink};
 
 /// `IF_OPER_UP` (RFC 2863).
 const IF_OPER_UP: u8 = 6;
-/// How long to wait until a bridge port forwards. The reference plugin waits up to 2.55 seconds.
+/// How long to wait until a new bridge port forwards frames. For comparison, the CNI reference plugin `bridge` waits up
+/// to 2.55 seconds.
 const UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Waits until the operational state of a link of the host is up, for at most two seconds. Returns the link in its last

@@ -1,10 +1,16 @@
-//! The iptables backend of the plugin `firewall`, with the same rules as the reference plugin.
+//! The iptables backend of the plugin `firewall`. It creates the same rules as the CNI project's `firewall` plugin (the
+//! *reference plugin*):
 //!
-//! For each container address, two rules in the chain `CNI-FORWARD` accept its outgoing packets and their responses.
+//! - For each container address, two rules in the chain `CNI-FORWARD` accept its outgoing packets and their responses.
+//! - With the key `ingressPolicy`, rules in two more chains isolate bridges from each other.
 //!
-//! The reference plugin's rules do not say which attachment they belong to. So cnm adds the chain `CNM-FORWARD`, which
-//! no packet passes. It has one rule (a record) per address, whose comment identifies the attachment (the owner). DEL
-//! and GC read the addresses from the records, and then find the other rules by address.
+//! These rules do not say which attachment they belong to. So cnm adds the chain `CNM-FORWARD` for bookkeeping; no
+//! packet passes it. For each address, that chain has one rule, which the code calls a *record*. The record's comment
+//! identifies the attachment that owns the address. DEL and GC read the addresses from the records, and then find the
+//! other rules by address.
+//!
+//! cnm can also accept *inbound* connections, which go to published ports. The module `iptables_inbound` plans the
+//! rules for them.
 
 use std::collections::HashSet;
 
@@ -29,18 +35,21 @@ const CNM_FORWARD: &str = "CNM-FORWARD";
 const STAGE_1: &str = "CNI-ISOLATION-STAGE-1";
 const STAGE_2: &str = "CNI-ISOLATION-STAGE-2";
 
-/// Returns the rules that lead to `CNI-FORWARD`, and from there to the administrator's chain.
+/// Returns the two jumps that all attachments share: from `FORWARD` to `CNI-FORWARD`, and from there to `admin`, the
+/// chain for the administrator's own rules (`CNI-ADMIN` by default).
 pub(crate) fn entry_rules(admin: &str) -> [RequiredRule; 2] {
     let jump = RequiredRule::first(FILTER, FORWARD, &format!("{} -j {CNI_FORWARD}", comment(CNI_FORWARD_COMMENT)));
     [
         RequiredRule::first(FILTER, CNI_FORWARD, &format!("{} -j {admin}", comment(ADMIN_COMMENT))),
-        // Jump after the chains of kube-proxy and kube-router, so that they can still reject services without pods and
-        // enforce network policies. Do not append the jump: the last rule of `FORWARD` may drop all packets.
+        // Insert the jump to `CNI-FORWARD` right after the jumps to the `KUBE-…` chains. Those chains must see a packet
+        // first, so that kube-proxy can reject connections to a Service without pods, and kube-router can enforce
+        // network policies. The end of `FORWARD` would be too late: its last rule may drop all packets.
         RequiredRule { place: Place::AfterJumpsTo("KUBE-"), ..jump },
     ]
 }
 
-/// Returns the rules of the reference plugin that accept packets of an address.
+/// Returns the two rules in `CNI-FORWARD` for a container's address. One accepts the container's outgoing packets, and
+/// the other accepts the responses. The CNI reference plugin `firewall` creates the same rules.
 fn accept_rules(address: IpNet) -> [RequiredRule; 2] {
     [
         RequiredRule::last(
@@ -58,7 +67,8 @@ pub(crate) fn list_owners(tables: &mut Tables<'_>) -> Result<Vec<(String, IpNet)
     Ok(records.iter().filter_map(|record| Some((record.rule.comment()?.to_owned(), source(&record.rule)?))).collect())
 }
 
-/// Whether to search `CNI-FORWARD`, which can be long, for the accept rules of versions before 0.3.0.
+/// COMPAT(0.2.0): whether to search `CNI-FORWARD` for the rules with which cnm before 0.3.0 accepts connections to
+/// published ports. The search is slow if the chain is long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OutdatedRules {
     Search,
@@ -78,7 +88,8 @@ impl FamilyForwarding<'_> {
         addresses.filter(|address| Family::of(*address) == self.family).map(IpNet::from)
     }
 
-    /// Returns the name of the container's bridge, or `None` if `ingressPolicy` is `open`.
+    /// Returns the bridge that `ingressPolicy` isolates: the container's bridge. Returns `None` if the policy is
+    /// `open`, which isolates nothing.
     fn bridge(&self) -> Option<&str> {
         if self.forwarding.ingress == Ingress::Open {
             return None;
@@ -86,7 +97,8 @@ impl FamilyForwarding<'_> {
         self.forwarding.device.as_deref()
     }
 
-    /// Returns the rules of the reference plugin, in the order in which it adds them.
+    /// Returns the rules that the CNI reference plugin `firewall` creates for this attachment, in the order in which it
+    /// adds them. cnm creates the same rules.
     fn reference_rules(&self) -> Vec<RequiredRule> {
         let mut rules = Vec::from(entry_rules(&self.forwarding.admin_chain));
         rules.extend(self.addresses().flat_map(accept_rules));
@@ -95,6 +107,8 @@ impl FamilyForwarding<'_> {
         let policy_comment = comment(&format!("CNI firewall plugin rules (ingressPolicy: {policy})"));
         let shared_comment = comment("CNI firewall plugin rules (ingressPolicy: same-bridge|isolated)");
 
+        // Isolate the bridge in two stages. Stage 1 selects the packets that leave this bridge for another interface.
+        // Stage 2 drops such packets if they go to a bridge that `ingressPolicy` isolates, too.
         rules.push(RequiredRule::first(FILTER, FORWARD, &format!("{shared_comment} -j {STAGE_1}")));
         let leaving_bridge = format!("-i {bridge} ! -o {bridge} {policy_comment} -j {STAGE_2}");
         rules.push(RequiredRule::first(FILTER, STAGE_1, &leaving_bridge));
@@ -108,17 +122,19 @@ impl FamilyForwarding<'_> {
         rules
     }
 
-    /// Compares the rules that accept connections to the attachment's published ports, and plans their correction.
+    /// Checks the rules that accept connections to the attachment's published ports. Returns how the existing rules
+    /// differ from the required rules, and the changes that correct them.
     fn plan_inbound_correction(
         &self,
         tables: &mut Tables<'_>,
         outdated: OutdatedRules,
     ) -> Result<Correction, KernelError> {
-        // Do not fail here if the host's firewall settings are invalid, so that a repair still restores the rules for
-        // `ingressPolicy`. The caller reports the error afterwards.
+        // If the host's firewall settings are invalid, plan no changes for published ports. Failing here would keep a
+        // repair from restoring the other rules, such as the isolation for `ingressPolicy`. The caller reports the
+        // invalid settings afterwards.
         let Ok(settings) = FirewallSettings::read() else { return Ok(Correction::default()) };
         let mut accepts_published = self.forwarding.accepts_published.or(settings.accepts_published);
-        // The host's firewall settings can forbid cnm to add its own rules to the table `filter`.
+        // Accept no published ports if the host's firewall settings forbid cnm to add rules to the table `filter`.
         if iptables_inbound::is_forbidden(self.family)? {
             accepts_published = Some(false);
         }
@@ -132,8 +148,8 @@ impl FamilyForwarding<'_> {
             return Ok(correction);
         }
 
-        // COMPAT(0.2.0): delete that release's accept rules from CNI-FORWARD. They open published ports before the
-        // host's own rules can block them.
+        // COMPAT(0.2.0): cnm before 0.3.0 accepts connections to published ports in `CNI-FORWARD`. Delete these rules:
+        // that chain runs before the host's own rules, which therefore cannot block the connections.
         for (address, rule) in outdated_address_rules(tables)? {
             if !self.addresses().any(|attached| attached == address) {
                 continue;
@@ -155,8 +171,8 @@ impl FamilyForwarding<'_> {
 
     fn install(&self, tables: &mut Tables<'_>, owner: &Owner) -> Result<Vec<Change>, KernelError> {
         let mut rules = tables.missing(self.reference_rules())?;
-        // Each address gets a rule (`record`) in `CNM-FORWARD`. Name the bridge in this rule, so that DEL can tell
-        // which bridges still need their `ingressPolicy` rules.
+        // Plan one rule per address in the bookkeeping chain `CNM-FORWARD`, with the attachment in its comment. The
+        // rule also names the bridge, so that DEL can tell which bridges still need their `ingressPolicy` rules.
         let bridge = self.bridge().map(|bridge| format!("-o {} ", quote(bridge))).unwrap_or_default();
         let comment = comment(&owner.comment());
         let mut has_record = false;
@@ -169,8 +185,8 @@ impl FamilyForwarding<'_> {
             }
         }
 
-        // Only an attachment that `CNM-FORWARD` already lists can have rules from an older cnm. A new attachment skips
-        // the slow search for such rules.
+        // COMPAT(0.2.0): the search for that release's accept rules is slow, so skip it for a new attachment, which
+        // cannot have any. An attachment is new if it has no rule in `CNM-FORWARD` yet.
         let outdated = if has_record { OutdatedRules::Search } else { OutdatedRules::Skip };
         let mut changes = self.plan_inbound_correction(tables, outdated)?.changes;
         changes.extend(tables.create(rules)?);
@@ -179,8 +195,8 @@ impl FamilyForwarding<'_> {
         Ok(changes)
     }
 
-    /// Whether the attachment has a complete set of rules from the reference plugin. An attachment with a rule in
-    /// [`CNM_FORWARD`] was created by cnm instead.
+    /// Whether the CNI reference plugin, rather than cnm, has created this attachment's rules, and none is missing.
+    /// Both create the same rules, but only cnm also lists the attachment's addresses in [`CNM_FORWARD`].
     fn is_by_reference(&self, tables: &mut Tables<'_>) -> Result<bool, KernelError> {
         let is_of_attachment = |rule: &Rule| self.addresses().any(|address| source(rule) == Some(address));
         Ok(tables.rules(FILTER, CNM_FORWARD, &is_of_attachment)?.is_empty()
@@ -192,8 +208,12 @@ fn source(rule: &Rule) -> Option<IpNet> {
     rule.source.as_ref().map(|source| source.value)
 }
 
-/// Plans to delete the forwarding rules of the attachments that `to_remove` selects. The reference plugin's rules name
-/// no attachment, so they are found by the addresses in `known`.
+/// Plans to delete the forwarding rules of some attachments. The rules are found by container address, and the
+/// addresses come from two sources:
+///
+/// - `CNM-FORWARD` lists the attachments that cnm has set up. `to_remove` selects the ones to delete.
+/// - `known` has attachments to delete whose addresses the caller knows. This is the only way to find the rules that
+///   the CNI reference plugin has created.
 fn plan_deletion(
     tables: &mut Tables<'_>,
     known: &[FamilyForwarding<'_>],
@@ -220,8 +240,9 @@ fn plan_deletion(
         .into_iter()
         .partition(|listed| accepts.contains(&listed.rule.without_comments()));
 
-    // cnm does not know on which bridge the reference plugin's attachments are, because CNM-FORWARD does not list them.
-    // They could need any bridge's `ingressPolicy` rules, so keep all these rules while such an attachment exists.
+    // If an address has accept rules but is not listed in `CNM-FORWARD`, the CNI reference plugin has set up its
+    // attachment. cnm cannot tell which bridge that attachment uses, so it keeps the `ingressPolicy` rules of all
+    // bridges.
     let has_unrecorded_attachment = remaining_rules.iter().any(|listed| {
         let address = listed.rule.source.as_ref().or(listed.rule.destination.as_ref());
         address.is_some_and(|address| !kept_addresses.contains(&address.value))
@@ -241,8 +262,11 @@ fn plan_deletion(
     Ok(changes)
 }
 
-/// Returns the `ingressPolicy` rules of the bridges that lose their last attachment. `known` and `removed` describe the
-/// attachments that are being deleted, and `kept` the attachments that stay.
+/// Returns the `ingressPolicy` rules of the bridges that lose their last attachment.
+///
+/// Each rule in `CNM-FORWARD` names the bridge of one attachment. `removed` has the rules that are being deleted from
+/// that chain, and `kept` has the rules that stay. `known` has attachments that are being deleted, whether or not the
+/// chain lists them.
 fn unused_policy_rules(
     tables: &mut Tables<'_>,
     known: &[FamilyForwarding<'_>],
@@ -288,7 +312,8 @@ pub(crate) fn compare(mut nft: Option<&mut Nft>, forwarding: &Forwarding) -> Res
     Ok(differences)
 }
 
-/// Whether the reference plugin has created all its rules for an attachment, in one of the variants of iptables.
+/// Whether the CNI reference plugin `firewall`, rather than cnm, has created an attachment's rules, and none is
+/// missing. For each address family, it is enough if one of `programs` (iptables-nft or iptables-legacy) has the rules.
 pub(crate) fn is_by_reference(
     mut nft: Option<&mut Nft>,
     programs: &[Program],
@@ -337,7 +362,8 @@ pub(crate) fn find_programs_with_rules(
             continue;
         }
 
-        // Without `CNM-FORWARD`, cnm has no rules for single addresses, but the reference plugin may have some.
+        // `iptables-nft` has no chain `CNM-FORWARD`, so cnm has set up no attachment there. But `CNI-FORWARD` may still
+        // have accept rules that the CNI reference plugin has created for the addresses in `known`.
         let has_address =
             known.iter().any(|forwarding| FamilyForwarding { forwarding, family }.addresses().next().is_some());
         if has_address
@@ -353,8 +379,10 @@ pub(crate) fn find_programs_with_rules(
     Ok(candidate_variants(&families_with_rules, FILTER))
 }
 
-/// Deletes the forwarding rules of the attachments that `to_remove` selects. The reference plugin's rules name no
-/// attachment, so they are found by the addresses in `known`.
+/// Deletes the forwarding rules of the attachments that `to_remove` selects among those listed in `CNM-FORWARD`.
+///
+/// Also deletes the rules for the container addresses in `known`. This covers the attachments that the CNI reference
+/// plugin has set up, which that chain does not list.
 pub(crate) fn remove(
     nft: Option<&mut Nft>,
     programs: &[Program],

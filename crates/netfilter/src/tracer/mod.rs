@@ -5,6 +5,9 @@
 //! them. A checkpoint switches tracing on for a packet, and reports the packet's headers. Comparing the reports of
 //! consecutive checkpoints reveals what the kernel does not trace: address translation, routing, and drops in the
 //! legacy iptables.
+//!
+//! A [`Pattern`] selects the packets to trace. It can also make the tracer drop these packets once they have passed the
+//! firewalls, so that a test packet is not delivered.
 
 mod event;
 mod rule_text;
@@ -96,23 +99,28 @@ impl Stop {
     }
 }
 
-/// Traces packets for as long as this value exists. The kernel deletes the tracer's nftables tables when its socket is
-/// closed, even if the process is killed.
+/// Traces packets for as long as this value exists.
+///
+/// The tracer's nftables tables are owned by a netlink socket. The kernel deletes them when that socket is closed, so
+/// they disappear even if the process is killed.
 #[derive(Debug)]
 pub struct Tracer {
-    /// The socket that owns the tables.
+    /// The netlink socket that owns the tracer's nftables tables. Closing it deletes them.
     nft: Nft,
+    /// The netlink socket that receives the kernel's trace events.
     events: Netlink,
     table_name: String,
     patterns: Vec<Pattern>,
-    /// The index of the matching pattern for each of the kernel's trace ids.
+    /// For each traced packet, the index in `patterns` of the pattern that it has matched. The key is the trace id that
+    /// the kernel has given to the packet.
     pattern_by_id: HashMap<u32, usize>,
     /// The devices that have a chain of [`Tracer::stop_at_egress`].
     egress_devices: Vec<String>,
 }
 
 impl Tracer {
-    /// Begins to trace the IP hooks of the calling thread's network namespace. The first matching pattern applies.
+    /// Begins to trace the packets that match `patterns`, in the IP hooks of the calling thread's network namespace. If
+    /// a packet matches several patterns, only the first one counts.
     pub fn start(patterns: Vec<Pattern>) -> Result<Self, KernelError> {
         let events = Netlink::open(netlink::NETFILTER)
             .and_then(|mut socket| socket.join(NFNLGRP_NFTRACE).map(|()| socket))
@@ -138,11 +146,13 @@ impl Tracer {
         self.add_checkpoints(TableFamily::Bridge)
     }
 
-    /// Also traces the ingress hook of each device in `devices` that has another program's chain attached.
+    /// Extends the trace to the netdev ingress hook of `devices`. Skips a device unless another program has attached an
+    /// nftables chain to it.
     pub fn watch_ingress(&mut self, devices: &[String]) -> Result<(), KernelError> {
         let chains = self.nft.chains(None)?;
         let foreign_chains = chains.iter().filter(|chain| !chain.table.starts_with(TABLE_PREFIX));
-        // Compare the chains' device names as prefixes, because a wildcard like `veth*` is listed as `veth`.
+        // A chain can be attached to a wildcard like `veth*`, which is listed as `veth`. So treat each listed device
+        // name as a prefix.
         let prefixes = Vec::from_iter(foreign_chains.flat_map(|chain| &chain.devices));
         let mut devices = devices.to_vec();
         devices.retain(|device| prefixes.iter().any(|prefix| device.starts_with(*prefix)));
@@ -165,11 +175,12 @@ impl Tracer {
         self.nft.commit(&steps)
     }
 
-    /// Drops the traced packets that leave by `device`, unless their pattern has `Stop::Never`. Needs the egress hook
-    /// of Linux 5.16.
+    /// Drops the packets that leave by `device` and match a pattern, unless the pattern has `Stop::Never`. Needs Linux
+    /// 5.16 or later, for the netdev egress hook.
     ///
-    /// This catches the TCP reset or ICMP error that a `reject` rule sends. With `br_netfilter` or in a `netdev` table,
-    /// the kernel sends that response directly out of the input device, past the tracer's other chains.
+    /// A firewall's `reject` rule answers a test packet with a TCP reset or an ICMP error. With `br_netfilter`, or if
+    /// the rule is in a `netdev` table, the kernel sends that response directly out of the input device. The response
+    /// bypasses the tracer's other chains, so only a chain in the device's egress hook can drop it.
     pub fn stop_at_egress(&mut self, device: &str) -> Result<(), KernelError> {
         if self.egress_devices.iter().any(|known| known == device) {
             return Ok(());

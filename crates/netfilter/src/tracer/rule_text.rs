@@ -28,7 +28,8 @@ impl MatchedRule {
         self.table.name
     }
 
-    /// Whether the packet has met a chain's default policy, or a rule that drops, rejects or jumps for all packets.
+    /// Whether the matched rule drops, rejects or jumps without any condition, and so applies to every packet. Also
+    /// true if the match is the chain's default policy.
     pub fn is_unconditional(&self) -> Result<bool, KernelError> {
         let Some(handle) = self.handle else { return Ok(true) };
         let (mut nft, _) = Nft::open(&[])?;
@@ -38,8 +39,9 @@ impl MatchedRule {
             .any(|rule| rule.handle == handle && matches!(rule.effect, Effect::RefuseAll | Effect::Jump(_))))
     }
 
-    /// Whether the rule is in a table that cnm leaves alone. cnm keeps its accept rules out of a table that is listed
-    /// in `forbiddenTables`, or that looks like a VPN's kill switch.
+    /// Whether the rule is in a table to which cnm must not add its rules that accept container traffic. That is the
+    /// case if the host's firewall settings list the table in `forbiddenTables`, or if the table looks like a VPN's
+    /// kill switch.
     pub fn is_in_excluded_table(&self, family: Family) -> Result<bool, KernelError> {
         let (mut nft, _) = Nft::open(&[])?;
         match ForwardChain::list(&mut nft)?.iter().find(|chain| chain.table == self.table) {
@@ -49,7 +51,7 @@ impl MatchedRule {
     }
 }
 
-/// Prints the rules of one network namespace. It lists each chain only once.
+/// Looks up the text of matched rules in one network namespace. Each chain is read only once, and then cached.
 #[derive(Debug, Default)]
 pub struct RulePrinter {
     /// For each table and chain, the text of each rule by its handle.
@@ -57,8 +59,8 @@ pub struct RulePrinter {
 }
 
 impl RulePrinter {
-    /// Returns a rule as `iptables -S` or `nft list` prints it. Without these programs, it returns the rule's handle
-    /// and comment. Call it in the rule's network namespace.
+    /// Returns a rule as `iptables -S` or `nft list` prints it. If neither program can print the rule, returns a text
+    /// with the rule's handle and comment. Call this method in the rule's network namespace.
     pub fn print(&mut self, rule: &MatchedRule) -> String {
         let Some(handle) = rule.handle else {
             return if rule.action == Action::Drop { "policy drop" } else { "policy accept" }.into();
@@ -121,7 +123,7 @@ fn list_with_nft(rule: &MatchedRule) -> Option<HashMap<u64, String>> {
     let mut texts = HashMap::new();
     for line in output.lines() {
         if let Some((text, handle)) = line.rsplit_once(" # handle ")
-            // The line that opens the chain has a handle, too.
+            // Skip the line `chain NAME {`. It also ends with a handle, but is not a rule.
             && !text.ends_with('{')
         {
             texts.insert(handle.parse().ok()?, text.trim().to_owned());

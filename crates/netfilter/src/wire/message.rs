@@ -8,7 +8,7 @@ use crate::wire::object::Table;
 /// `NFNL_SUBSYS_NFTABLES`.
 pub(super) const SUBSYSTEM: u16 = 10;
 
-/// `NFT_MSG_*`.
+/// The type of an nf_tables netlink message (`NFT_MSG_*`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u16)]
 pub(super) enum MessageType {
@@ -42,17 +42,19 @@ impl MessageType {
     }
 }
 
-/// `struct nfgenmsg`.
+/// Builds the header that follows the netlink header in every netfilter message (`struct nfgenmsg`).
 pub(super) fn header(family: u8, resource: u16) -> [u8; HEADER] {
     let [high, low] = resource.to_be_bytes();
     [family, 0, high, low]
 }
 
-/// Length of [`header`].
+/// The length in bytes of `struct nfgenmsg`, the header of every netfilter message.
 pub(crate) const HEADER: usize = 4;
 
-/// Begins a message about a table or an object in it. The attribute for the table's name has the same number in all
-/// message types.
+/// Begins a message about a table, or about an object in the table. Writes the headers and the table's name.
+///
+/// `NFTA_TABLE_NAME` also works for chains, rules and sets: their attribute for the table's name, such as
+/// `NFTA_CHAIN_TABLE`, has the same number.
 pub(super) fn begin(batch: &mut Batch, kind: MessageType, flags: u16, table: Table) {
     batch.message(kind.number(), flags, &header(table.family.number(), 0));
     batch.text(NFTA_TABLE_NAME, table.name);

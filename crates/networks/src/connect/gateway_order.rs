@@ -1,11 +1,13 @@
 //! Orders the default routes of a container with several networks, so that the highest `--gw-priority` wins.
 //!
-//! Each network adds a default route, and the kernel uses the route with the lowest metric. A newly connected network
-//! gets the highest metric. Reordering only ever raises metrics: the plugins' CHECK tolerates a higher metric than ADD
-//! has set, so it does not report the reordered routes as damage.
+//! Each network adds a default route, and the kernel uses the route with the lowest metric. ADD gives a new default
+//! route a higher metric than the existing routes have, so by default the first network wins.
 //!
-//! In the code, a route's field `priority` is its metric (the lowest wins), not the gateway priority (the highest
-//! wins).
+//! This module changes that order by raising the metrics of the routes that must lose. It never lowers a metric,
+//! because the plugins' CHECK could report that as a difference. CHECK does accept a higher metric than ADD has set.
+//!
+//! The code has two kinds of priority. A route's field `priority` is its metric: the lowest wins. The gateway priority
+//! is the value of `--gw-priority`: the highest wins.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -31,8 +33,9 @@ pub(crate) struct GatewayOrder<'a> {
 }
 
 impl<'a> GatewayOrder<'a> {
-    /// Collects the gateway priorities in the sandbox of `attachment`, from `host_attachments`. Returns
-    /// `None` if every priority is the default 0.
+    /// Collects the gateway priorities of `attachment` and of the same container's other attachments.
+    /// `host_attachments` lists the attachments of all containers on the host. Returns `None` if every priority is the
+    /// default, 0.
     pub(crate) fn for_sandbox_of(attachment: &'a Attachment, host_attachments: &'a [Attachment]) -> Option<Self> {
         let sandbox = Sandbox::at(&attachment.netns);
         let others =
@@ -55,10 +58,11 @@ impl<'a> GatewayOrder<'a> {
         Ok(links)
     }
 
-    /// Returns an error for CHECK if two default routes are in the wrong order for their `--gw-priority`.
+    /// Checks that the metrics of the default routes agree with `--gw-priority`. If two routes are in the wrong order,
+    /// returns `Some` with the error to report.
     ///
-    /// Compares this attachment's default routes with the routes of the container's other CNI networks. Other routes,
-    /// such as a VPN's, are ignored.
+    /// The check covers one attachment: the one that was passed to [`Self::for_sandbox_of`]. Its default routes are
+    /// compared with the routes of the container's other CNI networks. Other routes, such as a VPN's, are ignored.
     pub(crate) fn find_difference(&self) -> Result<Option<Error>, Error> {
         let mut kernel = self.sandbox.open()?;
         let links = self.attachments_by_ifindex(&mut kernel)?;
@@ -112,6 +116,8 @@ impl<'a> GatewayOrder<'a> {
 /// Returns the sandbox's default routes of one address family in the main routing table.
 fn default_routes(kernel: &mut Linux, family: Family) -> Result<Vec<Route>, Error> {
     let mut routes = Vec::new();
+    // `Kernel::default_routes` returns only a summary of each route. Look up the complete `Route`, which is needed to
+    // add the route again with another metric.
     for default in kernel.default_routes(Netns::Sandbox)?.into_iter().filter(|route| route.family == family) {
         let is_same = |route: &Route| {
             route.dst.prefix_len() == 0 && Family::of(route.dst.addr()) == family && route.priority == default.priority

@@ -13,8 +13,10 @@ use super::driver::Driver;
 pub struct NewSubnet {
     /// The subnet's network address and prefix length.
     pub subnet: IpNet,
-    /// The gateway's address. In a single-host network, the default is the subnet's first address. In an overlay, each
-    /// host has its own range of the subnet, and the range's first address is the gateway.
+    /// The gateway's address. `None` selects the subnet's first address.
+    ///
+    /// An overlay must have `None`, because it has no common gateway: each host has its own range of the subnet, and
+    /// uses that range's first address as its gateway.
     pub gateway: Option<IpAddr>,
     /// The first and last address that containers may get. `None` allows the whole subnet.
     pub range: Option<(IpAddr, IpAddr)>,
@@ -39,7 +41,7 @@ pub struct NewNetwork {
     pub dhcp: bool,
     /// `--internal`: whether the network is cut off from all other networks.
     pub internal: bool,
-    /// Whether the network has container DNS.
+    /// Whether the network's containers can resolve each other's names, through cnm's DNS server.
     pub dns: bool,
     /// The upstream DNS servers. If the list is empty, the host's servers are used.
     pub dns_servers: Vec<IpAddr>,
@@ -49,8 +51,8 @@ pub struct NewNetwork {
     pub labels: BTreeMap<String, String>,
 }
 
-/// Whether the user has enabled or disabled IPv4 and IPv6 for a new network. With `None`, that is inferred from the
-/// `--subnet` flags.
+/// The user's choice of address families for a new network. For each family, `Some(true)` enables it and `Some(false)`
+/// disables it. `None` means that the user has made no choice, so the `--subnet` flags decide.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Families {
     /// `--ipv4`.
@@ -78,7 +80,8 @@ impl Families {
         Self { v4: self.v4.or(fallback.v4), v6: self.v6.or(fallback.v6) }
     }
 
-    /// Whether the user has enabled or disabled a family. `None` if the user has done neither.
+    /// Returns `Some(true)` if the user has enabled `family`, `Some(false)` if the user has disabled it, and otherwise
+    /// `None`.
     pub(crate) const fn get(self, family: Family) -> Option<bool> {
         if family.is_v6() { self.v6 } else { self.v4 }
     }

@@ -15,11 +15,8 @@ use model::{Kernel, Link, LinkName, Netns};
 /// Looks for an unknown container that the reference plugin `bridge` or `ptp` has connected to `network`. Returns the
 /// name of the container's host veth.
 ///
-/// A container is unknown if its veth is neither in a saved CNI result nor in `known_attachments`, whose saved results
-/// may have been deleted meanwhile.
-///
-/// # Errors
-/// If the links or the saved results cannot be read.
+/// A container is unknown if no saved CNI result names its veth. `known_attachments` are the saved results that the
+/// caller has read earlier. They count as well, even if their files have been deleted since then.
 pub(super) fn find_veth(
     runtime: &Runtime,
     network: &NetworkConfig,

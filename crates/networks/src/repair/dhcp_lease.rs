@@ -15,13 +15,15 @@ const DIFFERENCE: Code = Code::Other(100);
 pub(crate) struct ChangedLease {
     /// The attachment, with its result updated to the lease's address and routes.
     pub(crate) attachment: Attachment,
-    /// A description of the change, which `cnm repair` reports like a difference that CHECK has found.
+    /// Says what the DHCP server has changed. `cnm repair` reports this error in the same way as an error from CHECK.
     pub(crate) difference: Error,
 }
 
-/// Compares the saved result with the lease. `None` if they agree, or if the network does not use DHCP.
+/// Compares the CNI result that was saved for an attachment with the attachment's current DHCP lease. Returns `None` if
+/// they agree, or if the network does not use DHCP.
 pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Result<Option<ChangedLease>, Error> {
-    // If the network is unknown or invalid, the repair that follows reports that.
+    // Ignore the error for an unknown or invalid network. The caller repairs the attachment next, and that step reports
+    // the error.
     let Ok(network) = network_of(runtime, attachment) else { return Ok(None) };
     let dhcp_conf = network.main_plugin().ipam().filter(|ipam| ipam.kind() == Some(PluginKind::Dhcp));
     let Some(dhcp_conf) = dhcp_conf else { return Ok(None) };
@@ -41,8 +43,8 @@ pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Result<
     let current_result =
         AddResult { ips, routes: lease.routes.into_iter().chain(ipv6_routes).collect(), ..saved_result.clone() };
 
-    // Compare the results as JSON in the network's CNI version. Older versions cannot store route metrics, so a metric
-    // must not count as a change there.
+    // Convert both results to JSON in the network's CNI version, and compare that. A result in an older CNI version has
+    // no route metrics, so comparing the structs would mistake the lease's metric for a change.
     let current_json = current_result.print(version)?;
     if current_json == saved_result.print(version)? {
         return Ok(None);

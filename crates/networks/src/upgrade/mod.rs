@@ -1,11 +1,15 @@
 //! Migrates the host's firewall settings during `cnm upgrade`, and reports the effect on published ports.
 //!
-//! ufw drops forwarded packets by default. cnm before 0.4.0 opens published ports regardless; later versions do so only
-//! with `"acceptPublishedPorts": true`. The first upgrade from an old version looks for an allow-list: a
-//! `ufw route allow` rule that admits only certain clients to containers.
+//! ufw drops forwarded packets by default, including connections to published ports. cnm before 0.4.0 adds rules that
+//! accept these connections anyway. Later versions add such rules only with the setting `"acceptPublishedPorts": true`,
+//! so an upgrade could close the ports.
+//!
+//! The first upgrade from a version before 0.4.0 therefore decides whether the host gets that setting. The decision
+//! depends on whether ufw has an *allow-list*: a `ufw route allow` rule that admits only certain clients to containers.
 //!
 //! - Without an allow-list, the upgrade writes the setting to `/etc/cni/cnm-firewall.json`, so the ports stay open.
-//! - With an allow-list, the setting would admit too many clients. The administrator gets ufw commands to run instead.
+//! - With an allow-list, the upgrade does not write the setting, which would admit all clients. Instead, it prints ufw
+//!   commands with which the administrator can open the ports.
 
 mod ufw_rules;
 
@@ -68,11 +72,11 @@ enum Decision {
 }
 
 impl FirewallUpgrade {
-    /// Records the firewall's state. On the first upgrade from a version before 0.4.0, also decides whether to set the
-    /// host's `acceptPublishedPorts`.
+    /// Records which published ports the host's firewalls leave open before the upgrade. On the first upgrade from a
+    /// version before 0.4.0, also decides whether to set `acceptPublishedPorts` in the host's firewall settings.
     ///
-    /// The old version is recognised by `previous_version`, which the installer passes, or by the comment of the
-    /// nftables table `inet cnm`.
+    /// `previous_version` is the version that is being replaced, if the installer has passed it. A version before 0.4.0
+    /// is also recognised by the comment that it has left on the nftables table `inet cnm`.
     ///
     /// # Errors
     /// If rules cannot be read, or a file cannot be written. The call can then be repeated.
@@ -89,13 +93,16 @@ impl FirewallUpgrade {
         } else if programs::find("ufw", "ufw").is_ok() {
             upgrade.decision = Decision::UfwInactive;
         }
-        // This empty file records that the decision was made, so that a later upgrade does not write the setting again.
+        // Create an empty file as a sign that the settings were migrated. If the administrator later removes
+        // `acceptPublishedPorts`, the file keeps the next upgrade from setting it again.
         write(UPGRADE_STAMP, "")?;
         Ok(upgrade)
     }
 
-    /// Returns the upgrade's firewall report: the decision about ufw, and the published ports that were opened or
-    /// closed. `chains` is the firewall's state after the containers were upgraded.
+    /// Returns the upgrade's firewall report for the user. It says how the upgrade has dealt with ufw, and which
+    /// published ports it has opened or closed.
+    ///
+    /// `chains` lists the open and closed ports of each firewall chain, after the containers were upgraded.
     pub fn describe(&self, chains: &[ChainPorts]) -> String {
         let mut text = String::new();
         let mut chains = chains.to_vec();
@@ -119,8 +126,9 @@ impl FirewallUpgrade {
             }
             Decision::LeaveToUfw { rules, networks } => {
                 text += &describe_allow_list(rules, networks, ports_left_to_ufw(&chains));
-                // Leave ufw's chain out of the general report below. That report advises `ufw route allow to any`,
-                // which would also open the ports that the administrator has limited to certain clients.
+                // Remove ufw's chain, so that `default_drop::describe` below gives no advice for it. That function
+                // would advise `ufw route allow to any`, which also opens the ports that the administrator has limited
+                // to certain clients.
                 chains.retain(|chain| !chain.has_ufw);
             }
         }
@@ -165,18 +173,20 @@ fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
     match FirewallSettings::read()?.accepts_published {
         Some(true) if has_allow_list => return Ok(Decision::SettingOverridesAllowList),
         None if has_allow_list => {
-            // Repair the networks with their own `"acceptPublishedPorts": true` first, so that the upgrade does not
-            // open a restricted port to everyone.
+            // A network can have `"acceptPublishedPorts": true` in its own configuration. Repair such networks now, or
+            // the rest of the upgrade would open their restricted ports to all clients.
             //
-            // For each port that ufw restricts to certain clients, cnm 0.3.0 has written a RETURN rule that skips cnm's
-            // accept rules. A later upgrade step keeps these RETURN rules only if it finds the network's setting in the
-            // ruleset. The repair records the setting, by appending `//published` to a chain's name.
+            // For each port that ufw restricts to certain clients, cnm 0.3.0 has written a RETURN rule. That rule skips
+            // cnm's accept rules, and so leaves the port to ufw. A later upgrade step keeps the RETURN rules only if
+            // the ruleset shows that the network has this setting. The repair stores the setting in the ruleset, as the
+            // suffix `//published` in the name of an nftables chain.
             for network in networks.iter().filter(|network| accepts_published_ports(network)) {
                 repair(runtime, Some(&network.name), RepairMode::Differences)?;
             }
             return Ok(Decision::LeaveToUfw { rules, networks });
         }
-        // The key is unset, and no earlier upgrade has made this decision, so write the key below.
+        // `acceptPublishedPorts` is not set, and no earlier upgrade has migrated the settings. Continue below, and set
+        // the key to `true`.
         None if !Path::new(UPGRADE_STAMP).exists() => {}
         _ => return Ok(Decision::NotNeeded),
     }
@@ -188,8 +198,10 @@ fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
     Ok(Decision::KeepOpen)
 }
 
-/// Returns the advice for a host whose ufw admits only certain clients to containers. It lists the `ports` that still
-/// need a ufw rule, and the networks whose own `acceptPublishedPorts` would admit all clients.
+/// Returns the advice for a host on which ufw admits only certain clients to containers (an allow-list).
+///
+/// The advice lists the `ports` that still need a ufw rule. It also warns of each network that has
+/// `"acceptPublishedPorts": true` in its own configuration, because that setting overrides the allow-list.
 fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut ports: Vec<Redirection>) -> String {
     let subnets = subnets_of(networks);
     // A port needs no advice if a ufw rule already admits some or all clients to it.
@@ -203,9 +215,11 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     if !ports.is_empty() {
         text += &format!("these ports are closed now: {}. To open them:\n", format_ports(&ports));
     }
-    // If ufw restricts a port number to certain clients, advise a rule with the container's address. A rule like
-    // `allow to any port 80` would lift the restriction for other containers, too.
-    // A ufw command cannot express SCTP or an unknown container port, so such ports get no rule here.
+    // Find the ports whose suggested ufw rule must name the container's address. For example, ufw may restrict port 80
+    // of one container to certain clients. Opening port 80 of a second container with `allow to any port 80` would then
+    // open the first container to all clients, too.
+    //
+    // Skip SCTP ports, and ports whose container port is unknown: a ufw command cannot express them.
     let needs_address = |port: &mut Redirection| {
         port.protocol != model::Protocol::Sctp
             && port.target.port() != default_drop::UNKNOWN_PORT
@@ -216,8 +230,9 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     for Redirection { protocol, target, .. } in ports.extract_if(.., needs_address) {
         let address = target.ip();
         let port = target.port();
-        // If the port's container runs on another host, ufw does not see the container's address. It sees a placeholder
-        // address from `range` (240.0.0.0/4 for IPv4), so the rule must allow that whole range.
+        // The routing mesh forwards connections for a container on another host to a stand-in address (from 240.0.0.0/4
+        // for IPv4). ufw sees that address instead of the container's, so the rule must allow the whole range of
+        // stand-in addresses.
         let range = ingress_addresses(Family::of(address));
         let to = if range.contains(&address) { range.to_string() } else { address.to_string() };
         text += &format!("  ufw route allow to {to} port {port} proto {protocol}\n");
@@ -257,9 +272,6 @@ fn is_unprotected(network: &NetworkConfig) -> bool {
 
 /// Sends test packets from every network. Returns a message with advice for each network whose outgoing packets the
 /// host drops.
-///
-/// # Errors
-/// If the networks or the saved results cannot be read.
 pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     let mut cut_off = probes::run(&all_networks(runtime)?, &runtime.attachments()?, ProbedPorts::None).cut_off;
     // Report a network only once if both address families are cut off.

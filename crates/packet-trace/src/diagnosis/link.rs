@@ -25,7 +25,8 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     let headers = last.checkpoint.headers;
     let routed = routing::last_routed(path);
     let sender = routed.and_then(|hop| Some((hop.namespace, hop.namespace.links.get(&hop.checkpoint.output)?)));
-    // `next_hop` is an IP address, not a `Hop`: the route's gateway, or else the destination.
+    // Find the IP address to which the packet is sent next: the route's gateway, or else the destination. `receiver` is
+    // the interface with that address, if one of the traced namespaces has it.
     let next_hop = routed.map_or(Ok(Some(headers.destination.ip())), routing::next_hop)?;
     let receiver = namespaces.iter().find_map(|&namespace| Some((namespace, namespace.link_with(next_hop?)?)));
 
@@ -39,8 +40,8 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
         return Ok(cause);
     }
 
-    // Find the bridge port by which the frame has left. Only the bridge's postrouting hook reports that port. Search
-    // the last three entries of `path`, because `br_netfilter` adds two entries after that hook.
+    // Find the bridge port by which the frame has left. Only the bridge's postrouting hook reports that port. With
+    // `br_netfilter`, the frame is seen twice more after that hook, so search the last three entries of `path`.
     let at_port =
         path.iter().rev().take(3).find(|hop| hop.is_at(Layer::Bridge, HookPoint::Postrouting, Position::Last));
     let checkpoint = at_port.unwrap_or(last).checkpoint;
@@ -48,8 +49,9 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     let place = format!("{} {}", last.namespace.link_name(index), last.namespace.place());
     let is_tunnel = last.namespace.links.get(&index).is_some_and(|link| matches!(link.kind, LinkKind::Vxlan(_)));
 
-    // Another netfilter hook should have reported the packet in two cases: the receiving interface is in a traced
-    // namespace, or the packet was not leaving its namespace.
+    // If the packet was not about to leave its namespace, or if its receiver is in a traced namespace, it should have
+    // appeared in another netfilter hook. It has not, and no faulty link was found. So suspect a filter that the trace
+    // cannot see.
     if receiver.is_some() || !last.is_leaving() {
         let text = format!("the packet vanishes after {place}; filters of devices (`tc`, XDP) are not traced");
         return Ok(Cause::new(CauseKind::Untraced, text).with_advice(
@@ -97,12 +99,14 @@ fn examine_segment(
             interfaces.push((host, bridge));
             ports.extend(veth.port);
         } else if model::is_endpoint_group(veth.group) && !has_gateway_address(host, veth) {
-            // cnm's veth must be a bridge port or, with `ptp`, have the gateway address.
+            // A host veth that cnm has created is either a bridge port or, with the plugin `ptp`, has the gateway
+            // address. Neither is true of this veth, so it is broken.
             let text = format!("{}, the host's link to {}, has no bridge and no address", veth.name, container.name);
             return Some(Cause::new(CauseKind::Link, text).with_advice("cnm repair"));
         }
 
-        // A receiver that is in no traced namespace may be on another host, behind the bridge's tunnel.
+        // If none of the traced namespaces has the receiver, it may be on another host. Then the packet must also pass
+        // the bridge's VXLAN device, so examine that device, too.
         let is_for_other_host = receiver.is_none() && veth.master != 0;
         if is_for_other_host {
             let is_tunnel = |link: &&Link| link.master == veth.master && matches!(link.kind, LinkKind::Vxlan(_));

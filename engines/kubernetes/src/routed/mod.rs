@@ -1,5 +1,7 @@
-//! Reconciles a node in the routed modes (`vxlan`, `direct` and `wireguard`). [`RoutedNode`] runs the periodic
-//! reconciliation, and the crate `pod_routes` changes the kernel.
+//! Keeps this node's pod network in the desired state, in the modes that route packets between the nodes' podCIDRs:
+//! `vxlan`, `direct` and `wireguard`.
+//!
+//! [`RoutedNode`] runs the periodic reconciliation. It uses the crate `pod_routes` to make the changes in the kernel.
 
 mod forwarding;
 pub mod metrics;

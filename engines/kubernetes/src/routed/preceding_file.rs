@@ -1,8 +1,10 @@
-//! Examines a file in `/etc/cni/net.d` whose name sorts before `10-cnm.conflist`, because the runtime uses only the
-//! first file for pods.
+//! Checks whether another CNI configuration file takes precedence over cnm's file.
 //!
-//! Such a file is a fault if it belongs to another pod network. It is fine if it delegates to cnm's network, as the
-//! files of Multus and Istio do.
+//! The container runtime sets up pods with only one file in `/etc/cni/net.d`: the file whose name sorts first. A file
+//! that sorts before `10-cnm.conflist` is therefore a fault if it belongs to another pod network.
+//!
+//! Such a file is fine if it delegates to cnm's network, as the files of Multus and Istio do. But it may embed a copy
+//! of cnm's configuration, and that copy must be up to date.
 
 use std::fs;
 use std::path::Path;
@@ -20,15 +22,17 @@ use crate::files::INSTALLED_CONFLIST;
 
 const COPY_ADVICE: &str = "restart the pod that writes that file on this node, such as Multus";
 
-/// Checks the file that sorts before cnm's, if there is one. Returns a problem if that file gives new pods another
-/// network, or contains an outdated copy of cnm's `configuration`.
+/// Checks whether another file in `/etc/cni/net.d` sorts before cnm's file, so that the runtime uses it for new pods.
+/// Returns a problem if that file connects pods to another network, or embeds an outdated copy of cnm's
+/// `configuration`.
 pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> {
     let own_file = Path::new(INSTALLED_CONFLIST);
     let Some(file) = first_file(&own_file.with_file_name(""))?.filter(|file| file != own_file) else { return Ok(None) };
     let content: Value = serde_json::from_slice(&fs::read(&file).unwrap_or_default()).unwrap_or_default();
 
-    // Find out whether `file` delegates to cnm. The best evidence is the pods that were started with it. If there are
-    // none, search the file for cnm's network name or file name: Multus may refer to either.
+    // Find out whether the other file passes pods on to cnm's network. The best evidence is the network of the pods
+    // that were started with that file. If no such pod is running, search the file for cnm's network name or file name:
+    // Multus may refer to either.
     let text = content.to_string();
     let mentions_cnm = text.contains(&format!("\"{NETWORK}\"")) || text.contains("/10-cnm.conflist\"");
     let delegates_to_cnm = match examine_recent_pods(&file, conflist::network_name(&content).unwrap_or_default())? {
@@ -42,9 +46,10 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
     }
 
     let Some(copy) = conflist::find_copy(&content) else { return Ok(None) };
-    // The copy is up to date if writing cnm's current values into it changes nothing. Additional keys are allowed.
+    // The other file embeds a copy of cnm's configuration. To see whether the copy is up to date, merge cnm's current
+    // values into it and check that nothing changes. This tolerates additional keys in the copy.
     let mut updated = conflist::merge(copy, configuration);
-    // Ignore a different `cniVersion`: Multus has an option to change it in its copy of cnm's configuration.
+    // Ignore a different `cniVersion`: Multus has an option that changes this key when it copies cnm's configuration.
     conflist::copy_cni_version(copy, &mut updated);
     if updated == *copy {
         return Ok(None);
@@ -56,14 +61,16 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
     Ok(Some(Problem::error(msg, COPY_ADVICE)))
 }
 
-/// The network of the pods that have started since a CNI configuration file was last changed.
+/// Which network the recent pods use. A pod is recent if it is running, and has started after the last change of the
+/// CNI configuration file that the runtime uses.
 enum RecentPods {
     SomeUseCnm,
     AllUseOtherNetwork,
     NoneRunning,
 }
 
-/// Checks whether the running pods that started after the last change of `file` have an interface in cnm's network.
+/// Checks whether the pods that were started with the CNI configuration file `file` have an interface in cnm's network.
+/// Considers only the running pods that have started since the file was last changed.
 ///
 /// `network` is the network name in `file`.
 fn examine_recent_pods(file: &Path, network: &str) -> anyhow::Result<RecentPods> {
@@ -71,8 +78,9 @@ fn examine_recent_pods(file: &Path, network: &str) -> anyhow::Result<RecentPods>
     let changed_at = fs::metadata(file).and_then(|metadata| metadata.modified()).ok();
     let mut host = Linux::open(None)?;
 
-    // A pod is in cnm's network if the host has a veth with the name that cnm derives for that pod. Another project's
-    // `ptp` binary names the veth differently, so also look for the pod in the network's cached CNI results.
+    // A pod is in cnm's network if the host has a veth with the name that cnm's `ptp` plugin derives for the pod. But
+    // the installed `ptp` may be another implementation, which names veths differently. So a pod also counts if the CNI
+    // cache has a result for it in cnm's network.
     let delegated = cache.read_network(NETWORK).unwrap_or_default().attachments;
     let mut recent_pods = RecentPods::NoneRunning;
     for pod in cache.read_network(network).unwrap_or_default().attachments {
