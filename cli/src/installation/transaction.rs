@@ -15,7 +15,7 @@ use system::file;
 
 /// The staging subdirectory. It holds the new files, and hard links to the old files for a rollback.
 const STAGING: &str = ".cnm-install";
-/// COMPAT(0.2.0): the temporary files that a killed installation of that release leaves.
+/// COMPAT(0.2.0): the names of the temporary files that cnm 0.2.0 leaves behind if its installation is killed.
 const EARLIER_STAGING: [&str; 2] = [".cnm-new", ".cnm-link"];
 
 /// The content of a file to install.
@@ -42,14 +42,18 @@ struct Staged {
 
 /// Installs a group of files: either all of them, or none.
 pub(super) struct Transaction {
-    /// The modification time that all written files get. A plugin compares size and modification time to detect that
-    /// its IPAM plugin is the same binary, which it can call in-process.
+    /// The modification time that all written files get.
+    ///
+    /// Copies of one binary must have the same time. If a plugin's file and its IPAM plugin's file have the same size
+    /// and modification time, the plugin concludes that they are the same binary. It then calls the IPAM plugin
+    /// in-process instead of executing it.
     time: SystemTime,
     staged: Vec<Staged>,
     /// How many of the `staged` files have been renamed to their destinations.
     committed: usize,
     /// The destination directories in which the temporary subdirectory `.cnm-install` was created.
     directories: BTreeSet<PathBuf>,
+    /// The directories that this transaction has created, parents first. A rollback deletes them.
     created_directories: Vec<PathBuf>,
     /// Maps the source path of each [`Content::SharedBinary`] to its latest copy, to which further names are
     /// hard-linked.
@@ -57,8 +61,9 @@ pub(super) struct Transaction {
 }
 
 impl Transaction {
-    /// Calls `stage`, and commits the files that it has staged. After a failure, restores all files and directories.
-    pub(super) fn run(stage: impl FnOnce(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
+    /// Runs a transaction. The closure `stage_files` passes each file to [`Self::stage`], and this function then
+    /// renames the files to their destinations. After a failure, it restores all files and directories.
+    pub(super) fn run(stage_files: impl FnOnce(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
         let mut transaction = Self {
             time: SystemTime::now(),
             staged: Vec::new(),
@@ -67,7 +72,7 @@ impl Transaction {
             created_directories: Vec::new(),
             shared_copies: BTreeMap::new(),
         };
-        let Err(error) = stage(&mut transaction).and_then(|()| transaction.commit()) else {
+        let Err(error) = stage_files(&mut transaction).and_then(|()| transaction.commit()) else {
             transaction.delete_staging().unwrap_or_else(|error| eprintln!("warning: {error}"));
             return Ok(());
         };
@@ -189,6 +194,7 @@ pub(super) fn delete_staging(directory: &Path) -> io::Result<()> {
 
 /// Deletes a directory, unless it has files or is a mount point.
 pub(super) fn remove_if_empty(directory: &Path) -> Result<(), Error> {
+    // These errors mean that there is no empty directory to delete. A mount point gives `ResourceBusy`.
     const KEPT: [ErrorKind; 4] =
         [ErrorKind::NotFound, ErrorKind::DirectoryNotEmpty, ErrorKind::ResourceBusy, ErrorKind::NotADirectory];
     match fs::remove_dir(directory) {

@@ -1,10 +1,17 @@
-//! Checks and repairs one attachment.
+//! Checks and repairs one attachment, which is one container's connection to one network. The attachment's *endpoint*
+//! is its state in the kernel: the container's network namespace and its link.
 //!
-//! Each plugin's CHECK compares the kernel's state with the saved result. If one of cnm's plugins reports a difference,
-//! it is called again with REPAIR, a command that cnm adds to CNI. Other projects' plugins get only CHECK.
+//! Each plugin's CHECK compares the kernel's state with the saved result of ADD. A CHECK error is called a
+//! *difference*. If one of cnm's plugins reports a difference, the plugin is called again with REPAIR, a command that
+//! cnm adds to CNI. Other projects' plugins get only CHECK.
 //!
-//! If another project's plugin has created the container's link, cnm's plugins are skipped: the other project's DEL
-//! would not remove what they restore. cnm recognises its own links by their name or alias.
+//! Whatever a repair restores must be removed when the container is disconnected. Only the DEL of cnm's main plugins,
+//! like `bridge`, ensures that. So if another project's plugin has created the container's link, the repair skips cnm's
+//! plugins. cnm recognises its own links by their name or alias.
+//!
+//! The plugin `firewall` can open published ports in another firewall, like ufw, by adding *accept rules* to it. The
+//! key `acceptPublishedPorts` turns this on or off. A repair must not reopen ports that the administrator has closed,
+//! so it uses the current value of that key, and repairs `firewall` before `portmap`.
 
 use cni::{Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, REPAIR, Version};
 use model::{ACCEPT_PUBLISHED_PORTS, Netns};
@@ -30,7 +37,8 @@ pub enum RepairMode {
     /// Calls REPAIR of cnm's plugins even if CHECK succeeds. An upgrade needs this: CHECK accepts the state that an
     /// older version has created, and only REPAIR converts that state.
     Everything,
-    /// Like `Differences`, but checks only the host's network namespace, and calls only cnm's plugins.
+    /// Checks only the state in the host's network namespace, and calls only cnm's plugins. A plugin gets REPAIR only
+    /// if its CHECK has failed.
     HostOnly,
 }
 
@@ -47,17 +55,18 @@ pub struct RepairReport {
     pub is_disconnected: bool,
 }
 
-/// Checks and repairs an attachment. After the failure of a plugin, it continues with the next one.
+/// Checks and repairs an attachment, plugin by plugin. If one plugin fails, the repair continues with the next one.
 ///
 /// # Errors
-/// If the configuration of the network is unknown or not valid, or if the endpoint does not exist.
+/// If the network's configuration is unknown or invalid, or if the container's network namespace or interface does not
+/// exist.
 pub fn repair(
     runtime: &Runtime,
     locator: &Locator,
     attachment: &Attachment,
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
-    // Remember the attachment's file, to detect a concurrent DEL or ADD further down.
+    // Read the saved attachment before the checks. `is_unchanged` reads it again to detect a concurrent DEL or ADD.
     let attachment_before = runtime.cache.read_again(attachment);
     let endpoint = locator.locate(attachment);
     let mode = match (endpoint.netns_state, endpoint.link_state) {
@@ -66,24 +75,24 @@ pub fn repair(
             return Err(Error::new(Code::UnknownContainer, format!("its interface {} is missing", attachment.ifname)));
         }
         (_, LinkState::Leaving) => return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() }),
-        // The container's interface has left the namespace that ADD got as `CNI_NETNS`. That path may lead to another
-        // container by now, so repair only the host's side.
+        // The container's interface was moved to another network namespace. The path that ADD got in `CNI_NETNS` may
+        // belong to a different container by now, so repair only the host's side.
         (_, LinkState::Moved) if mode != RepairMode::DryRun => RepairMode::HostOnly,
         _ => mode,
     };
 
     let mut network = network_of(runtime, attachment)?;
-    // Prefer cnm's plugins in `CNI_PATH` if the network needs them.
+    // If the network uses features that only cnm's plugins have, search their directory in `CNI_PATH` first.
     let runtime = &runtime.for_network(&network);
     let mut not_checked = prepare_check(runtime, &mut network)?;
-    // `cnm repair --watch` (`HostOnly`) can race with DEL, and restore rules that DEL has just removed. cnm's main
-    // plugins, like `bridge`, remove such rules at the end of DEL. Other projects' main plugins do not, so skip their
-    // containers.
+    // `cnm repair --watch` uses `HostOnly`, and can run while the runtime disconnects the container. It may then
+    // restore rules that a chained plugin's DEL has just removed. The main plugin's DEL runs last, and removes these
+    // rules again, but only if the main plugin is cnm's. So skip the container if the main plugin is another project's.
     if mode == RepairMode::HostOnly && is_main_plugin_foreign(runtime, &network) {
         not_checked = Some("the network's main plugin is not cnm's".into());
     }
-    // Leave an interface alone if the container has renamed it. If it is part of a veth pair that cnm has created,
-    // check only the host's side. Otherwise skip the container.
+    // Leave an interface alone if the container has renamed it. If the interface is one end of a veth pair that cnm has
+    // created, check only the host's side. Otherwise skip the container.
     let is_renamed = endpoint.is_renamed(&attachment.ifname);
     let is_host_only = is_renamed || mode == RepairMode::HostOnly;
     let is_cnm_veth = endpoint.link_state == LinkState::Marked && matches!(endpoint.link, Some((Netns::Host, _)));
@@ -107,16 +116,18 @@ pub fn repair(
     repair.run(&network.plugins, is_unchanged)
 }
 
-/// Replaces the network's `acceptPublishedPorts` by the value in the network's current configuration file.
+/// Updates `acceptPublishedPorts` in `network` from the network's current configuration file. This key makes the plugin
+/// `firewall` open published ports in firewalls like ufw.
 ///
-/// This key makes the plugin `firewall` add accept rules for published ports to firewalls like ufw. `network` was saved
-/// when the container was connected. The key applies to the whole network, so a repair with the saved value would undo
-/// a change that the administrator has made since then.
+/// `network` is the configuration that was saved when the container was connected, and the administrator may have
+/// changed the key since then. All containers of a network share the firewall rules. So a repair with the saved value
+/// would undo the change for the whole network.
 fn use_current_accept_setting(runtime: &Runtime, network: &mut NetworkConfig, mode: RepairMode) -> Certainty {
     let value_at_add = accept_published_ports_of(network);
     let certainty = runtime.refresh_accept_published_ports(network);
     if certainty == Certainty::Current && mode != RepairMode::DryRun {
-        // Save the current value, so that it stays in force if the network's file becomes unreadable.
+        // Save the value that was just read into `network`, so that later repairs can use it if the network's file
+        // becomes unreadable. `value_at_add` only serves to detect whether the value has changed.
         record_applied_value(network, value_at_add.as_ref());
     }
     certainty
@@ -131,7 +142,8 @@ struct ChainRepair<'a> {
     mode: RepairMode,
     /// Whether the plugins must leave the container's network namespace alone.
     is_host_only: bool,
-    /// Whether the configuration has the network's current `acceptPublishedPorts`.
+    /// Whether the value of `acceptPublishedPorts` that the plugins get was just read from the network's file, or may
+    /// be outdated.
     certainty: Certainty,
 }
 
@@ -141,9 +153,9 @@ impl ChainRepair<'_> {
     fn run(&self, plugins: &[Plugin], is_unchanged: impl Fn() -> bool) -> Result<RepairReport, Error> {
         let Self { runtime, chain, attachment, endpoint, mode, .. } = self;
         let result = chain.saved_result();
-        // Repair only if the namespace certainly belongs to this container. PIDs are reused, so a path like
-        // `/proc/PID/ns/net` is trusted only if the container's interface was found in that namespace. With a plugin
-        // like `none`, there is no interface to find (`NotNeeded`).
+        // Repair only if the namespace certainly belongs to this container. A path like `/proc/PID/ns/net` is no proof,
+        // because PIDs are reused. The usual proof is that the container's interface is in the namespace. But a main
+        // plugin like `none` creates no interface, and the link state is then `NotNeeded`.
         let is_netns_uncertain = endpoint.link_state == LinkState::NotNeeded && is_path_of_process(&endpoint.netns);
 
         let mut report = RepairReport::default();
@@ -190,8 +202,9 @@ impl ChainRepair<'_> {
                 report.errors.extend(difference.map(|difference| cannot_repair(plugin, difference)));
             } else if difference.is_some() || *mode == RepairMode::Everything {
                 if lock.is_none() {
-                    // Lock the endpoint, so that a concurrent DEL waits, and then removes what this repair restores.
-                    // DEL may also have run before the lock was taken, so check again that the attachment is unchanged.
+                    // Take the endpoint's lock before the first REPAIR. A concurrent DEL then waits for the repair, and
+                    // afterwards removes what the repair has restored. A DEL may also have finished before the lock was
+                    // taken, so make sure that the attachment is unchanged.
                     lock = Some(lock_endpoint(&attachment.owner())?);
                     if !is_unchanged() {
                         return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
@@ -209,25 +222,31 @@ impl ChainRepair<'_> {
         Ok(report)
     }
 
-    /// Whether a repair may call this plugin at all.
+    /// Whether it is safe to call `plugin` for this attachment, with either CHECK or REPAIR.
     fn may_call(&self, plugin: &Plugin, is_cnm_plugin: bool) -> bool {
-        // The path is empty if the namespace path that was saved at ADD may belong to another container by now.
+        // Plugins need the path of the container's namespace. `endpoint.netns` is empty if the path that ADD got may
+        // belong to another container by now.
         if self.endpoint.netns.is_empty() {
             return false;
         }
         if is_cnm_plugin {
-            // If another project's plugin has connected the container, its DEL would not remove what cnm restores.
+            // Skip a container that another project's plugin has connected. That plugin will also disconnect the
+            // container, and would leave behind whatever cnm's plugins had restored.
             self.endpoint.link_state != LinkState::Foreign
         } else {
-            // Another project's plugin would pass CHECK on to its third-party IPAM plugin, which a repair must not call.
+            // A repair never calls a third-party IPAM plugin. cnm's plugins can be told to skip it, but another
+            // project's plugin would pass CHECK on to it.
             !has_foreign_ipam(plugin)
         }
     }
 
-    /// Whether a failed CHECK may only mean that the administrator has closed the published ports on purpose.
+    /// Whether the CHECK of `plugin` may have failed because the administrator has closed the published ports on
+    /// purpose. A repair must then skip the plugin, or it would open the ports again.
     ///
-    /// If the network's file is missing or invalid, cnm cannot read the current `acceptPublishedPorts`. If CHECK of
-    /// `firewall` succeeds with that key turned off, a repair could open ports that are meant to be closed.
+    /// This is the case for the plugin `firewall` if both of these conditions hold:
+    ///
+    /// - The current `acceptPublishedPorts` is unknown, for example because the network's file is missing or invalid.
+    /// - The existing rules are correct for `"acceptPublishedPorts": false`.
     fn may_be_intended(&self, plugin: &Plugin, request: &Value) -> bool {
         plugin.kind() == PluginKind::Firewall
             && self.certainty == Certainty::MayBeOutdated
@@ -236,13 +255,16 @@ impl ChainRepair<'_> {
 }
 
 /// Whether another firewall, like ufw, drops forwarded packets by default. Also true if its rules cannot be read.
-/// Without such a firewall, cnm's accept rules have no effect.
+///
+/// Without such a firewall, packets pass anyway, so it does not matter which accept rules cnm has added.
 fn may_drop_by_default() -> bool {
     !netfilter::HostFirewall::new(linux::is_own_address).default_drop_chains().is_ok_and(|chains| chains.is_empty())
 }
 
-/// Moves `firewall` before `portmap`. Outdated accept rules are then removed before `portmap` restores the published
-/// ports, so a port that must stay closed is never reachable.
+/// Reorders a network's plugins so that `firewall` is repaired before `portmap`.
+///
+/// The host's firewall may still have an outdated rule that accepts a published port which should be closed. `firewall`
+/// must remove that rule before `portmap` forwards the port again. Otherwise the port would briefly be reachable.
 fn put_firewall_before_portmap(network: &mut NetworkConfig) {
     let position = |kind| network.plugins.iter().position(|plugin| plugin.kind() == kind);
     if let Some(portmap) = position(PluginKind::Portmap)
@@ -260,8 +282,10 @@ fn is_intact_with_closed_ports(chain: &PluginChain<'_>, firewall: &Plugin, reque
     chain.send(Command::Check.as_str(), firewall, &request).is_ok()
 }
 
-/// Whether the network's main plugin, like `bridge`, resolves to another project's binary in `CNI_PATH`. A meta plugin
-/// like flannel does not count, because it only delegates to another plugin.
+/// Whether the network's main plugin, like `bridge`, resolves to another project's binary in `CNI_PATH`.
+///
+/// The result is `false` unless the plugin is known to create the container's link. For example, it is `false` for
+/// `flannel`, which delegates that work to another plugin.
 fn is_main_plugin_foreign(runtime: &Runtime, network: &NetworkConfig) -> bool {
     let main_plugin = network.main_plugin();
     main_plugin.kind().always_creates_link() && runtime.find_foreign_plugin(&main_plugin.name).is_some()
@@ -275,7 +299,7 @@ fn has_foreign_ipam(plugin: &Plugin) -> bool {
     })
 }
 
-/// Returns the reason, for the user, why an attachment that cnm does not recognise as its own was not checked.
+/// Returns the message that explains why CHECK was skipped for an attachment that cnm does not recognise as its own.
 fn reason_for_foreign(attachment: &Attachment) -> &'static str {
     if attachment.result.is_none() {
         "its CNI ADD is still running, or was interrupted"
@@ -309,8 +333,10 @@ fn cannot_repair(plugin: &Plugin, difference: Error) -> Error {
     difference.with_details(format!("the plugin `{}` does not support repair", plugin.name))
 }
 
-/// Calls one plugin's REPAIR. `difference` is the error of the preceding CHECK, or `None` if that CHECK has succeeded.
-/// Returns `difference` if a second CHECK confirms the repair.
+/// Calls one plugin's REPAIR, and returns the difference that was repaired, if any.
+///
+/// `difference` is the error of the preceding CHECK, or `None` if that CHECK has succeeded. If there was an error,
+/// CHECK runs again after REPAIR, and must succeed this time.
 fn repair_plugin(
     chain: &PluginChain<'_>,
     plugin: &Plugin,

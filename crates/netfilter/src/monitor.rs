@@ -4,6 +4,9 @@
 //! Examples are `nft flush ruleset`, a reload of firewalld, and `ufw enable`. Such a change can delete cnm's own
 //! tables, or its *accept rules*: the rules that cnm adds to other programs' firewalls to let the containers' packets
 //! through.
+//!
+//! The kernel sends one notification for each changed object, and a last one at the end of the transaction. The monitor
+//! rates each notification (`FirewallDamage`), and reports the worst rating of each transaction.
 
 use std::collections::HashSet;
 use std::io;
@@ -22,11 +25,13 @@ use crate::{gateway_dns, tracer};
 /// Strings that identify cnm's rules in other programs' tables, by the rule's comment, chain or target.
 const MARKERS: [&[u8]; 3] = [b"cnm ", b"CNM-", b"CNI-"];
 
-/// How badly a transaction may have affected containers, in ascending order.
+/// How badly a change of the nftables ruleset may have affected containers. The variants are ordered from the mildest
+/// to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FirewallDamage {
-    /// Another program's firewall has changed. It may drop the containers' packets, or its new rules may have no effect
-    /// because they come after cnm's accept rules.
+    /// Another program's firewall has changed, so cnm's accept rules in it need a check. The firewall may have begun to
+    /// drop the containers' packets. Or it may have new rules that are never reached, because cnm's rules accept the
+    /// packets first.
     Possible,
     /// Some of cnm's rules or set elements were deleted.
     RulesDeleted,
@@ -115,13 +120,15 @@ impl AsFd for FirewallMonitor {
     }
 }
 
-/// Lists the forward chains of all tables. Returns none if the kernel has no nf_tables.
+/// Lists every base chain that filters forwarded packets. The list is empty if the kernel has no nf_tables.
 fn list_forward_chains() -> ForwardChains {
     let chains = Nft::open(&[]).and_then(|(mut nft, _)| nft.chains(None)).unwrap_or_default();
     let forwarding = chains.iter().filter(|chain| chain.has_hook(Hook::FORWARD));
     forwarding.map(|chain| (chain.table.clone(), chain.name.clone())).collect()
 }
 
+/// Rates the change that one notification reports. Returns `None` if the change is harmless. `message` is the
+/// notification's raw netlink message.
 fn damage_of(
     notification: &Notification,
     message: &Message<'_>,
@@ -146,10 +153,10 @@ fn damage_of(
         Event::RuleDeleted(_) if table == FIREWALLD.name => Some(FirewallDamage::Possible),
         // ufw has become active: `UFW_CHAIN` exists only while ufw is enabled.
         Event::RuleAdded(rule) if rule.target() == Some(UFW_CHAIN) => Some(FirewallDamage::Possible),
-        // A changed forward chain needs a check:
-        // - In another program's chain, cnm may have to move its accept rules. They must stay right before the final
-        //   drop rule or the policy.
-        // - In cnm's own chain, a new rule may mean that a saved ruleset with stale rules was restored.
+        // A rule was added to or deleted from a forward chain:
+        // - If the chain is another program's, cnm's accept rules may have to move. They belong directly before the
+        //   rule that drops all remaining packets, or at the end of the chain if its policy drops them.
+        // - If the chain is cnm's, a new rule may mean that somebody has loaded a saved ruleset with stale rules.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule)
             if forward_chains.contains(&(table.clone(), rule.chain.clone())) =>
         {
@@ -158,9 +165,11 @@ fn damage_of(
         // Ignore all other changes in cnm's own tables. Also ignore the table `nat`, in which the reference plugins
         // routinely delete chains.
         _ if is_cnm_table || table == "nat" => None,
-        // A rule that drops every packet was added or deleted. Such a rule can mean that its table is a VPN's kill
-        // switch, to which cnm must not add accept rules. So the table must be examined again.
+        // A rule that drops every packet was added or deleted. cnm uses such rules to recognise a VPN's kill switch, a
+        // table that blocks all traffic outside the VPN and must not get accept rules. So the change may affect whether
+        // this table should have accept rules.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule) if rule.refuses_all() => Some(FirewallDamage::Possible),
+        // Another program has deleted a chain, has created a filter chain, or has changed a filter chain's policy.
         Event::ChainDeleted | Event::FilterChanged(_) => Some(FirewallDamage::Possible),
         _ => None,
     }

@@ -16,7 +16,9 @@ pub fn configuration(pod_cidrs: &[IpNet], mtu: u32) -> Value {
     let routes = Vec::from_iter(pod_cidrs.iter().map(default_route));
     let ipam = json!({"type": "host-local", "ranges": ranges, "routes": routes});
 
-    // Without `disableGC`, the GC of CRI-O with Multus would disconnect running pods.
+    // `disableGC` protects the pods on nodes with CRI-O and Multus. CRI-O counts all pods as members of Multus's
+    // network, so it would call CNI's GC on this network with an empty list of pods. That would disconnect the running
+    // pods.
     json!({
         "cniVersion": "1.0.0",
         "disableGC": true,
@@ -29,10 +31,11 @@ pub fn configuration(pod_cidrs: &[IpNet], mtu: u32) -> Value {
     })
 }
 
-/// Adds the key `unreachableSubnetsFile` to a list from [`configuration`].
+/// Adds the key `unreachableSubnetsFile` to the plugin `ptp` in `list`, which is the result of [`configuration`].
 ///
-/// The key makes `ptp` add `unreachable` routes for the cluster's pod subnets. If a pod starts before `cnm-kubernetes`,
-/// these routes keep its packets to other pods from taking the default route.
+/// After a boot, a pod may start before the daemon `cnm-kubernetes` has added the routes to other nodes. The pod's
+/// packets to other nodes' pods would then take the node's default route. To prevent that, the key names a file with
+/// the cluster's pod subnets, and `ptp` adds an `unreachable` route for each of them.
 pub(crate) fn with_unreachable_subnets(mut list: Value) -> Value {
     list["plugins"][0]["unreachableSubnetsFile"] = pod_subnets::FILE.into();
     list

@@ -1,5 +1,8 @@
 //! Restarts a daemon of cnm 0.1.0-beta or 0.1.0 after an upgrade. Unlike later daemons, such a daemon does not notice
 //! that its binary was replaced.
+//!
+//! `Relaunch::of` reads from `/proc` how the old daemon runs, and `Relaunch::start` runs the new binary in the same
+//! way. This module does not stop the old daemon.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -33,10 +36,11 @@ struct ProcessContext {
 }
 
 impl Relaunch {
-    /// Reads the arguments, environment, output, user and namespaces of a process. `program` is its new binary.
+    /// Prepares a command that runs the new binary `program` in place of `process`. The command gets the process's
+    /// arguments, environment, stdout, stderr, user and namespaces.
     ///
     /// # Errors
-    /// If the process has ended, or this process is not root.
+    /// If `process` has ended, or if the caller is not root.
     pub fn of(process: &RunningProcess, program: &Path) -> io::Result<Self> {
         #[expect(clippy::disallowed_methods, reason = "the new daemon writes to the old daemon's stdout and stderr")]
         let mut command = Command::new(program);
@@ -87,8 +91,10 @@ impl ProcessContext {
         })
     }
 
-    /// Enters the control group, the user and the namespaces of the old daemon. Drops root's privileges before entering
-    /// the namespaces of an unprivileged user.
+    /// Moves the calling process into the old daemon's control group, namespaces and working directory.
+    ///
+    /// If the old daemon did not run as root, the process switches to the daemon's user and groups before it enters the
+    /// namespaces.
     fn enter(&self) -> io::Result<()> {
         if let Some(cgroup) = &self.cgroup {
             // Writing 0 moves the calling process into the control group. Ignore errors: systemd deletes the control

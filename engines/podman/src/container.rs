@@ -1,5 +1,8 @@
-//! The subcommands `setup` and `teardown`, which connect a container to a network and disconnect it. netavark, podman's
-//! network backend, runs them.
+//! The subcommands `setup` and `teardown` of cnm's network driver for podman. netavark, podman's network backend, runs
+//! them to connect a container to a network and to disconnect it.
+//!
+//! Both convert netavark's request to a CNI *attachment*, which describes one container's connection to one network.
+//! `setup` then calls the CNI plugins with ADD and saves the attachment, and `teardown` calls them with DEL.
 
 use cni::{AddResult, Code, Error};
 use libcni::cache::{Attachment, Object};
@@ -141,14 +144,13 @@ pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: 
     delete_unused_links(runtime, &requested)
 }
 
-/// Deletes a network's bridge and other host links once the host does not need them. This cannot wait for
-/// `podman network rm`, which netavark does not report to drivers.
+/// Deletes a network's bridge and its other links on the host, unless a container still uses the network. The deletion
+/// cannot wait for `podman network rm`, because netavark does not report that command to drivers.
 ///
-/// The links stay in two cases:
-///
-/// - A container uses the network.
-/// - The network has `ingress`, and cnm has saved a copy of its configuration. This host needs the links to publish
-///   other hosts' ports. The copy lets `cnm repair` delete the links after podman has removed the network.
+/// An overlay with the option `ingress` is an exception. This host also publishes the ports of other hosts' containers,
+/// so it needs the links even without a local container. Such an overlay keeps its links, provided that cnm has saved a
+/// copy of podman's network configuration. With that copy, `cnm repair` notices when podman has removed the network,
+/// and deletes the links then.
 fn delete_unused_links(runtime: &Runtime, Attachment { network, config, .. }: &Attachment) -> Result<(), Error> {
     let keeps_links = has_copy(network) && has_ingress(&NetworkConfig::from_saved(config, &runtime.config_dir)?);
     if keeps_links || runtime.cache.has_attachment_to(network) {

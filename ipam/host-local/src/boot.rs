@@ -10,7 +10,8 @@ use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use nix::sys::time::TimeValLike;
 use nix::time::{ClockId, clock_gettime};
 
-/// How much older than the boot a file must be to count as written before the boot, in nanoseconds.
+/// A safety margin, in nanoseconds. A file counts as written before the boot only if its modification time is at least
+/// this much earlier than the boot time.
 ///
 /// The margin is needed because some file systems round timestamps to two seconds, and NTP adjusts the clock. The
 /// previous boot's files are still recognized, because a reboot takes longer than the margin.
@@ -63,9 +64,12 @@ impl Boot {
     /// Whether the host has rebooted since an earlier process saved its boot id (`id`) and boot time (`time`).
     /// `saved_at` is the wall-clock time at which that process saved them.
     ///
-    /// A different boot id alone is no proof: an LXC container sees a fake id, while containers nested in it see the
-    /// real id. So the boot time must differ, too, or the wall clock must have gone back to before `saved_at`. The
-    /// latter detects the reboot of a host whose clock starts from the same date at every boot.
+    /// The boot id must have changed, but that alone is no proof: an LXC container sees a fake id, while containers
+    /// nested in it see the real id. So one of these conditions must hold, too:
+    ///
+    /// - The boot time has changed.
+    /// - The wall clock shows a time before `saved_at`. This covers a host whose clock starts from the same date at
+    ///   every boot, so that its boot time never changes.
     pub(crate) fn is_after(&self, id: u128, time: i64, saved_at: i64) -> bool {
         let has_other_id = id != 0 && self.id != 0 && id != self.id;
         has_other_id && (!self.is_at(time) || wall_clock() < saved_at)
@@ -73,9 +77,10 @@ impl Boot {
 
     /// Returns a cutoff, in nanoseconds since 1970: a file with an earlier modification time predates the boot.
     ///
-    /// The cutoff is just before the calculated boot time or the oldest ctime in /run, whichever is earlier. The boot
-    /// time alone is too late if NTP has moved the clock forward, or if a virtual machine was paused. /run is a tmpfs
-    /// that starts empty, so its oldest file shows what the clock read early in this boot.
+    /// The calculated boot time (wall clock minus uptime) is not a safe cutoff. It moves forward when NTP advances the
+    /// clock or a virtual machine is paused, so files from this boot could seem older than the boot. The oldest ctime
+    /// in /run does not move: /run is a tmpfs that starts empty, so that ctime shows what the clock read early in this
+    /// boot. The cutoff is the earlier of these two times, minus a safety margin.
     ///
     /// This lists a directory, so call it only on the slow path that reads all reservations.
     pub(crate) fn stale_cutoff(&self) -> i64 {

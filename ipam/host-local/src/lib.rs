@@ -1,11 +1,15 @@
 //! The IPAM plugin `host-local`: assigns addresses from ranges, and stores the reservations in files on this host.
 //!
-//! It uses the same files and the same lock as the reference plugin, so both can work on one directory at the same
+//! A *reservation* is a file that is named after an address, and contains a container id and an interface name. The
+//! plugin uses the same files and the same lock as the reference plugin, so both can work on one directory at the same
 //! time.
 //!
-//! `conf` and `range` read the configuration, `allocate` chooses an address, `store` and `locked_store` read and write
-//! the reservations. An `index` beside the files makes ADD and DEL fast with many reservations. `holders` remembers
-//! which container had each address last.
+//! The modules `conf` and `range` read the configuration, and `allocate` chooses an address. `store` and `locked_store`
+//! read and write a network's reservations. `index` keeps an index of them, which makes ADD and DEL fast with many
+//! reservations. `holders` remembers each address's *holder*, the container that has it or had it last, so that a
+//! restarted container can get its address back.
+//!
+//! The public functions let other parts of cnm, such as its Docker driver, use the reservations directly.
 
 #![forbid(unsafe_code)]
 
@@ -113,8 +117,10 @@ pub fn forget_ipv6_holders(network: &str, containers: &[&Identity]) -> Result<()
     Ok(())
 }
 
-/// Executes ADD for the container `identity`, which gets its earlier addresses back if they are free. `request_kind` is
-/// saved with each address, and says whether the runtime had named the container.
+/// Executes ADD for the container `identity`, which gets its earlier addresses back if they are free.
+///
+/// `request_kind` is saved with each address. It says how the runtime has asked for the address: for an identified
+/// container, as a static address, or without saying which container needs it.
 pub fn add_for(request: &Request, identity: &Identity, request_kind: RequestKind) -> Result<AddResult, Error> {
     add_with(request, |store, conf, owner| {
         let mut holders = Holders::read(store);
@@ -298,7 +304,9 @@ impl Plugin for HostLocal {
 
 /// Returns the `Store` with the address reservations of a CNI request's network.
 fn open(request: &Request) -> Result<Store<HostFiles>, Error> {
-    // `find_lan_user` detects addresses that are in use without a reservation. Only ADD and STATUS replace this stub.
+    // `find_lan_user` finds out whether a machine, such as the host or its router, uses an address without a
+    // reservation. Only ADD and STATUS need that check, and they set the field themselves. This default finds no
+    // machine.
     Ok(Store { files: HostFiles, paths: paths(request)?, boot: Boot::of_this_host(), find_lan_user: |_| Ok(None) })
 }
 

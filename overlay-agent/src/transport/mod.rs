@@ -1,10 +1,16 @@
-//! Sends and receives all gossip messages, encrypted, over one UDP port. The agent runs several instances of the gossip
-//! library chitchat: one for the cluster's membership, and one for each network.
+//! Sends and receives all gossip messages, encrypted, over one UDP port. The agent runs several *instances* of the
+//! gossip library chitchat: one for the cluster's membership, and one for each network. They all pass their messages to
+//! one task, the `Worker`, which owns the socket. The worker compresses each message, and splits it into datagrams.
 //!
-//! Each process has a random session id. A datagram contains the session ids of its sender and of its receiver. If the
-//! receiver's id is wrong, the receiver refuses the datagram. So recorded datagrams cannot be replayed to a later
-//! process, and no clock is needed. The receiver answers with a *handshake*, which has the right id. A gossip message
-//! is split into `parts` datagrams; a handshake carries no message, and has `parts == 0`.
+//! Each agent process chooses a random *session id* at its start. A datagram's header contains the session ids of its
+//! sender and of its receiver, and a process refuses datagrams that are not addressed to its own id. So recorded
+//! datagrams cannot be replayed to a later process, and no clock is needed.
+//!
+//! Two processes learn each other's ids from *handshakes*, which are datagrams without a gossip message:
+//!
+//! 1. A sends a datagram to B. A does not know B's current id, so the receiver's id in the header is missing or wrong.
+//! 2. B refuses the datagram, but answers with a handshake that has both ids. A learns B's id from it.
+//! 3. A sends a handshake with both ids, which B accepts. A then sends the messages that were waiting for B's id.
 
 mod datagram;
 mod hello;
@@ -42,11 +48,13 @@ pub(crate) use statistics::{Rejection, Statistics};
 /// How many received messages may wait for a chitchat instance. Further messages are dropped.
 const MAX_WAITING_MESSAGES: usize = 256;
 
-/// The size limit of decompressed messages, in bytes. chitchat's messages are a little shorter.
+/// The size limit of a decompressed message, in bytes. It is just above chitchat's own limit of 65,507 bytes.
 const MAX_MESSAGE_BYTES: usize = 1 << 16;
 
-/// The `Header::instance` of a request for a *port test*, which checks that UDP packets pass between two hosts' VXLAN
-/// ports. Gossip messages have 0 or a 24-bit VNI in that field.
+/// The value of `Header::instance` that marks a message as a request for a *port test*. Such a test checks that UDP
+/// packets pass between two hosts' VXLAN ports.
+///
+/// The value cannot be mistaken for a gossip instance, whose id is 0 or a 24-bit VNI.
 const PORT_TEST: u32 = u32::MAX - 7;
 
 /// A received message, decoded and as bytes.
@@ -114,7 +122,8 @@ impl GossipSocket {
 
     /// Sends an encoded message directly to a gossip instance on another host, bypassing the local gossip library.
     pub(crate) fn send(&self, to: SocketAddr, instance: u32, message: Vec<u8>) {
-        // Ignore the error: the UDP socket's task has ended, which the gossip instances report.
+        // Sending fails only if the task that owns the socket has ended. Ignore that here, because the gossip instances
+        // get the same error and report it.
         let _ = self.outbox.send(Outgoing::Message { to, instance, message });
     }
 
@@ -130,7 +139,8 @@ impl GossipSocket {
 
     /// Sends a handshake to another agent, whose answer proves that it has a valid key.
     pub(crate) fn send_handshake(&self, to: SocketAddr) {
-        // Ignore the error: the UDP socket's task has ended, which the gossip instances report.
+        // Sending fails only if the task that owns the socket has ended. Ignore that here, because the gossip instances
+        // get the same error and report it.
         let _ = self.outbox.send(Outgoing::Handshake(to));
     }
 
@@ -141,6 +151,7 @@ impl GossipSocket {
     }
 }
 
+/// chitchat's `Transport` for one gossip instance. It opens an `InstanceSocket` instead of a UDP socket.
 struct InstanceTransport {
     socket: GossipSocket,
     instance: u32,
@@ -161,11 +172,13 @@ impl Transport for InstanceTransport {
     }
 }
 
+/// The socket that one gossip instance sees: a pair of queues to and from the task that owns the UDP socket.
 struct InstanceSocket {
     instance: u32,
     inbox: mpsc::Receiver<Received>,
     outbox: mpsc::UnboundedSender<Outgoing>,
-    /// The agent processes that chitchat knows. `send` copies the list from chitchat's outgoing messages.
+    /// The agent processes that this chitchat instance knows, tracked in order to limit their number. chitchat lists
+    /// them in its outgoing messages, so `send` updates this field from those messages.
     processes: ProcessList,
     statistics: Arc<Mutex<Statistics>>,
 }
@@ -182,8 +195,9 @@ impl Socket for InstanceSocket {
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         loop {
             let Received { from, message, bytes } = self.inbox.recv().await.context("the UDP port is closed")?;
-            // Drop a message that adds too many agent processes. The gossip library lists all known processes in its
-            // own messages, and panics if the list does not fit.
+            // chitchat learns of other agent processes from the messages that it receives. It lists all of them in its
+            // own messages, and panics if that list exceeds one message. So drop a message that would make the list too
+            // long.
             if self.processes.add(&bytes) {
                 return Ok((from, message));
             }
@@ -209,7 +223,8 @@ struct Worker<D> {
     inboxes: Inboxes,
     statistics: Arc<Mutex<Statistics>>,
     port_tests: broadcast::Sender<u64>,
-    /// Compresses outgoing messages. They shrink to a fifth, because each contains a repetitive list of all hosts.
+    /// Compresses outgoing messages to about a fifth of their size. They compress well because they list all hosts,
+    /// with very similar entries.
     compressor: Compressor<'static>,
     decompressor: Decompressor<'static>,
 }
@@ -280,16 +295,19 @@ impl<D: Datagrams> Worker<D> {
         }
     }
 
-    /// Sends a handshake, from which the receiver learns this process's session id. `session` is the receiver's session
-    /// id, or [`UNKNOWN_SESSION`].
+    /// Sends a handshake, which gives this process's session id to the peer at `to`.
+    ///
+    /// If the handshake answers a datagram, `session` is the peer's session id from that datagram. Otherwise it is
+    /// [`UNKNOWN_SESSION`].
     async fn send_handshake(&mut self, to: SocketAddr, session: u64) {
-        // `seen` shows the receiver from which address its datagrams arrive, so that it can detect NAT. An unknown
-        // session id means that this handshake does not answer a datagram, so there is no address to report.
+        // If this handshake answers a datagram, `to` is that datagram's source address. Report it as `seen`, so that
+        // the peer can compare it with its own address and detect NAT.
         let seen = if session == UNKNOWN_SESSION { None } else { Some(to) };
         let hello = Hello::new(self.address, seen).encode();
         self.transmit(to, Header { to: session, ..self.header() }, &hello).await;
     }
 
+    /// Returns a header with this process as the sender, for the caller to complete. `parts: 0` marks a handshake.
     fn header(&self) -> Header {
         Header { from: self.session, to: UNKNOWN_SESSION, counter: 0, instance: 0, part: 0, parts: 0 }
     }
@@ -307,8 +325,9 @@ impl<D: Datagrams> Worker<D> {
     async fn receive(&mut self, datagram: &[u8], from: SocketAddr) -> Result<(), Rejection> {
         let (header, payload) = self.keys.borrow().open(datagram)?;
         if header.to != self.session {
-            // The sender does not know this process's session id, so send the id in a handshake. Do not reply if the
-            // datagram is itself such a reply, or two agents could answer each other forever.
+            // The datagram is not addressed to this process's session id, so send the right id in a handshake. The
+            // exception is a handshake that is itself an answer: if answers were answered, two agents could answer each
+            // other forever.
             let is_answer = header.is_handshake() && header.to != UNKNOWN_SESSION;
             if !is_answer {
                 self.send_handshake(from, header.from).await;
@@ -327,8 +346,9 @@ impl<D: Datagrams> Worker<D> {
         peer.session = header.from;
         if let Some(hello) = hello {
             peer.version = hello.common_version();
-            // Detect NAT by comparing the advertised addresses with the observed addresses. A handshake that arrives
-            // through WireGuard says nothing about NAT.
+            // Detect NAT. The peer is behind NAT if its datagram comes from another address than it advertises. This
+            // host is behind NAT if the peer has seen another address than this host advertises. Skip handshakes that
+            // arrive through WireGuard, because the tunnel hides any NAT.
             if !is_wireguard_address(from.ip()) {
                 let mut statistics = lock(&self.statistics);
                 statistics.note_source(hello.address, from);
@@ -340,8 +360,8 @@ impl<D: Datagrams> Worker<D> {
             }
         }
 
-        // Complete the handshake. The peer accepts this process's session id only from a datagram that also echoes the
-        // peer's own session id.
+        // The peer is new or has restarted, and may not have stored this process's session id yet. It stores the id
+        // only from a datagram that is addressed to its own id, so send a handshake with both ids.
         if is_new {
             self.send_handshake(from, header.from).await;
         }
@@ -362,6 +382,7 @@ impl<D: Datagrams> Worker<D> {
             return Ok(());
         }
         let decoded = ChitchatMessage::deserialize(&mut message.as_slice()).map_err(|_| Rejection::Malformed)?;
+        // A full queue drops the message. A closed queue means that its instance has stopped, so remove the queue.
         let mut inboxes = lock(&self.inboxes);
         if let Some(inbox) = inboxes.get(&instance)
             && let Err(mpsc::error::TrySendError::Closed(_)) =

@@ -37,7 +37,7 @@ impl OpenTap {
         let file = File::options().read(true).write(true).open(DEVICE)?;
         let flags = IFF_TAP | IFF_NO_PI | IFF_TUN_EXCL | if tap.multi_queue { IFF_MULTI_QUEUE } else { 0 };
         let mut request = InterfaceRequest { name: [0; IFNAMSIZ], flags: flags as c_short, rest: [0; 22] };
-        // The last byte stays NUL.
+        // Copy the name, but leave the buffer's last byte as the terminating NUL.
         for (to, from) in request.name[..IFNAMSIZ - 1].iter_mut().zip(name.bytes()) {
             *to = from;
         }
@@ -100,7 +100,7 @@ fn create_with_context(name: &str, tap: &Tap, context: &str) -> io::Result<()> {
         return Ok(());
     }
     let text = String::from_utf8_lossy(&output.stderr);
-    // The kernel returns EBUSY if the name is taken.
+    // If the name is taken, the kernel returns EBUSY, which `ip` prints as "Device or resource busy".
     if text.contains("busy") {
         return Err(Errno::EEXIST.into());
     }

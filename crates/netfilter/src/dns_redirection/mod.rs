@@ -1,9 +1,11 @@
-//! Redirects a sandbox's DNS queries to the sockets that `cnm-resolver` has in that sandbox. This leaves port 53 free
-//! for a DNS server in the container.
+//! Redirects a container's DNS queries to cnm's DNS server, `cnm-resolver`.
 //!
-//! A sandbox is a container's network namespace. The resolver's sockets listen on other ports than 53, and the table
-//! `inet cnm-resolver` in the sandbox sends the queries there. It uses either DNAT, or rules that rewrite each packet
-//! without conntrack (see `DnsMethod`).
+//! The resolver has sockets in each container's network namespace (the *sandbox*). They do not listen on port 53, so
+//! that this port stays free for a DNS server in the container. The nftables table `inet cnm-resolver` in the sandbox
+//! redirects the queries from port 53 to these sockets.
+//!
+//! The table uses one of two methods (`DnsMethod`): DNAT, or *stateless* rules, which rewrite each query and each
+//! response without conntrack.
 
 mod stateless;
 
@@ -19,8 +21,9 @@ use crate::wire::{
     TableFamily, Value,
 };
 
-/// The table in the sandbox. It is not named `inet cnm`, because a cnm that runs inside the container would use that
-/// name.
+/// The nftables table with the DNS redirection rules, in the container's network namespace.
+///
+/// It is not named `inet cnm`, because the container may run its own cnm for nested containers, which needs that name.
 pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-resolver" };
 /// The base chain that matches DNS queries. It has the same name with either [`DnsMethod`].
 const CHAIN: &str = "redirect-dns";
@@ -32,12 +35,15 @@ const fn map(name: &'static str, key: &'static [DataType], value: &'static [Data
     Set { table: TABLE, name, key, value: Value::Data(value), intervals: false, anonymous_id: 0 }
 }
 
-/// Maps a DNS query's destination (address, protocol, port) to the resolver's socket (address, port). Only the DNAT
-/// rules look packets up in this map. With the stateless rules, the map merely records what is installed.
+/// Maps a DNS query's destination (address, protocol, port) to the resolver's socket (address, port).
+///
+/// With [`DnsMethod::Nat`], the rules look up each query in this map. With [`DnsMethod::Stateless`], no rule uses the
+/// map, but cnm reads it to learn which redirections are installed.
 static SOCKETS4: Set = map("questions4", &[Ipv4, DataType::Protocol, Port], &[Ipv4, Port]);
 static SOCKETS6: Set = map("questions6", &[Ipv6, DataType::Protocol, Port], &[Ipv6, Port]);
 
-/// The addresses whose port 53 is redirected, each with the resolver's UDP socket for it.
+/// Maps each DNS server address that a container queries on port 53 to the resolver's UDP socket that gets these
+/// queries.
 pub type DnsTargets = BTreeMap<IpAddr, SocketAddr>;
 
 /// Returns the address of the resolver's TCP socket, given the `address` of its UDP socket.
@@ -45,9 +51,10 @@ pub type DnsTargets = BTreeMap<IpAddr, SocketAddr>;
 /// If `address` is an IPv4 loopback address with a port other than 53, TCP uses that port on 127.0.0.1. Otherwise TCP
 /// uses `address` itself.
 ///
-/// Using 127.0.0.1 bypasses a transparent proxy in the container, which intercepts TCP to all addresses except
-/// 127.0.0.1 and `::1`. The proxy would connect to the socket's real port. It would not recognise the responses,
-/// because their source port is rewritten to 53.
+/// The reason is that the container may run a transparent proxy, which intercepts TCP connections to all addresses
+/// except 127.0.0.1 and `::1`. The proxy would intercept a redirected query, and open its own connection to the
+/// resolver's port. That connection would fail: cnm's rules rewrite the source port of the responses to 53, so the
+/// proxy would not recognise them.
 #[must_use]
 pub fn tcp_socket_address(address: SocketAddr) -> SocketAddr {
     let is_redirected = address.ip().is_loopback() && address.port() != DNS_PORT;
@@ -64,8 +71,9 @@ fn socket_for(protocol: Protocol, target: SocketAddr) -> SocketAddr {
 pub enum DnsMethod {
     /// Rules rewrite each query and response without conntrack. The kernel refuses such rules in user namespaces.
     ///
-    /// Each DNS server address needs its own socket, because only the socket's address and port tell the rules which
-    /// source address a response must get.
+    /// The resolver needs a separate socket for each DNS server address. A response must appear to come from the
+    /// address that was queried. Without conntrack, the rules can derive that address only from the socket that has
+    /// sent the response.
     Stateless,
     /// DNAT redirects the queries. The sandbox then tracks all its connections, and the tracking takes a fifth of a
     /// connection's CPU time.
@@ -158,6 +166,7 @@ impl DnsRedirection {
         Ok(chains.iter().zip(chain_replies).all(has_rules) && element_replies.iter().all(Reply::exists))
     }
 
+    /// Whether all `chains` exist in the kernel, each with the expected number of rules.
     fn has_rules(&mut self, chains: &[Chain]) -> Result<bool, KernelError> {
         let requests: Vec<Request<'_>> = chains.iter().map(|chain| Request::Chain(TABLE, &chain.name)).collect();
         Ok(have_all_rules(chains, &self.nft.ask(&requests)?.replies))
@@ -174,6 +183,7 @@ fn plan_map_updates(existing: &[Element], wanted: &[Element]) -> Vec<Step> {
     stale.cloned().map(Step::DeleteElement).chain(missing.cloned().map(Step::AddElement)).collect()
 }
 
+/// Returns the elements of the maps `SOCKETS4` and `SOCKETS6`: one for each DNS server address and protocol.
 fn elements(targets: &DnsTargets) -> Vec<Element> {
     let element = |address: IpAddr, socket: SocketAddr, protocol: Protocol| {
         let key = Key::default().address(address).bytes(&[protocol.number()]).bytes(&DNS_PORT.to_be_bytes());
@@ -188,12 +198,14 @@ fn elements(targets: &DnsTargets) -> Vec<Element> {
         .collect()
 }
 
-/// Returns all chains of the table in creation order: the target of a jump comes first.
+/// Returns the chains of the table in the order in which they must be created: a chain comes before the chains that
+/// jump to it.
 fn chains(method: DnsMethod, targets: &DnsTargets) -> Vec<Chain> {
     if method == DnsMethod::Stateless {
         return stateless::chains(targets);
     }
 
+    // Look up a packet's destination in the map, and DNAT the packet to the resolver's socket that is listed there.
     let rule = |(family, map)| {
         Rule::default()
             .family(family)

@@ -132,13 +132,14 @@ pub(crate) fn list_rules(
     jump_targets: &[&str],
     keep: &dyn Fn(&Rule) -> bool,
 ) -> Result<Vec<ListedRule>, KernelError> {
+    // nf_tables encodes a jump as an `immediate` expression at the end of the rule.
     let is_wanted_jump = |(name, data): (&[u8], Attributes<'_>)| {
         let verdict = (name == b"immediate\0").then(|| wire::verdict(data)).flatten();
         verdict.is_some_and(|verdict| verdict.chain().is_some_and(|chain| jump_targets.contains(&chain)))
     };
     let family = if table.family == TableFamily::Ipv6 { Family::V6 } else { Family::V4 };
     nft.list_rules(table, chain, |attributes| {
-        // A chain may have thousands of rules, so only those that are wanted are parsed.
+        // Skip unwanted rules before parsing them, because a chain may have thousands of rules.
         if !jump_targets.is_empty() && !expressions(attributes).last().is_some_and(is_wanted_jump) {
             return None;
         }
@@ -196,6 +197,7 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Remembers the field that an expression loads. Returns `None` unless the field goes into the first register.
     fn load(&mut self, register: Option<&[u8]>, selector: Option<Selector>) -> Option<()> {
         self.loaded = selector;
         self.mask = None;
@@ -209,6 +211,7 @@ impl<'a> Parser<'a> {
         inside(NFTA_BITWISE_XOR)?.iter().all(|byte| *byte == 0).then_some(())
     }
 
+    /// Combines a `cmp` expression with the preceding load and mask into an iptables match, and adds it to the rule.
     fn compare(&mut self, data: Attributes<'a>) -> Option<()> {
         let is_negated = match be32(data.find(NFTA_CMP_OP)?) {
             NFT_CMP_EQ => false,
@@ -230,6 +233,7 @@ impl<'a> Parser<'a> {
         };
 
         // Older versions of iptables encode `-p` as a load of the IP header's protocol field, not as `meta l4proto`.
+        // The field is at offset 6 in the IPv6 header, and at offset 9 in the IPv4 header.
         let protocol_field =
             Selector::Payload { base: NETWORK_HEADER, offset: if family.is_v6() { 6 } else { 9 }, length: 1 };
         if loaded == Selector::MARK && !is_negated {
@@ -281,6 +285,7 @@ impl<'a> Parser<'a> {
 
 /// Returns the name, revision and data of a match or target.
 fn parse_extension(data: Attributes<'_>) -> Option<(&[u8], u32, &[u8])> {
+    // The attributes of a match (`NFTA_MATCH_*`) have the same numbers as the attributes of a target.
     let name = data.find(NFTA_TARGET_NAME)?.strip_suffix(&[0])?;
     Some((name, be32(data.find(NFTA_TARGET_REV)?), data.find(NFTA_TARGET_INFO)?))
 }

@@ -10,8 +10,8 @@ use model::{Family, KernelError};
 use crate::nftables::definition::INET;
 use crate::wire::{Expression, Hook, HookPoint, Nft, Request, Rule, Step};
 
-/// Look-ups of cnm's NAT chains. If one of the chains exists, the kernel evidently has the required modules, and the
-/// slow test by `check_available` is unnecessary.
+/// Requests that ask the kernel whether cnm's NAT chains exist. An existing chain proves that the kernel has the
+/// modules for cnm's rules, so the caller can skip the slow [`check_available`].
 pub(crate) const REQUESTS: [Request<'static>; 2] =
     [Request::Chain(INET, "ipmasq-postrouting"), Request::Chain(INET, "publish-prerouting")];
 
@@ -19,6 +19,7 @@ pub(crate) const REQUESTS: [Request<'static>; 2] =
 pub(crate) fn check_available(nft: &mut Nft) -> Result<(), KernelError> {
     let chain = |name: &str, point| Step::AddChain(INET, name.into(), Some(Hook::nat(point, 0)));
     let rule = |chain: &str, rule| Step::AddRule(INET, chain.into(), rule);
+    // The DNAT target (address and port) is all zeros. It does not matter, because the rule is never committed.
     let dnat = Rule::default().then([Expression::Immediate(vec![0; 8]), Expression::Dnat { family: Family::V4 }]);
     let (modules, steps): (Vec<&str>, Vec<Step>) = [
         ("nf_tables_inet", Step::AddTable(INET, "")),

@@ -1,15 +1,20 @@
-//! Creates, compares and deletes the chains and set elements in cnm's nftables tables.
+//! Creates, compares and deletes the chains and set elements in cnm's nftables tables. A plugin lists the objects that
+//! it needs in `RequiredObjects`.
 //!
-//! - `RequiredObjects` lists the objects that a plugin needs.
-//! - A *shared chain* has the rules for one interface or subnet.
-//! - A chain's *owners* are the networks and endpoints that need it. The map `CHAIN_OWNERS` (`chain_users` in the
-//!   kernel) lists them.
-//! - A *tag* is the pair of hashes that identifies an owner in an element's comment.
-//! - *Accept rules* are cnm's rules in other programs' firewalls.
+//! The rules for one interface or subnet are in a *shared chain*, which several containers may need. So cnm records
+//! each chain's *owners*: the networks and endpoints (containers' interfaces) that need it. The map `CHAIN_OWNERS`,
+//! named `chain_users` in the kernel, has one element for each pair of a chain and an owner.
+//!
+//! If an element belongs to an owner, its comment begins with the owner's *tag*: a hash of the network and a hash of
+//! the endpoint.
+//!
+//! This module also creates and compares the *accept rules*, which cnm adds to other programs' nftables tables to let
+//! the containers' packets through. For each subnet that needs accept rules, cnm has an empty shared chain whose name
+//! describes them, such as `accept-cni0-10.1.2.0/24`.
 //!
 //! Every change is one transaction, and a *step* is one of its netlink messages. A transaction is planned from a
-//! snapshot and normally carries the snapshot's generation id, so the kernel refuses it if another program has changed
-//! the ruleset meanwhile.
+//! snapshot of the kernel's objects. It normally carries the snapshot's generation id, so the kernel refuses it if
+//! another program has changed the ruleset meanwhile.
 
 mod deletion;
 mod snapshot;
@@ -37,12 +42,12 @@ pub(crate) type PlanMore<'a> = &'a mut dyn FnMut(&mut Nft, &[Reply]) -> Result<V
 /// The state that [`install`] found before it made its changes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct InstallFindings {
-    /// Whether a shared chain was missing.
+    /// Whether one of the required chains for an interface or subnet was missing.
     pub(crate) has_new_chains: bool,
     /// Whether a network or endpoint was newly registered in `CHAIN_OWNERS` as an owner of a shared chain.
     pub(crate) has_new_owners: bool,
-    /// Whether a required element of the map `CHAIN_OWNERS` seems to come from a saved ruleset that
-    /// [`nft -f` has loaded](owners::is_loaded).
+    /// Whether cnm's rules seem to have been [restored from a saved ruleset](owners::is_loaded) with `nft -f`. This is
+    /// judged by the required elements of the map `CHAIN_OWNERS` that already existed.
     pub(crate) had_loaded_owners: bool,
 }
 
@@ -51,9 +56,10 @@ pub(crate) fn install(nft: &mut Nft, required: &RequiredObjects) -> Result<Insta
     install_with(nft, required, &[], &mut |_, _| Ok(Vec::new()))
 }
 
-/// Creates the missing objects like [`install`], and adds the caller's changes to the same transaction.
+/// Creates the missing objects like [`install`], and lets the caller add its own changes to the same transaction.
 ///
-/// `plan_more` gets the kernel's replies to the lookups in `requests`, and returns these changes.
+/// The callback `plan_more` returns the caller's changes. If it needs to know the kernel's state, pass the lookups in
+/// `requests`. The callback then gets the kernel's replies to them.
 pub(crate) fn install_with(
     nft: &mut Nft,
     required: &RequiredObjects,
@@ -71,9 +77,9 @@ pub(crate) fn install_with(
             findings.has_new_owners |= existing.is_none();
             findings.had_loaded_owners |= existing.as_ref().is_some_and(owners::is_loaded);
         }
-        // Normally, a subnet's accept rules in other programs' firewalls are checked only when cnm creates its own
-        // chain for that subnet. But `nft -f` can restore cnm's chains without those accept rules. In that case, treat
-        // cnm's chains as new.
+        // Below, the accept rules in other programs' firewalls are corrected only for the subnets in `new_chains`. If
+        // cnm's chain for a subnet exists, its accept rules normally exist, too. But `nft -f` can restore cnm's chains
+        // without the accept rules. In that case, correct the accept rules of all required subnets.
         if findings.had_loaded_owners {
             new_chains.clone_from(&required.chains);
         }
@@ -91,8 +97,9 @@ pub(crate) fn install_with(
 
 /// Returns the conflicts with existing chains and set elements that would make [`install`] fail. Changes nothing.
 ///
-/// A chain from the same network's earlier configuration is no conflict, because ADD would delete it. `intents`
-/// describes the rules that the current configuration needs.
+/// A chain is not reported if it is left over from an earlier configuration of `owner`'s own network, because ADD would
+/// delete that chain. Such a chain is recognised by `intents`, which describe the rules that the current configuration
+/// needs.
 pub(crate) fn find_conflicts(
     nft: &mut Nft,
     required: &RequiredObjects,
@@ -111,13 +118,14 @@ pub(crate) fn find_conflicts(
             Err(error) => return Err(error),
         };
 
-        // The existing element jumps to a chain. Report one conflict for each network or endpoint that uses this chain,
-        // so that the caller can ignore deleted networks and endpoints.
+        // The conflicting element jumps to a chain, which may have several owners (networks or endpoints). Report one
+        // conflict per owner, because the caller ignores a conflict if its owner has been deleted.
         let mut chain_owners = nft.elements(&[&CHAIN_OWNERS])?;
         chain_owners.retain(|chain_owner| chain_owner.target() == existing.target());
         let contradicting = owners::find_contradicting(&chain_owners, owner, intents);
         for chain_owner in chain_owners.iter().filter(|chain_owner| !contradicting.contains(chain_owner)) {
-            // Only the id is needed, so pass no interface (`""`) and no address.
+            // Read the owner's id from the element's comment. The other two arguments, an interface and an address, do
+            // not affect the id.
             let holder = RuleOwner::of_comment(&chain_owner.comment, "", None).map(|holder| holder.id);
             conflicts.push(RuleConflict { error: error.clone(), holder });
         }
@@ -137,8 +145,8 @@ fn plan_element(
 ) -> Result<Vec<Step>, KernelError> {
     let is_plain_range = wanted.end.is_some() && wanted.verdict.is_none();
     if is_plain_range && !existing.as_ref().is_some_and(|existing| has_same_range_and_verdict(existing, &wanted)) {
-        // COMPAT(0.2.0): that release's DEL leaves its subnet in the sets `ipmasq_subnets4` and `ipmasq_subnets6`. The
-        // kernel refuses overlapping subnets in a set, so delete those that overlap the new subnet.
+        // COMPAT(0.2.0): in cnm 0.2.0, DEL leaves a network's subnet in the set `ipmasq_subnets4` or `ipmasq_subnets6`.
+        // The kernel refuses overlapping subnets in a set, so delete any that overlap the new subnet.
         let overlapping = nft.elements(&[wanted.set])?.into_iter().filter(|other| wanted.overlaps(other));
         let changes = overlapping.map(Step::DeleteElement).chain([Step::AddElement(wanted.clone())]);
         return Ok(changes.filter(|step| !steps.contains(step)).collect());
@@ -152,17 +160,21 @@ fn plan_element(
         Some(existing) if OwnerTag::read(&existing.comment) != OwnerTag::read(&wanted.comment) => {
             Err(owner_conflict(&wanted, &existing))
         }
-        // Keep the element if it is correct and was not restored by `nft -f`.
-        // COMPAT(0.1.0-beta): compare the comments, too. After an upgrade from that release, a flag in the comment says
-        // that the network lacks some rules. ADD creates these rules, and must remove the flag.
+        // Keep a correct element. The exception is an element of `CHAIN_OWNERS` that `nft -f` has restored. It is
+        // written again below, so that it does not count as restored next time.
+        //
+        // COMPAT(0.1.0-beta): the element's comment must be correct, too. The upgrade from 0.1.0-beta puts a flag into
+        // the comment, which says that the network lacks some rules. ADD creates these rules, so it must replace the
+        // element to remove the flag.
         Some(existing)
             if (&existing.verdict, &existing.comment) == (&wanted.verdict, &wanted.comment)
                 && !owners::is_loaded(&existing) =>
         {
             Ok(Vec::new())
         }
-        // An element without a comment sends an interface's or subnet's packets to a chain. `existing` sends them to a
-        // different chain than `wanted`. Do not replace `existing`, because another network may need it.
+        // Elements without a comment have no single owner: they direct all packets of an interface or subnet to a
+        // chain. Here, `existing` jumps to a different chain than `wanted`. Report a conflict instead of replacing
+        // `existing`, because another network may need it.
         Some(existing) if wanted.comment.is_empty() => Err(chain_conflict(nft, &wanted, &existing)?),
         Some(_) => Ok(vec![Step::DeleteElement(wanted.clone()), Step::AddElement(wanted)]),
     }

@@ -64,12 +64,15 @@ fn plan_subnet_upgrade(
             outdated.push(accept);
         }
     }
-    // The empty last argument requests no jumps to `CNI-FORWARD` or to the administrator's chain.
+    // The last argument lists additional rules to create, such as the jumps to `CNI-FORWARD` and `CNI-ADMIN`. The
+    // upgrade adds none.
     if outdated.is_empty() { Ok(Vec::new()) } else { iptables_accept::plan_correction(tables, &outdated, Vec::new()) }
 }
 
-/// Plans to replace up to `count` [per-address accept rules](outdated_address_rules) from versions before 0.3.0. Skips
-/// addresses that the chain `CNM-FORWARD` does not list as belonging to one of cnm's attachments.
+/// Returns the iptables changes that replace up to `count` [outdated rules](outdated_address_rules). With each of these
+/// rules, a cnm version before 0.3.0 has opened the published ports of one container address.
+///
+/// Only the addresses of cnm's own containers are upgraded. cnm lists these addresses in the chain `CNM-FORWARD`.
 fn plan_address_upgrade(tables: &mut Tables<'_>, count: usize) -> Result<Vec<Change>, KernelError> {
     let owned: HashSet<IpNet> = cni_forward::list_owners(tables)?.into_iter().map(|(_, address)| address).collect();
     let mut outdated = outdated_address_rules(tables)?;
@@ -81,7 +84,8 @@ fn plan_address_upgrade(tables: &mut Tables<'_>, count: usize) -> Result<Vec<Cha
 
     let addresses: HashSet<IpNet> = outdated.iter().map(|(address, _)| *address).collect();
     let accepts = Vec::from_iter(addresses.into_iter().map(ForwardAccept::of_address));
-    // Plan the new rules for these addresses. All addresses have the same family, because `tables` has only one.
+    // Plan the new accept rules for the addresses whose old rules are deleted below. `tables` is either IPv4 or IPv6,
+    // so the first address gives the family of all.
     let mut changes =
         IptablesForward::read(tables, accepts[0].family())?.plan_correction(tables, &Vec::from_iter(&accepts))?.changes;
     changes.extend(outdated.into_iter().map(|(_, rule)| Change::Delete(FILTER, rule)));

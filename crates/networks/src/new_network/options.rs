@@ -2,6 +2,9 @@
 //!
 //! An option can have several names, because Docker, podman and the plugins name it differently. For example,
 //! `-o parent=eth0` and `-o master=eth0` both set the key `master` of the plugin `macvlan`.
+//!
+//! An overlay network spans several hosts, which must agree on some of its options. The hosts advertise these options
+//! to each other in an `OverlayDefinition`. An option's `Scope` says whether it is one of them.
 
 use std::collections::BTreeMap;
 
@@ -46,6 +49,7 @@ pub(super) enum Setting {
     Isolate,
     /// The prefix length of the address range (host subnet) that each host gets in an overlay.
     HostPrefix,
+    /// The option `no_default_route`: if it is true, the containers get no default route through this network.
     NoDefaultRoute,
     /// The metric of the default route.
     Metric,
@@ -74,17 +78,19 @@ pub(super) enum Scope {
     /// All hosts of an overlay must use the same value. The option has its own field in `OverlayDefinition`, as `vni`
     /// does.
     Field,
-    /// The scope of `mtu`. Hosts advertise the value in a field of `OverlayDefinition`, but a host that joins the
-    /// overlay prefers a default in its own `/etc/cni/cnm.toml` to the advertised value.
+    /// The hosts of an overlay share a value, but each host may override it. Only `mtu` has this scope.
+    ///
+    /// The shared value has its own field in `OverlayDefinition`. A host that joins the overlay inherits this value,
+    /// unless its `/etc/cni/cnm.toml` has a default for the option.
     FieldWithHostDefault,
-    /// Each host of an overlay may use its own value, as for `underlay`, because the option depends on the host's
-    /// setup. Options that overlays do not support have this scope, too.
+    /// Each host of an overlay may use its own value, because the option depends on the host's setup. An example is the
+    /// option `underlay`. Options that overlays do not support have this scope, too.
     Host,
     /// cnm refuses the option for every network, so hosts never compare it.
     Unsupported,
 }
 
-/// The type and the default value of an option that all hosts share.
+/// The type and the default value of an option that must be the same on all hosts of an overlay.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum DefaultValue {
     /// A boolean option that defaults to `true`.
@@ -108,8 +114,10 @@ pub(super) struct OptionSpec {
 }
 
 impl OptionSpec {
-    /// Whether `driver` supports the option. The options of chained plugins, such as `portmap`, work with every driver
-    /// that can publish ports, even if `self.drivers` does not list the driver.
+    /// Whether `driver` supports the option.
+    ///
+    /// An option that configures a chained plugin, such as `portmap`, is not limited to `self.drivers`. It also works
+    /// with any other driver whose containers can publish ports.
     pub(super) fn is_for(&self, driver: Driver) -> bool {
         let is_for_chained_plugin = matches!(self.setting, Chained(..)) && driver.is_routed_by_host();
         self.drivers == ALL_DRIVERS || self.drivers.contains(&driver) || is_for_chained_plugin
@@ -125,8 +133,12 @@ const fn option(
     OptionSpec { drivers, names, setting, scope }
 }
 
-/// All driver options that cnm knows. The arguments of each entry are the drivers that support the option, its names,
-/// what it sets, and whether an overlay's hosts must agree on it.
+/// All driver options that cnm knows. Each entry has four arguments:
+///
+/// 1. the drivers that support the option;
+/// 2. the option's names;
+/// 3. what the option changes in the configuration;
+/// 4. whether all hosts of an overlay must use the same value.
 pub(super) const OPTIONS: &[OptionSpec] = &[
     option(ALL_DRIVERS, &["mtu", "com.docker.network.driver.mtu"], Number("mtu"), FieldWithHostDefault),
     option(ALL_DRIVERS, &["no_default_route"], NoDefaultRoute, Cluster("no_default_route", Off)),
@@ -226,7 +238,8 @@ impl Driver {
     }
 }
 
-/// Reads the options `com.docker.network.enable_ipv4` and `enable_ipv6`. A family is `None` if its option is missing.
+/// Returns whether the options `com.docker.network.enable_ipv4` and `com.docker.network.enable_ipv6` turn IPv4 and IPv6
+/// on or off. If an option is not set, its field in the result is `None`.
 ///
 /// # Errors
 /// If a value is not `true` or `false`.
@@ -260,8 +273,8 @@ pub(super) fn invalid_value(name: &str, value: &str, error: Error) -> NetworkErr
 /// Rewrites a plugin's error so that it names the option that the user typed, instead of the plugin's key. For example,
 /// `master: …` becomes `option parent: …`.
 ///
-/// `interface_option` is the option that the user has set through `--interface-name`, such as macvlan's `parent`. An
-/// error about this option names `--interface-name`.
+/// The flag `--interface-name` is another way to set an option, such as macvlan's `parent`. If the user has typed this
+/// flag, `interface_option` is the name of that option, and the error names the flag instead of the option.
 pub(crate) fn replace_key_with_option(
     mut error: Error,
     options: &BTreeMap<String, String>,

@@ -1,9 +1,11 @@
 //! Finds plugin binaries that the node's CNI configuration needs, but that another DaemonSet has replaced or deleted.
 //!
 //! Two cases are reported:
-//! - cnm's `ptp` was overwritten, for example by the reference plugin. Only cnm's `ptp` adds the `unreachable` routes
-//!   that keep packets for other pods off the default route after a boot.
-//! - A plugin that another program has added to the configuration is missing, as after uninstalling a service mesh.
+//! - cnm's `ptp` was overwritten, for example by the reference plugin. This matters after a boot, while the routes to
+//!   other nodes are still missing. cnm's `ptp` then adds `unreachable` routes for the pod subnets. With another `ptp`,
+//!   packets for other nodes' pods take the default route.
+//! - Another program, such as a service mesh, has added its plugin to the configuration, but the plugin's binary is
+//!   missing. This happens when that program is uninstalled.
 
 use libcni::runtime::Runtime;
 use pod_routes::{Advertisement, Mode};
@@ -28,6 +30,7 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
     if let Some(driver) =
         generated_types.first().filter(|name| runtime.has_plugin(name) && !runtime.is_own_plugin(name))
     {
+        // If this node uses WireGuard, packets that take the default route bypass the encryption.
         let severity = if advertisement.mode == Mode::Wireguard { Severity::Critical } else { Severity::Warning };
         let msg = format!(
             "another program has replaced the plugin {driver} on this node; after a boot, the replacement lets \

@@ -10,6 +10,7 @@ use netlink::{Batch, flags};
 
 use super::*;
 
+/// The type of the netlink message that creates a conntrack entry (`IPCTNL_MSG_CT_NEW`).
 const NEW: u16 = SUBSYSTEM << 8;
 const CTA_PROTOINFO: u16 = 4;
 const CTA_NAT_SRC: u16 = 6;
