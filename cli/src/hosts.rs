@@ -29,7 +29,8 @@ pub(crate) fn last_contact(seconds: f64) -> String {
     }
 }
 
-/// Returns a table of hosts with the results of their VXLAN port tests.
+/// Returns a table of hosts with the results of their VXLAN port tests. Such a test sends UDP packets to the other
+/// host's VXLAN port and back, to find out whether the port is open, and to measure the path MTU.
 pub(crate) fn port_test_table(hosts: &[Host], style: Style) -> String {
     let rows: Vec<_> = hosts.iter().map(port_test_row).collect();
     style.table(["HOST", "ADDRESS", "AGENT", "ROUND TRIP", "VXLAN PORT", "PATH MTU", "VERSION"], &rows)

@@ -1,4 +1,7 @@
-//! Networks and endpoints in the JSON of `docker network ls` and `docker network inspect`.
+//! Describes networks in the JSON formats of `docker network ls` and `docker network inspect`, for cnm's commands of
+//! the same names.
+//!
+//! An *endpoint* (Docker's term) or *attachment* (CNI's term) is one container's connection to a network.
 
 use std::net::IpAddr;
 
@@ -22,8 +25,9 @@ fn docker_scope(network: &NetworkConfig) -> &'static str {
     if scope(network) == "cluster" { "swarm" } else { "local" }
 }
 
-/// Returns a network's fields for `cnm ls --format`: Docker's fields, plus `Subnets` and `Endpoints`. `endpoints` is
-/// `None` without root.
+/// Returns a network's fields for `cnm ls --format`: Docker's fields, plus `Subnets` and `Endpoints`.
+///
+/// `endpoints` is the number of the network's endpoints. It is `None` if the user is not root and cannot read them.
 pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, length: Length) -> Value {
     let metadata = &network.metadata;
     let labels: Vec<String> = metadata.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
@@ -36,7 +40,7 @@ pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, length:
         "IPv6": has_family(network, Family::V6).to_string(),
         "Internal": is_internal(network).to_string(),
         "Labels": labels.join(","),
-        // This field serves the template function `{{.Label "KEY"}}`.
+        // The labels again, as a map, in which a template's `{{.Label "KEY"}}` looks up a single label.
         LABEL: metadata.labels,
         "CreatedAt": go_time(&network.created()),
         "Subnets": network.subnets().join(", "),
@@ -44,8 +48,9 @@ pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, length:
     })
 }
 
-/// Returns a network's JSON as in `docker network inspect`, plus its endpoints and CNI configuration. `endpoints` is
-/// `None` without root.
+/// Returns a network's JSON as in `docker network inspect`, plus its endpoints and CNI configuration.
+///
+/// `endpoints` is `None` if the user is not root and cannot read the endpoints.
 pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&Attachment]>) -> Value {
     let metadata = &network.metadata;
     json!({
@@ -123,11 +128,12 @@ fn ipam_configs(network: &NetworkConfig) -> Vec<Value> {
     configs
 }
 
+/// Returns the `IPAM.Config` entry for one subnet, given the first and the last of the subnet's address ranges.
 fn ipam_config(network: &NetworkConfig, first_range: &AddressRange<'_>, last_range: &AddressRange<'_>) -> Value {
     let mut config = json!({"Subnet": first_range.subnet});
     let subnet = first_range.subnet.parse::<IpNet>().ok();
-    // host-local's default gateway is the subnet's first address. Overlays show none, because each host has its own
-    // gateway.
+    // If the configuration names no gateway, `host-local` uses the subnet's first address. Do not show that default for
+    // an overlay, because each host of an overlay has its own gateway.
     let has_default = ipam_driver(network) == DEFAULT_IPAM && scope(network) == "local";
     let default_gateway = if has_default { subnet.and_then(first_address) } else { None };
     if let Some(gateway) = first_range.gateway.or(default_gateway) {
@@ -167,8 +173,9 @@ fn containers(endpoints: &[&Attachment]) -> Value {
 /// Returns an endpoint's id: the id that Docker assigned, or else a hash of network, container id and interface name.
 fn endpoint_id(attachment: &Attachment) -> String {
     let Attachment { network, container_id, ifname, .. } = attachment;
-    // cnm's Docker driver passes the endpoint's id as `CNI_CONTAINERID`, and the container's id in `CNI_ARGS`, where
-    // `engine_id` finds it.
+    // cnm's Docker driver passes Docker's endpoint id as `CNI_CONTAINERID`, so `container_id` is then the endpoint's
+    // id. Such an attachment is recognized by its `engine_id`: the real container id, which the driver adds to
+    // `CNI_ARGS`.
     if container::engine_id(attachment).is_some() {
         return container_id.clone();
     }

@@ -20,6 +20,7 @@ pub(crate) struct RemoveArguments {
     /// Disconnect the containers of the network, and ignore missing networks
     #[arg(short, long)]
     pub(crate) force: bool,
+    // podman's `network rm` has `--time`. cnm declares the option only to reject it with an explanation.
     #[arg(short, long, hide = true, value_parser = unsupported("containers are disconnected, not stopped"))]
     time: Option<Infallible>,
 }

@@ -1,5 +1,7 @@
-//! Detects that Docker is still starting. Until Docker runs, cnm must neither enable IPv6 forwarding nor wait for
-//! Docker's API.
+//! Detects that systemd is still starting Docker. During that time, cnm must avoid two things:
+//!
+//! - Enabling IPv6 forwarding. Docker would then not set the policy of the `FORWARD` chain to drop.
+//! - Waiting for Docker's API, which responds only after Docker has restarted its containers.
 
 use std::fs;
 
@@ -17,7 +19,9 @@ pub fn must_delay_ipv6_forwarding() -> bool {
     is_off && is_docker_starting()
 }
 
-/// Whether systemd is starting `docker.service`. Unlike a request to `docker.sock`, this question cannot start Docker.
+/// Whether systemd is starting `docker.service`.
+///
+/// This asks systemd instead of Docker, because a request to `docker.sock` could start Docker (socket activation).
 #[must_use]
 pub fn is_docker_starting() -> bool {
     has_systemd()
@@ -26,8 +30,8 @@ pub fn is_docker_starting() -> bool {
 
 /// Whether the output of `systemctl show` describes a unit that is starting.
 ///
-/// A unit that waits for its dependencies is inactive, but has a job. Between two restarts, it is activating without a
-/// job.
+/// Both `ActiveState` and `Job` must be checked. A unit that waits for its dependencies has a job, but its state is
+/// still `inactive`. A unit that waits for an automatic restart has the state `activating`, but no job.
 fn is_starting(properties: &str) -> bool {
     properties.lines().any(|line| match line.split_once('=') {
         Some(("ActiveState", state)) => state == "activating",

@@ -1,13 +1,13 @@
-//! Processes, daemons, sockets, files, locks and logs.
+//! Helpers that cnm's binaries share for processes, daemons, sockets, files, locks and logs.
 //!
 //! | module | contents |
 //! |---|---|
 //! | [`process`] | starts a program and waits until it ends, with a timeout |
-//! | [`coprocess`] | a child that answers many requests |
-//! | [`grace_period`] | lets a process exit without waiting for RCU grace periods |
+//! | [`coprocess`] | keeps a child process running, to send it many requests |
+//! | [`grace_period`] | lets a process exit without waiting for the kernel's RCU grace periods |
 //! | [`programs`] | finds and runs programs of other packages, for example iptables |
 //! | [`daemon`] | starts a daemon; lets it execute its new binary after an upgrade |
-//! | [`docker_start`] | whether IPv6 forwarding must wait for Docker |
+//! | [`docker_start`] | detects that Docker is still starting; IPv6 forwarding must then stay off |
 //! | [`notify`] | reports to systemd that a daemon is ready |
 //! | [`socket`] | the Unix socket of a daemon, and requests to it |
 //! | [`log`] | the log of a daemon |
@@ -18,7 +18,7 @@
 //! | [`text`] | reads configuration files in any usual encoding |
 //! | [`lock`] | file locks with a timeout |
 //! | [`user_namespace`] | separates a rootless runtime's files from root's files |
-//! | [`wait`] | waits for a condition that no event reports |
+//! | [`wait`] | polls for a condition that no event reports |
 //! | [`progress`] | shows the progress of a long command on the terminal |
 //! | [`trace`] | `CNM_TRACE=1` prints each change and its duration |
 

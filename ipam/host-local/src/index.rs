@@ -12,10 +12,14 @@
 //! adds or removes a file during a plugin call. So a reservation's file is always read before its address is reserved
 //! or released.
 //!
-//! The index is a hash table with two kinds of entries: an address of a container, and a bitmap of 128 consecutive
-//! addresses. Each bucket is one 4 KiB *page* of the file. Only the needed pages are read, because each CNI call is a
-//! new process, in which all touched memory causes page faults: with 65,000 reservations, reading a whole table of
-//! 280 KB took 0.3 ms.
+//! The index is a hash table with two kinds of entries:
+//!
+//! - A container entry maps the hash of a container id to one of the container's addresses.
+//! - A bitmap entry covers 128 consecutive addresses, and has a bit set for each reserved address.
+//!
+//! Each bucket of the table is one 4 KiB *page* of the file, and only the needed pages are read. Reading the whole
+//! table would be slow, because each CNI call is a new process, which takes a page fault for every memory page that it
+//! uses. With 65,000 reservations, reading a whole table of 280 KB took 0.3 ms.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -39,8 +43,11 @@ const PAGE_SIZE: usize = 4096;
 /// second number is 0 is unused.
 type Entry = [u128; 2];
 
-/// The first page of the index file. A later process uses it to detect a change of the reservation directory, or a
-/// reboot. After a reboot, the containers' reservations are stale.
+/// The first page of the index file. It records the state of the reservation directory when the index was written, and
+/// identifies the boot during which that happened.
+///
+/// A later process compares the header with the current values, and rebuilds the index if the directory has changed or
+/// the host has rebooted. A reboot matters because it makes the containers' reservations stale.
 struct Header {
     directory: Stat,
     boot_time: i64,
@@ -63,6 +70,7 @@ pub(crate) struct Index<'a, F> {
     file: Option<File>,
     /// The pages of the hash table that are in memory, by page number. The header (page 0) is not included.
     pages: BTreeMap<u64, Vec<Entry>>,
+    /// The number of pages in the hash table, without the header.
     page_count: u64,
     /// When the index was last rebuilt from the files, in nanoseconds since 1970.
     pub(crate) built_at: i64,
@@ -74,7 +82,7 @@ pub(crate) struct Index<'a, F> {
     pub(crate) is_damaged: bool,
 }
 
-/// An index that was written before the last boot.
+/// An index that was written before the last boot. It helps to identify the stale reservations from that time.
 pub(crate) struct EarlierIndex<'a, F> {
     pub(crate) index: Index<'a, F>,
     /// Whether the reservation directory is as it was when the index was written.
@@ -114,6 +122,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
         header.is_before(boot).then_some(EarlierIndex { index, is_directory_unchanged: header.directory == *directory })
     }
 
+    /// Opens the index file and reads its header, without checking whether the index is up to date.
     fn read(files: &'a F, path: &Path, directory: &Stat) -> Option<(Self, Header)> {
         let file = files.open_to_update(path).ok()?;
         let [[device, inode], [modified, booted], [oldest_mtime, built_at], [MAGIC, page_count], ref rest @ ..] =
@@ -143,8 +152,9 @@ impl<'a, F: FileSystem> Index<'a, F> {
 
     /// Writes the pages that are in memory to the index file, and then the header.
     ///
-    /// The caller must first set the reservation directory's modification time to `directory.modified`. This makes
-    /// readers ignore a half-written index: they use an index only if its header has the directory's time.
+    /// The caller must first set the reservation directory's modification time to `directory.modified`. The old header
+    /// then does not match the directory, so other processes ignore the index until the new header is written. That
+    /// way, a half-written index is never used.
     pub(crate) fn write(&self, path: &Path, directory: &Stat, boot: &Boot) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file,
@@ -158,7 +168,8 @@ impl<'a, F: FileSystem> Index<'a, F> {
             [directory.modified as u128, boot.time as u128],
             [self.oldest_mtime as u128, self.built_at as u128],
             [MAGIC, self.page_count.into()],
-            // The 0 is padding. It must come first, because an entry whose second number is 0 counts as unused.
+            // The header is stored as pairs of numbers, and the 0 only fills up the last pair. It must be the first
+            // number, because `write_page` omits a pair whose second number is 0.
             [0, boot.id],
         ];
         write_page(self.files, file, 0, &header)
@@ -180,10 +191,11 @@ impl<'a, F: FileSystem> Index<'a, F> {
     pub(crate) fn next_free(&mut self, from: Address, to: Address) -> Option<Address> {
         let mut next = from.0;
         while next <= to.0 {
+            // Skip the consecutive reserved addresses that begin at `next`, at most to the end of its 128-bit bitmap.
             let reserved = (*self.bitmap(next) >> (next % 128)).trailing_ones();
             next = next.checked_add(reserved.into())?;
-            // `next` is free, unless skipping the reserved addresses has reached the end of this 128-bit bitmap. In
-            // that case, continue in the following bitmap.
+            // If the reserved addresses extend to the end of the bitmap, `next` is the first address of the following
+            // bitmap, and the next iteration must check it. Otherwise `next` is free.
             if reserved == 0 || !next.is_multiple_of(128) {
                 return Some(Address(next)).filter(|free| *free <= to);
             }
@@ -240,7 +252,8 @@ fn container_key(id: &str) -> u128 {
     digest.first_chunk().map_or(0, |bytes| u128::from_le_bytes(*bytes))
 }
 
-/// Reads the used entries of a page. Returns `None` if it is damaged.
+/// Reads a page's entries, except the empty slots (those whose second number is 0). Returns `None` if the page is
+/// damaged.
 fn read_page(files: &impl FileSystem, file: &File, number: u64) -> Option<Vec<Entry>> {
     let mut bytes = [0; PAGE_SIZE];
     files.read_at(file, &mut bytes, number * PAGE_SIZE as u64).ok()?;
@@ -252,7 +265,8 @@ fn read_page(files: &impl FileSystem, file: &File, number: u64) -> Option<Vec<En
     (*saved_checksum == checksum(entries)).then(|| entries.iter().filter(|[_, value]| *value != 0).copied().collect())
 }
 
-/// Writes the used entries of a page. Fails if they do not fit; the next process then builds a larger index.
+/// Writes `entries` to a page, except those whose second number is 0. Fails if they do not fit; the next process then
+/// builds a larger index.
 fn write_page(files: &impl FileSystem, file: &File, number: u64, entries: &[Entry]) -> io::Result<()> {
     let mut page = [[0; 2]; PAGE_SIZE / size_of::<Entry>()];
     let [slots @ .., [_, saved_checksum]] = &mut page;
@@ -276,7 +290,7 @@ fn checksum(entries: &[Entry]) -> u128 {
 
 #[cfg(test)]
 impl<F: FileSystem> Index<'_, F> {
-    /// Returns all used entries, sorted, so that tests can compare two indexes.
+    /// Returns the entries of all pages, sorted and without empty bitmaps, so that tests can compare two indexes.
     pub(crate) fn entries(&mut self) -> Vec<Entry> {
         let mut entries: Vec<Entry> = (0..self.page_count).flat_map(|page| self.page(page.into()).clone()).collect();
         entries.retain(|entry| entry[1] != 0);

@@ -1,5 +1,10 @@
-//! A network's directory, in the reference plugin's layout: `<dataDir>/<network>/` has one file per reservation, named
-//! by its address, a `last_reserved_ip.<N>` for each range set, and `lock`.
+//! Reads and deletes the files in which `host-local` records a network's reserved addresses.
+//!
+//! The layout is the same as the reference plugin's. The directory `<dataDir>/<network>/` contains:
+//!
+//! - One file per reservation. It is named after the address, and contains the container's id and interface name.
+//! - `last_reserved_ip.<N>` for each range set (an entry of the configuration's `ranges`).
+//! - The file `lock`.
 //!
 //! The files are not synced to the disk: after a power failure no container is running, so no reservation is needed.
 
@@ -68,8 +73,8 @@ impl Paths {
     }
 }
 
-/// A function that tells whether a machine uses an address without having reserved it. It returns the machine, such as
-/// `the host` or `the host's router`, or `None` if no such machine is known.
+/// A function that checks whether an address is in use although it has no reservation. It returns a description of the
+/// machine that uses the address, such as `the host` or `the host's router`, or `None` if no such machine is known.
 pub(crate) type FindLanUser = fn(IpAddr) -> Result<Option<&'static str>, cni::Error>;
 
 /// The reservations of a network.
@@ -87,8 +92,11 @@ impl<F: FileSystem> Store<F> {
         Ok(self.open(address)?.map(|(content, _)| content))
     }
 
-    /// Returns the content and the open file of an address's reservation. For a directory or a socket, returns
-    /// [`UNREADABLE`] without a file.
+    /// Opens and reads the file of an address's reservation, and returns its content and the open file. `None` if there
+    /// is no such file.
+    ///
+    /// If the path is a directory or a socket instead of a regular file, the content is [`UNREADABLE`], and no open
+    /// file is returned.
     fn open(&self, address: Address) -> Result<Option<(String, Option<File>)>, Error> {
         let path = self.paths.reservation(address);
         match self.files.open(&path).and_then(|file| Ok((self.files.read(&file)?, file))) {
@@ -126,7 +134,8 @@ impl<F: FileSystem> Store<F> {
         let mut visit = |address| {
             let Some((content, file)) = self.open(address)? else { return Ok(None) };
             let stat = file.and_then(|file| self.files.stat_file(&file).ok());
-            // A file whose modification time is unknown must not count as old.
+            // If the modification time is unknown, use the latest possible time, so that the file is not mistaken for a
+            // stale reservation from before the last boot.
             let modified = stat.map_or(i64::MAX, |stat| stat.modified);
             let reservation = Reservation::parse(&content);
             if !keep(reservation, modified) {

@@ -40,8 +40,9 @@ pub enum OtherHosts {
     Learn,
     /// A control plane, such as `overlay-agent`, advertises a container's MAC address to the other hosts.
     ///
-    /// In this mode, an IP address must always keep the same MAC address. The bridges answer ARP requests for remote
-    /// containers and do not forward gratuitous ARP, so ARP caches on other hosts would miss a change.
+    /// In this mode, an IP address must always keep the same MAC address, because a change would not reach the ARP
+    /// caches on other hosts. Each host's bridge answers ARP requests for remote containers itself, and does not
+    /// forward gratuitous ARP.
     ControlPlane,
 }
 
@@ -54,6 +55,7 @@ pub struct Bridge {
     pub(crate) unmanaged: bool,
     pub(crate) is_gateway: bool,
     pub(crate) default_route: bool,
+    /// Whether the gateway address replaces a different address that the bridge already has (`forceAddress`).
     pub(crate) force_address: bool,
     /// The firewall backend that masquerades IPv4 packets, and the one for IPv6; `None` if they are not masqueraded.
     pub(crate) masquerade: [Option<Backend>; 2],
@@ -70,7 +72,9 @@ pub struct Bridge {
     pub(crate) mtu: Option<u32>,
     pub(crate) hairpin: bool,
     pub(crate) promisc: bool,
+    /// Whether the container's bridge port is isolated: it exchanges no frames with other isolated ports.
     pub(crate) isolated_port: bool,
+    /// Whether the container's frames are dropped if their source is not its own MAC address (`macspoofchk`).
     pub(crate) spoof_check: bool,
     /// Whether IPv6 duplicate address detection runs (`enabledad`).
     pub(crate) dad: Dad,
@@ -82,6 +86,7 @@ pub struct Bridge {
     /// All VLANs of the container's bridge port, including the native VLAN.
     pub(crate) vlans: Vec<VlanRange>,
     pub(crate) vlan_filtering: bool,
+    /// Whether the container's bridge port also stays in the default VLAN, 1 (`preserveDefaultVlan`).
     pub(crate) keep_default_vlan: bool,
     /// Whether the network is internal: nothing is forwarded between the network and other interfaces. The reference
     /// plugin does not have this key.
@@ -90,6 +95,7 @@ pub struct Bridge {
     /// key.
     pub(crate) icc: bool,
     pub(crate) other_hosts: OtherHosts,
+    /// The name of the IPAM plugin, such as `host-local`.
     pub(crate) ipam: Option<String>,
     /// The key `dns`, which replaces the DNS settings of the IPAM plugin.
     pub(crate) dns: Option<Dns>,
@@ -220,7 +226,10 @@ impl Bridge {
         self.is_gateway && self.gateway_modes[family as usize] != Some(GatewayMode::Isolated)
     }
 
-    /// Returns which connections from outside of the network are accepted; `None` if there is no rule for them.
+    /// Returns which connections from outside of the network the gateway mode accepts.
+    ///
+    /// Returns `None` if no filter for inbound connections is needed. Either the network has no gateway mode and so
+    /// accepts all connections, or it is internal and another rule drops them.
     pub(crate) fn inbound(&self, family: Family) -> Option<Inbound> {
         match self.gateway_modes[family as usize]? {
             // An internal network needs no rule for inbound connections: another rule drops all its forwarded packets.
@@ -264,8 +273,8 @@ fn parse_outbound_address(conf: &Node<'_>, key: &str, family: Family) -> Result<
     }
 }
 
-/// Returns the firewall backends that masquerade IPv4 and IPv6 packets. An unknown backend is an error, also without
-/// masquerading.
+/// Returns the firewall backend that masquerades IPv4 packets, and the one for IPv6; `None` for a family that is not
+/// masqueraded. An unknown value of `ipMasqBackend` is an error even if nothing is masqueraded.
 fn masquerade_backends(
     conf: &Node<'_>,
     context: &Context<'_>,

@@ -1,4 +1,4 @@
-//! Alternative names of links (`RTM_NEWLINKPROP`, Linux 5.5).
+//! Adds an alternative name (altname) to a link, like `ip link property add`. Needs Linux 5.5 (`RTM_NEWLINKPROP`).
 
 use model::KernelError;
 use netlink::{Netlink, flags};

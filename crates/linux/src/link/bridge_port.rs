@@ -1,4 +1,6 @@
-//! Flags and VLANs of bridge ports. Their messages have the family `AF_BRIDGE` (`linux/if_bridge.h`).
+//! Sets the flags and VLANs of bridge ports, like `bridge link` and `bridge vlan`, and lists a port's VLANs.
+//!
+//! The netlink messages have the family `AF_BRIDGE` (`linux/if_bridge.h`), and identify a port by its interface index.
 
 use model::{Flood, KernelError, Netns, PortFlags, PortVlan, VlanRange};
 use netlink::{Attributes, Batch, Message, flags, read_u16, read_u32};
@@ -65,6 +67,7 @@ pub(crate) fn delete_vlans(batch: &mut Batch, index: u32, range: VlanRange) {
 
 fn vlan_message(batch: &mut Batch, kind: u16, index: u32, range: VlanRange, vlan_flags: u16) {
     batch.message(kind, flags::ACK, &header(AF_BRIDGE, index, 0, 0));
+    // Encodes a `struct bridge_vlan_info`: the flags, then the VLAN id.
     let info = |range_flag: u16, id: u16| {
         let mut bytes = [0; 4];
         bytes[..2].copy_from_slice(&(range_flag | vlan_flags).to_ne_bytes());

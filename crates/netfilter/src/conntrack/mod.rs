@@ -3,8 +3,12 @@
 //! The kernel applies the NAT decision for a connection's first packet to all later packets. TCP connections end by
 //! themselves, but a UDP or SCTP client may keep its source port, and so the old destination, for a long time.
 //!
-//! An ingress port is a port that all hosts of an overlay publish and load-balance between the overlay's containers. A
-//! host reaches a container on another host by DNAT to an alias, the container's ingress address.
+//! A `Redirection` is the DNAT from one published host port to a container. A `Flow` is a conntrack entry: its
+//! `destination` is the address that the client used, and its `reply_source` is where the packets go after DNAT.
+//!
+//! An *ingress port* is a port that all hosts of an overlay publish and load-balance between the overlay's containers.
+//! If the chosen container is on another host, DNAT does not use the container's own address. It uses a stand-in for
+//! that address, the container's *ingress address*.
 
 mod socket;
 
@@ -26,8 +30,8 @@ const UDP_AND_SCTP: [Protocol; 2] = [Protocol::Sctp, Protocol::Udp];
 
 /// Deletes the UDP and SCTP conntrack entries that still send a newly published port's packets to an old destination.
 ///
-/// `redirections` are the new port mappings. `valid_redirections` are all containers' valid mappings of the same host
-/// ports.
+/// `redirections` are the new port mappings. Several containers can publish the same host port, so `valid_redirections`
+/// lists every container's current mappings of these host ports. Entries that match such a mapping are kept.
 pub(crate) fn delete_misdirected(
     redirections: &[Redirection],
     valid_redirections: &[Redirection],
@@ -38,8 +42,9 @@ pub(crate) fn delete_misdirected(
 
     delete_flows_if(redirections, &mut |redirection, flow| {
         let same_port = valid_redirections.get(&redirection.host_port()).map_or(&[][..], Vec::as_slice);
-        // Keep a connection that already leads to a valid destination. An ingress address is valid, too: it stands for
-        // a container that publishes the same port on another host.
+        // Keep a connection that already leads to a container which publishes this port. If that container is on
+        // another host of an overlay, the connection leads to an ingress address (a stand-in for the container's own
+        // address).
         if same_port.iter().any(|other| other.target == flow.reply_source) || is_ingress_address(flow.reply_source.ip())
         {
             return Ok(false);
@@ -47,12 +52,13 @@ pub(crate) fn delete_misdirected(
         if let Some(host) = redirection.host {
             return Ok(host == flow.destination);
         }
-        // The port is published at all of the host's addresses. Keep connections to the same port on another machine.
+        // The port is published at all of the host's addresses, so delete the connection if it was sent to any of them.
+        // A connection to another machine only happens to use the same port number, and is kept.
         host_addresses.contains(flow.destination)
     })
 }
 
-/// Deletes connections that were redirected to ports which are no longer published.
+/// Deletes the UDP and SCTP connections that were redirected by the `deleted` port mappings.
 pub(crate) fn delete_redirected(deleted: &[Redirection]) -> Result<(), KernelError> {
     delete_flows_if(deleted, &mut |redirection, flow| {
         // A client that has addressed the container directly was not redirected, and keeps its connection.
@@ -60,16 +66,18 @@ pub(crate) fn delete_redirected(deleted: &[Redirection]) -> Result<(), KernelErr
     })
 }
 
-/// Deletes the conntrack entries that still send clients of the `changed` ingress ports to a wrong destination.
-/// `earlier` and `wanted` list each port's containers before and after the change.
+/// Deletes the conntrack entries that still send clients to a wrong destination after ingress ports have changed. An
+/// ingress port is a port that all hosts of an overlay publish and load-balance between containers.
+///
+/// `changed` lists the changed ports. `earlier` and `wanted` list each port's containers before and after the change.
 ///
 /// Which entries are deleted depends on the container to which they lead:
 ///
-/// - A container that was removed from the port loses all its entries, including TCP. The client's next packet then
-///   reaches another container, whose TCP reset makes the client reconnect.
-/// - A container on an unreachable host keeps only its established TCP and SCTP connections.
-/// - A container on standby (it gets no new connections) loses its UDP entries. A UDP client that keeps its source port
-///   would otherwise stay with that container forever.
+/// - If the container has stopped serving the port, all entries are deleted, including TCP. The client's next packet
+///   then reaches another container, whose TCP reset makes the client reconnect.
+/// - If the container's host is unreachable, all entries are deleted except established TCP and SCTP connections.
+/// - If the container is on standby (it gets no new connections), the UDP entries are deleted. A UDP client that keeps
+///   its source port would otherwise stay with that container forever.
 pub(crate) fn delete_without_target(
     changed: &BTreeSet<(Protocol, u16)>,
     earlier: &IngressPorts,
@@ -88,6 +96,7 @@ pub(crate) fn delete_without_target(
         let families_with_losses: Vec<Family> =
             went_away.chain(removed_while_unreachable).map(|target| Family::of(target.ip())).collect();
         for family in Family::BOTH {
+            // TCP entries need a scan only if one of the port's containers was removed or has become unreachable.
             if UDP_AND_SCTP.contains(&protocol) || families_with_losses.contains(&family) {
                 requests.entry((family, protocol)).or_default().insert(port);
             }
@@ -108,16 +117,19 @@ pub(crate) fn delete_without_target(
             } else if wanted.unreachable.contains(&target) {
                 protocol == Protocol::Udp || !flow.has_reply
             } else if earlier.contains(&target) {
-                // The container was removed from the port. Keep only direct connections to its own address.
+                // The container has stopped serving this port. Delete the connection, unless the client has addressed
+                // the container directly.
                 is_redirected
             } else if !UDP_AND_SCTP.contains(&protocol) {
                 false
             } else if !is_redirected {
-                // If the connection ends at the host itself, it began while the port had no container.
+                // The connection has no DNAT. If it is addressed to this host, it began while no container served the
+                // port. Delete it, so that the client's next packet is redirected to a container.
                 host_addresses.contains(target.ip())?
             } else {
-                // The connection leads to none of the port's old or new containers. If it leads to an ingress address
-                // (the alias of a container on another host), it stems from a previous `overlay-agent` process.
+                // The connection is redirected, but to none of the port's old or new containers. Delete it if it leads
+                // to an ingress address (the stand-in for a container on another host): such an entry is left over from
+                // a previous `overlay-agent` process.
                 is_ingress_address(target.ip())
             };
             if is_misdirected {
@@ -159,7 +171,8 @@ fn by_port(redirections: &[Redirection]) -> HashMap<HostPort, Vec<&Redirection>>
     by_port
 }
 
-/// Deletes each connection to a host port of `redirections` for which `must_delete` returns true.
+/// Calls `must_delete` for each UDP or SCTP connection to a host port of `redirections`. Deletes the connections for
+/// which the result is true.
 fn delete_flows_if(
     redirections: &[Redirection],
     must_delete: &mut dyn FnMut(&Redirection, &Flow) -> Result<bool, KernelError>,

@@ -1,4 +1,5 @@
-//! firewalld over D-Bus (firewalld.dbus(5)): adds the subnets of containers to a zone.
+//! Adds container subnets and interfaces to a firewalld zone, and removes them, over D-Bus (firewalld.dbus(5)). A
+//! subnet or interface in a zone is called a *member* of the zone.
 //!
 //! Like the reference plugin, cnm changes only firewalld's runtime configuration, which a reload discards. cnm calls
 //! systemd's `busctl`, which needs 5 ms of CPU time; `firewall-cmd` would need 130 ms.
@@ -14,6 +15,7 @@ use system::programs;
 const FIREWALLD: &str = "org.fedoraproject.FirewallD1";
 /// The D-Bus service, object path and interface for firewalld's zones.
 const ZONES: [&str; 3] = [FIREWALLD, "/org/fedoraproject/FirewallD1", "org.fedoraproject.FirewallD1.zone"];
+/// The D-Bus service, object path and interface of the message bus itself, which knows whether a service is running.
 const BUS: [&str; 3] = ["org.freedesktop.DBus", "/org/freedesktop/DBus", "org.freedesktop.DBus"];
 
 /// The D-Bus policy files of firewalld. If neither exists, firewalld is not installed.
@@ -82,8 +84,10 @@ impl fmt::Display for Member {
 pub(crate) struct ZoneMembers {
     pub(crate) network: String,
     pub(crate) zone: String,
-    /// The handle of firewalld's nftables table, or 0 without that table. A reload changes the handle, which tells cnm
-    /// to add the subnets and interfaces again.
+    /// The handle (the kernel's numeric id) of firewalld's nftables table, or 0 if firewalld has no such table.
+    ///
+    /// cnm uses it to detect a reload of firewalld. A reload changes the handle and discards the subnets and interfaces
+    /// that cnm has added, so cnm must then add them again.
     pub(crate) handle: u64,
     pub(crate) members: Vec<Member>,
 }
@@ -115,8 +119,8 @@ pub(crate) fn remove(zone: &str, member: &Member) -> Result<(), KernelError> {
     }
 }
 
-/// Returns a message for each subnet or interface that is in no zone at all. Another zone than `zone` is no fault,
-/// because the administrator may have chosen it.
+/// Returns a message for each subnet or interface that is in no zone at all. One that is in a zone other than `zone` is
+/// not reported, because the administrator may have put it there.
 pub(crate) fn compare(zone: &str, members: &[Member]) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
     for member in members {

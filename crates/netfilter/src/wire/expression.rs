@@ -13,8 +13,10 @@ use crate::wire::set::{Set, Value};
 /// `NFT_REG_1`, the first 16-byte register. Rules load their values into it.
 pub(crate) const FIRST_REGISTER: u32 = 1;
 
-/// Returns the register that begins `offset` bytes after the start of the first register. The 16-byte registers have
-/// the numbers 1 to 4, and the 4-byte registers count from 8.
+/// Returns the number of the register at byte `offset` of the register space.
+///
+/// The kernel has 64 bytes of data registers, and numbers them in two ways: as four 16-byte registers (1 to 4), and as
+/// sixteen 4-byte registers (8 to 23). For example, offset 16 gives register 2, and offset 4 gives register 9.
 pub(crate) const fn register(offset: usize) -> u32 {
     (if offset.is_multiple_of(16) { FIRST_REGISTER as usize + offset / 16 } else { 8 + offset / 4 }) as u32
 }
@@ -53,7 +55,7 @@ pub(crate) enum Selector {
 }
 
 impl Selector {
-    /// `meta protocol`: the type of the frame.
+    /// `meta protocol`: the frame's EtherType, such as IPv4 or ARP.
     pub(crate) const PROTOCOL: Self = Self::Meta(1);
     pub(crate) const MARK: Self = Self::Meta(3);
     pub(crate) const IIF: Self = Self::Meta(4);
@@ -125,10 +127,13 @@ pub(crate) enum Expression {
         operator: Operator,
         bytes: Vec<u8>,
     },
-    /// Looks up the first register in a set. A verdict map applies its verdict; a data map loads its value into the
-    /// first register.
+    /// Searches a set or map for the key that the first register holds, and ends the rule if the key is missing.
+    ///
+    /// If the map's values are verdicts (`vmap`), the key's verdict is applied. With any other map, the key's value is
+    /// loaded into the first register.
     Lookup(&'static Set),
-    /// Replaces a key with its value from a data map. The `u32` is the register in which the key begins.
+    /// Looks up a key in a map, and overwrites the key with its value. The `u32` is the number of the register that
+    /// holds the key; a long key continues in the following registers.
     Map(&'static Set, u32),
     /// Ends the rule if a set has the key in the first register: `!= @<set>`.
     NotIn(&'static Set),
@@ -179,6 +184,7 @@ impl Expression {
     /// Clamps a TCP packet's MSS to the route's MTU: `tcp option maxseg size set rt mtu`.
     pub(crate) const CLAMP_MSS: [Self; 3] = [Self::RouteMss, Self::ToNetworkOrder(2), Self::LowerMss];
 
+    /// Returns the kernel's name for this type of expression (`NFTA_EXPR_NAME`).
     pub(super) const fn name(&self) -> &'static str {
         match self {
             Self::Load(Selector::Meta(_), _) | Self::SetTrace => "meta",
@@ -203,6 +209,7 @@ impl Expression {
         }
     }
 
+    /// Writes the expression's netlink attributes (the content of `NFTA_EXPR_DATA`).
     pub(super) fn write(&self, data: &mut Batch) {
         let mut write_numbers =
             |pairs: &[(u16, u32)]| pairs.iter().for_each(|(kind, number)| data.be32(*kind, *number));
@@ -254,8 +261,9 @@ impl Expression {
                 ]);
             }
             Self::Hash { length, modulus } => {
-                // The seed of `jhash` is arbitrary but fixed, so that a client gets the same container on every host,
-                // and after the load-balancing rule is rewritten.
+                // cnm uses the hash for load balancing: the hash of a client's address and port selects a container.
+                // The seed is arbitrary but fixed, so that the client gets the same container on every host, and after
+                // the rule is rewritten.
                 const SEED: u32 = 1;
                 write_numbers(&[
                     (NFTA_HASH_SREG, FIRST_REGISTER),

@@ -1,10 +1,13 @@
-//! Sets up an overlay with `ingress` or `podNetwork` on a host that has no container in it. With `ingress`, every host
-//! publishes the containers' ports. With `podNetwork`, the containers are Kubernetes pods.
+//! Sets up an overlay network on a host that has no container in that overlay.
 //!
-//! Normally, the first container's ADD creates a network's links and rules. But a host needs these overlays even
-//! without a container, to reach the containers of other hosts. So the host "joins" the overlay: it calls ADD and then
-//! DEL for a temporary, empty network namespace (a sandbox). For these overlays, DEL keeps the network's links and
-//! rules.
+//! Normally, the first container's ADD creates a network's links and rules. But some overlays are needed even on a host
+//! without containers, to reach the containers of other hosts. These overlays have one of two options:
+//!
+//! - `ingress`: a container's published ports are reachable on every host, as in Docker's routing mesh.
+//! - `podNetwork`: the overlay's containers are Kubernetes pods.
+//!
+//! To set up such an overlay, the host *joins* it: cnm calls ADD and then DEL for a temporary, empty network namespace
+//! (a sandbox). For these overlays, DEL keeps the network's links and rules.
 
 mod forwarding;
 
@@ -36,8 +39,8 @@ pub fn exists_without_containers(network: &NetworkConfig) -> bool {
     network.overlay().is_some_and(|overlay| overlay.has_ingress() || overlay.is_pod_network())
 }
 
-/// Calls [`join`] to create the links and rules of each selected overlay with `ingress` or `podNetwork`. Continues
-/// after a failure.
+/// Calls [`join`] for the overlays that this host needs even without a container: those with the option `ingress` or
+/// `podNetwork`. Skips an overlay if `is_selected` returns false for it. Continues after a failure.
 ///
 /// # Errors
 /// If any network cannot be joined. The error combines the errors of all such networks.
@@ -53,11 +56,10 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
     if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) }
 }
 
-/// Returns the overlays to set up even without a local container: those that have `ingress` or `podNetwork`, and whose
-/// removal cnm can detect.
+/// Returns the overlays to set up even without a local container: those with the option `ingress` or `podNetwork`.
 ///
-/// podman does not report the removal of a network. cnm can detect the removal only if it has saved a copy of podman's
-/// configuration. Without a copy, the overlay's links would stay forever.
+/// A podman overlay is included only if cnm has saved a copy of its configuration. podman does not report the removal
+/// of a network, so without the copy, cnm would miss the removal, and the overlay's links would stay forever.
 pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::networks(runtime)?;
     let is_removal_detectable =
@@ -66,10 +68,12 @@ pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     Ok(networks)
 }
 
-/// Sets up an overlay with `ingress` or `podNetwork` on this host.
+/// Sets up an overlay on this host, even if the host has no container in it. This is for overlays with the option
+/// `ingress` or `podNetwork`.
 ///
 /// - If the overlay's configuration file is gone, does nothing.
-/// - If the overlay has a local container, only passes any `ingress` settings to `overlay-agent`.
+/// - If the overlay has a local container, creates nothing. With `ingress`, passes the overlay's settings to
+///   `overlay-agent`.
 /// - Otherwise creates the missing links and rules, by connecting an empty sandbox and disconnecting it again.
 ///
 /// # Errors
@@ -87,10 +91,11 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
         return Ok(());
     }
 
-    // IPv6 forwarding can be enabled only host-wide, so an overlay with IPv6 must wait while Docker is starting.
+    // Docker sets the policy of `FORWARD` to DROP only if host-wide forwarding is off when Docker starts. IPv6
+    // forwarding can be enabled only host-wide, so an overlay with IPv6 must wait while Docker is starting.
     forwarding::check_docker_has_started(network)?;
-    // Docker may not have started yet, so enable IPv4 forwarding for each link instead of with `net.ipv4.ip_forward`.
-    // If Docker finds that sysctl on when it starts, it does not set the policy of `FORWARD` to DROP.
+    // Leave `net.ipv4.ip_forward` unchanged, and enable IPv4 forwarding on each link instead. Docker may start later,
+    // and it sets the policy of `FORWARD` to DROP only if that sysctl is still off.
     connect_empty_sandbox(runtime, &forwarding::without_ip_forward(runtime, network)?)?;
     forwarding::enable_ipv4_on_links(network)
 }
@@ -102,8 +107,8 @@ fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(
     named_netns::create(&name).map_err(|error| sandbox_error("create", &error))?;
     let joined = attach(runtime, network, &attachment, IfnameState::Free).and_then(|result| {
         let attachment = Attachment { result: Some(result), ..attachment };
-        // Run a repair to restore cnm's accept rules in other programs' firewalls, such as ufw. ADD is not enough: it
-        // skips those firewalls if no rule is missing from cnm's own nftables table.
+        // cnm's accept rules may be missing from another firewall, such as ufw. ADD does not always restore them: if
+        // cnm's own nftables table is complete, ADD does not look at other firewalls. So run a repair, too.
         let errors = repair(runtime, &Locator::default(), &attachment, RepairMode::HostOnly)
             .map_or_else(|error| vec![error], |report| report.errors);
         detach(runtime, &attachment).and(if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) })
@@ -111,8 +116,10 @@ fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(
     joined.and(named_netns::remove(&name).map_err(|error| sandbox_error("delete", &error)))
 }
 
-/// Passes the settings of a network with `ingress` to `overlay-agent`. An agent that has started after the containers
-/// lacks these settings. The plugin `vxlan-overlay` sends them as a side effect of STATUS.
+/// Passes a network's settings to `overlay-agent`, if the network has the option `ingress`. The agent lacks these
+/// settings if it was started after the network's containers.
+///
+/// This function calls STATUS of the plugin `vxlan-overlay`, because the plugin then sends the settings to the agent.
 fn inform_agent(runtime: &Runtime, network: &NetworkConfig) {
     if !has_ingress(network) {
         return;
@@ -139,7 +146,7 @@ pub(crate) fn remove_stale_sandbox(runtime: &Runtime, network: &NetworkConfig) -
 
 /// Describes the temporary, empty sandbox whose ADD creates an overlay's links and rules on a host without containers.
 fn empty_sandbox(network: &NetworkConfig) -> Attachment {
-    // `network_group` serves as a short hash of the network's name.
+    // The sandbox's name needs a short hash of the network's name. The network's link group number is such a hash.
     let name = format!("cnm-ingress-{:08x}", network_group(&network.name));
     Attachment {
         network: network.name.clone(),

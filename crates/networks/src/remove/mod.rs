@@ -1,7 +1,10 @@
 //! Removes networks: their configuration files, links, firewall rules and address reservations.
 //!
-//! Docker, podman and `cnm` can share an overlay on one host, each with its own configuration file. The overlay's links
-//! stay until the last of these files is removed.
+//! Docker, podman and the `cnm` command can share an overlay on one host, each with its own configuration file. The
+//! overlay's links stay until the last of these files is removed.
+//!
+//! Each host of an overlay reserves address ranges for its own containers (host subnets). When the host removes the
+//! overlay, it releases these ranges through the daemon `overlay-agent`.
 
 pub mod prune;
 mod pruner;
@@ -107,8 +110,9 @@ pub fn remove_without_file(runtime: &Runtime, name: &str) -> Result<OverlayRemov
 /// Removes a network, and reports the attachments that were removed with it. The caller must hold the configuration
 /// lock.
 ///
-/// If Docker, podman or `cnm` has another configuration file for the same overlay on this host, the overlay's links and
-/// address reservations stay. Otherwise they are deleted together with the network's file.
+/// Normally, the network's links and address reservations are deleted together with its configuration file. But Docker,
+/// podman and `cnm` can share an overlay, each with its own file. While another of these files exists on this host, the
+/// links and reservations stay.
 ///
 /// # Errors
 /// With [`IfInUse::Refuse`], if a container is connected.
@@ -151,14 +155,17 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     }
     delete_file(network)?;
 
-    // The configuration file is deleted, but the links may still exist. If this process is killed here, `cnm prune`
-    // deletes the links, and another `cnm network rm` releases this host's address ranges in an overlay.
+    // Delete the network's remaining links. The configuration file is already gone, but the removal can still be
+    // completed if this process is killed here: `cnm prune` deletes the links, and repeating `cnm network rm` releases
+    // the address ranges that this host has reserved in an overlay.
     let still_connected = Pruner::new(runtime, &options, name)?.prune_without_configuration(name)?.kept;
-    // Release this host's address ranges, and report the removal to the other hosts.
+    // For an overlay, release the address ranges that this host has reserved for its containers, and report the removal
+    // to the other hosts.
     if definitions::is_agent_overlay(network) {
         definitions::forget(runtime, name);
-        // cnm learns of a `podman network rm` only afterwards, so podman may already have a new overlay with the same
-        // name. `forget` works by name, and has withdrawn the new overlay from the cluster, too. Advertise it again.
+        // cnm learns of a `podman network rm` only afterwards, so the user may already have created a new overlay with
+        // the same name. `forget` identifies overlays only by name, so it has then withdrawn the new overlay from the
+        // cluster, too. Advertise the new overlay again.
         let current_networks = store::read_networks(runtime)?.networks;
         current_networks.iter().filter(|other| other.name == *name).for_each(definitions::define);
     }
@@ -172,10 +179,11 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     Ok(pruned)
 }
 
-/// If `cnm` has created `network`, disconnects the containers that `cnm` has connected.
+/// Disconnects the containers that the `cnm` command has connected to an overlay. Does nothing unless `network` is the
+/// configuration that `cnm` has created for the overlay.
 ///
-/// This is for an overlay that stays on the host for Docker or podman. When that engine later removes the overlay, any
-/// remaining containers of `cnm` would be treated as stale.
+/// This is needed when `cnm` removes its configuration, but Docker or podman still has the same overlay on this host.
+/// If the containers stayed connected, they would be treated as stale when that engine later removes the overlay.
 fn disconnect_cnm_containers(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
     let mut attachments = runtime.attachments_to(&network.name)?;
     if network.metadata.origin != Origin::Cnm {
@@ -187,7 +195,8 @@ fn disconnect_cnm_containers(runtime: &Runtime, network: &NetworkConfig, if_in_u
         refuse_running(&network.name, &attachments)?;
     }
     let locator = Locator::default();
-    // `resolve` corrects or clears an outdated namespace path, so that DEL cannot delete another container's links.
+    // The saved path of a container's network namespace may lead to another container's namespace by now. `resolve`
+    // corrects or clears such a path, so that DEL cannot delete the other container's links.
     attachments.iter().try_for_each(|attachment| detach(runtime, &locator.resolve(attachment)))
 }
 
@@ -201,6 +210,7 @@ fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error>
     let attachments = runtime.attachments_to(name)?;
     refuse_running(name, &attachments)?;
 
+    // A container may be connected although its runtime has saved no result. Look for its link in the kernel.
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?;
     let container_hint = match connected.first() {
         Some(Owner { container, ifname, .. }) => Some(format!("the container is {container} ({ifname})")),

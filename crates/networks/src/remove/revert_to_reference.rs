@@ -1,9 +1,11 @@
 //! Keeps running containers working when cnm's plugins are uninstalled. It hands the containers over to the
 //! *successors*: the plugins that replace cnm's, usually the CNI reference plugins.
 //!
-//! A successor's DEL cannot delete rules from cnm's nftables tables, so each container's rules are converted. The new
-//! `portmap` publishes the container's ports again. cnm adds the iptables masquerading rules that the new `bridge` or
-//! `ptp` expects.
+//! A successor's DEL cannot delete rules from cnm's nftables tables. So each container's firewall rules are converted
+//! to the form that the successors expect:
+//!
+//! - Published ports: cnm calls ADD of the successor's `portmap`, and then deletes its own rules for these ports.
+//! - Masquerading: cnm adds the iptables rules that the successor's `bridge` or `ptp` would have created.
 //!
 //! The new rules exist before any old rule is deleted, so no connection is interrupted. The rules that a network's
 //! containers share are kept.
@@ -103,7 +105,8 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
         containers.push(Container { container: container::describe(attachment), network: located.network, reasons });
     }
 
-    // Also report the containers, in any network, that have one of cnm's links but no saved result.
+    // The loop above finds only the containers whose runtime has saved the result of ADD. Find cnm's other containers
+    // by their links in the kernel, and report them, too.
     for endpoint in lifecycle::connected_endpoints(&mut Linux::open(None)?, None)? {
         if attachments.iter().all(|saved| saved.container_id != endpoint.container) {
             containers.push(Container {
@@ -150,7 +153,7 @@ struct Successors<'a> {
     versions: BTreeMap<PathBuf, Vec<String>>,
 }
 
-/// Which binary runtimes will execute for a plugin name after cnm's plugins are uninstalled.
+/// The binary that will run under a plugin's name, such as `bridge`, after cnm's plugins are uninstalled.
 #[derive(Clone, PartialEq)]
 enum Successor {
     /// Another project's plugin, at this path.
@@ -246,8 +249,8 @@ impl Successors<'_> {
                     convert_ports(self.runtime, firewall, network, plugin, &binary, attachment)
                         .map_err(|error| format!("its published ports will stay redirected when it stops: {error}"))
                 }
-                // CHECK of the reference plugin `firewall` fails unless it finds its own rules, and Nomad then stops
-                // the container.
+                // Let the reference plugin `firewall` add its own rules. Without them, its CHECK fails, and Nomad then
+                // stops the container.
                 PluginKind::Firewall => add_by_successor(self.runtime, network, plugin, &binary, attachment)
                     .map_err(|error| format!("the reference plugin `firewall` cannot add its rules: {error}")),
                 _ => Ok(()),
@@ -332,14 +335,15 @@ fn describe_own_keys(name: &str, conf: &Node<'_>) -> Option<String> {
     (!keys.is_empty()).then(|| format!("the reference plugin {name} ignores {}", own_keys::join_names(&keys)))
 }
 
-/// Adds the masquerading rules of the reference plugins, whose DEL fails without them.
+/// Adds the iptables masquerading rules that the reference `bridge` or `ptp` would have created for a container. The
+/// DEL of these plugins fails if the rules are missing.
 fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, attachment: &Attachment) -> Result<(), Error> {
     let conf = driver.driver_conf();
     let owner = attachment.owner();
     // `host_link` is the name that cnm gives to the host's end of the container's veth pair.
     let is_connected_by_cnm = recorded_veths(attachment).any(|name| name == owner.host_link());
-    // Do not add masquerading rules if the network has a fixed outbound address or a gateway mode without NAT: the
-    // rules would override that setting.
+    // The reference plugins' rules masquerade with the outgoing interface's address. Do not add them if the network has
+    // a fixed outbound address or a gateway mode without NAT, because they would override that setting.
     let has_custom_nat = driver.kind() == PluginKind::Bridge
         && Family::BOTH.into_iter().any(|family| {
             conf.outbound_address(family).is_some() || conf.gateway_mode(family) == Some(GatewayMode::WithoutNat)

@@ -1,4 +1,4 @@
-//! Serves the state of the node to Prometheus.
+//! Serves Prometheus metrics about the pod network on this node, over HTTP.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};

@@ -1,7 +1,8 @@
 //! Applies a changed MTU to running pods, and frees the addresses of pods whose sandbox was deleted without DEL.
 //!
-//! The daemon does this periodically. It finds the pods in the runtime's CNI cache, which has the configuration and the
-//! result of each ADD (an `Attachment`).
+//! cnm's daemon on each node does this periodically, by calling `Pods::visit`. It finds the pods in the runtime's CNI
+//! cache, which has the configuration and the result of each ADD (an `Attachment`). A pod's *sandbox* is its network
+//! namespace.
 
 use anyhow::Context;
 use ipnet::IpNet;
@@ -46,7 +47,8 @@ impl Pods {
             let endpoint = locator.locate(&attachment);
             let pod = describe(&attachment);
             if !endpoint.is_in_use && previously_without_sandbox.contains(&attachment) {
-                // `resolve` corrects or clears an outdated namespace path, so that DEL cannot affect another pod.
+                // The saved path of the pod's network namespace may lead to another pod's namespace by now. `resolve`
+                // corrects or clears such a path, so that DEL cannot affect the other pod.
                 match detach(&runtime, &locator.resolve(&attachment)) {
                     Ok(()) => log::info(format!("freed the addresses of {pod}, whose sandbox is gone")),
                     Err(error) => {
@@ -59,8 +61,8 @@ impl Pods {
             } else if attachment.ips().any(|ip| !pod_cidrs.iter().any(|subnet| subnet.contains(&ip))) {
                 outside_pod_cidr.push(pod);
             } else if endpoint.link_state != LinkState::Marked {
-                // Neither the link's name nor its alias shows that cnm created it. It may belong to another project's
-                // plugin, so leave it alone.
+                // cnm recognizes the links that it has created by their name or alias, and has found no such link for
+                // this pod. Another project's plugin may have connected the pod, so leave the pod alone.
             } else if endpoint.netns_state != NetnsState::Exists {
                 // The pod is still in use, but its network namespace is not visible from cnm's container. That
                 // container also runs `cnm repair --watch`, which needs the namespace to restore deleted host port
@@ -102,12 +104,15 @@ impl Pods {
     }
 }
 
-/// Changes the MTU of a running pod in place. Draining the node would not give every pod the new MTU, because
+/// Changes the MTU of a running pod's veth pair, and updates the MTU in the runtime's CNI cache.
+///
+/// The alternative, draining the node so that its pods are recreated with the new MTU, would miss some pods:
 /// `kubectl drain` does not evict DaemonSet pods.
 fn set_mtu(runtime: &Runtime, attachment: &Attachment, netns: &str, mtu: u32) -> anyhow::Result<()> {
     let Some(changed) = with_mtu(attachment, mtu)? else { return Ok(()) };
 
-    // Without the lock, a concurrent repair could restore the old MTU from the saved configuration.
+    // `cnm repair` resets a pod's MTU to the value in the CNI cache. Hold the sandbox's lock until the cache is
+    // updated, so that a concurrent repair cannot restore the old MTU.
     let _lock = libcni::sandbox::lock(netns)?;
     let sandbox = Sandbox::open(netns).ok().with_context(|| format!("open {netns}"))?;
     let mut kernel = Linux::open(Some(sandbox))?;

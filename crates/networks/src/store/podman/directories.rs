@@ -10,8 +10,11 @@ use system::process::is_root;
 /// Where podman with root privileges saves its networks.
 const ROOTFUL_DIRECTORY: &str = "/etc/containers/networks";
 
-/// Returns the directories in which podman's networks are searched. Root gets only root's directory, and a process
-/// inside rootless podman gets only the user's directory. Any other process gets both.
+/// Returns the directories to search for podman's networks. They depend on who runs this process:
+///
+/// - Root: only rootful podman's directory.
+/// - A process in the namespaces of rootless podman: only the user's directory.
+/// - Any other process: both directories.
 pub(crate) fn networks_directories() -> Vec<PathBuf> {
     let mut directories = Vec::from_iter(rootless_directory());
     if !is_rootless_podman() {
