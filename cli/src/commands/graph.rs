@@ -27,8 +27,10 @@ use crate::graph::{Container, GraphNetwork, cluster, svg, text};
 use crate::ingress_ports::{PublishedPort, list_ingress_ports};
 use crate::output::{Length, Output, Style};
 
-/// Runs `cnm graph [NETWORK…]`, which draws the networks as text or SVG. CHECK needs root, so other users do not see
-/// the problems that it finds.
+/// Runs `cnm graph [NETWORK…]`, which draws the networks as text or SVG.
+///
+/// To find problems, the command runs the plugins' CHECK for each container. CHECK requires root privileges, so it is
+/// skipped for other users.
 ///
 /// # Errors
 /// If a network does not exist, or files cannot be read.
@@ -136,8 +138,9 @@ fn describe_network(
 
     network.driver = driver(configuration).to_owned();
     network.subnets = configuration.subnets();
-    // If the network is known only from a container's saved result, report its file as deleted. Skip a network that
-    // another program has created: its file may be in a directory that cnm does not read.
+    // `is_from_cached_result` means that cnm has found no file, and has taken the configuration from a saved
+    // attachment. Report the file as deleted, unless another program has created the network: that program may keep the
+    // file in a directory that cnm does not read.
     if configuration.is_from_cached_result && configuration.metadata.origin != Origin::Other {
         network.problems = problems_without_file(kernel, name)?;
     }
@@ -161,8 +164,8 @@ fn describe_port(port: &PublishedPort) -> String {
     format!("{} of all hosts → {}", port.port, port.containers.join(", "))
 }
 
-/// Returns the problems of a network whose configuration file was deleted, including its unused links. The links are
-/// omitted if `kernel` is `None` because the user is not root.
+/// Returns the problems to show for a network whose configuration file was deleted: the deletion itself, and any host
+/// links that the network has left unused. Finding the links requires root; for other users, `kernel` is `None`.
 fn problems_without_file(kernel: Option<&mut Linux>, name: &str) -> Result<Vec<String>, Error> {
     let mut problems = vec!["its file was deleted".to_owned()];
     let links = kernel.map_or(Ok(Vec::new()), |kernel| lifecycle::unused_links(kernel, name))?;
@@ -184,8 +187,8 @@ fn describe_container(runtime: &Runtime, locator: &Locator, attachment: &Attachm
     }
 }
 
-/// Returns an attachment's published ports, like `8080→80/tcp`. The key `DOCKERS_PORTS` holds the ports that Docker
-/// publishes itself, without the plugin `portmap`.
+/// Returns an attachment's published ports, like `8080→80/tcp`. They include the ports that Docker publishes itself,
+/// without the plugin `portmap`.
 fn published_ports(attachment: &Attachment) -> Vec<String> {
     let mut mappings = attachment.port_mappings();
     if let Some(dockers_ports) = attachment.capabilities.get(DOCKERS_PORTS) {

@@ -1,4 +1,9 @@
-//! Replaces the running daemons whose binaries an installation has replaced.
+//! Makes cnm's running daemons switch to their new binaries after an upgrade. The daemons are `cnm-resolver` (the
+//! resolver, cnm's DNS server), the DHCP daemon and `overlay-agent`.
+//!
+//! A process counts as old while `/proc/PID/exe` shows that its binary is deleted. Since version 0.2.0, each daemon
+//! notices that by itself and executes the new binary. This module waits for the daemons to do so, and then restarts
+//! any daemon that is still old.
 
 use std::fs;
 use std::io;
@@ -15,7 +20,8 @@ use system::wait::wait_until;
 
 use super::units::{AGENT_UNIT, REPAIR_UNIT, systemctl};
 
-/// How long a daemon may need to execute its new binary, or a supervisor to start it again.
+/// How long to wait for a daemon to execute its new binary. After cnm has stopped a daemon, it waits equally long for a
+/// process supervisor, such as runit, to restart the daemon.
 const RESTART_TIMEOUT: Duration = UPGRADE_INTERVAL.saturating_mul(3);
 /// How long a new process of the DNS daemon `cnm-resolver` may need to take over the old process's sockets.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -96,8 +102,9 @@ impl OldDaemon {
         // the same file below `/proc/PID/root`.
         let has_same_binary = is_same_file(&program, &process.path(&format!("root{}", program.display())));
         let runs_as_root = process.status("Uid")?.split_whitespace().next()? == "0";
-        // A daemon of root must run in the host's namespaces, except that a systemd service may have its own mount
-        // namespace, for example because of `ProtectHome=`. Of other users' daemons, only the resolver is replaced.
+        // Replace a daemon that runs as root only if it is in the host's namespaces. As an exception, a systemd service
+        // may have its own mount namespace, for example because of `ProtectHome=`. Replace another user's daemon only
+        // if it is the resolver.
         let is_host_daemon_or_user_resolver = if runs_as_root {
             process.shares_namespace("user")
                 && process.shares_namespace("net")
@@ -122,11 +129,12 @@ impl OldDaemon {
     /// COMPAT(0.1.0): daemons of 0.1.0 and older keep running their old binary. Newer daemons restart by themselves.
     fn replace(&self) -> io::Result<()> {
         let Self { kind, process, program } = self;
-        // A new resolver takes over the sockets of the old one, and ends it.
+        // Just start a new resolver. It takes over the old resolver's sockets, and then terminates the old process.
         if *kind == DaemonKind::Resolver && process.shares_namespace("user") {
             return dns::start_resolver(program).map_err(io::Error::other);
         }
-        // This resolver belongs to a rootless user, so start the new resolver as that user and in the same namespaces.
+        // The old resolver is in another user namespace, so it belongs to a rootless user. Start the new resolver as
+        // that user, and in the old resolver's namespaces.
         if *kind == DaemonKind::Resolver {
             Relaunch::of(process, program)?.start()?;
             let has_ended = wait_until(TAKEOVER_TIMEOUT, POLL_INTERVAL, || !self.is_still_old());
@@ -145,12 +153,13 @@ impl OldDaemon {
         process.end(Signal::SIGTERM)?;
         let words: Vec<&str> = arguments.iter().filter_map(|word| word.to_str()).collect();
         if let ["daemon", "-socketpath", socket, "-listener", _] = words[..] {
-            // The `dhcp` plugin starts its daemon with these command-line arguments, so restart the daemon as the
-            // plugin would.
+            // This command line shows that the `dhcp` plugin has started the old daemon. Start the new daemon in the
+            // same way as the plugin does.
             return dhcp::start_daemon(program, Path::new(socket));
         }
 
-        // Wait for a supervisor to restart the daemon. If none does, the daemon was started by hand, so relaunch it.
+        // A process supervisor, such as runit, may restart the daemon that was just stopped, so wait for a new process.
+        // If none appears, assume that the daemon was started by hand, and relaunch it.
         let is_successor = |other: RunningProcess| {
             is_same_file(&other.path("exe"), program) && other.shares_namespace("net") && other.arguments() == arguments
         };

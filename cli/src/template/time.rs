@@ -52,6 +52,7 @@ pub(super) fn format(time: &str, mut layout: &str) -> Option<String> {
     let hour_of_12 = (hour + 11) % 12 + 1;
     let am_or_pm = if hour < 12 { "AM" } else { "PM" };
 
+    // Pair each element that a layout can contain, such as `Jan` or `2006`, with the text to print for `time`.
     let texts = [
         ("January", *month_name),
         ("Jan", &month_name[..3]),

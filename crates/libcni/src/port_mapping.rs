@@ -25,7 +25,8 @@ pub struct PortMapping {
 }
 
 impl PortMapping {
-    /// Parses a JSON list of port mappings. Skips entries without valid port numbers, which `portmap` reports.
+    /// Parses a JSON list of port mappings. An entry without valid port numbers is silently skipped, because the plugin
+    /// `portmap` reports that error.
     pub fn parse_list(list: &Value) -> Vec<Self> {
         list.as_array().into_iter().flatten().filter_map(Self::parse).collect()
     }
@@ -54,7 +55,8 @@ impl Attachment {
         self.capabilities.get(PORT_MAPPINGS).map(PortMapping::parse_list).unwrap_or_default()
     }
 
-    /// Adds a published port. The existing entries stay as they were written, even invalid ones.
+    /// Appends a port to the attachment's `portMappings`. The existing entries are left unchanged, even if they are
+    /// invalid.
     pub fn add_port_mapping(&mut self, mapping: &PortMapping) {
         if let Some(Value::Array(entries)) = self.capabilities.get_mut(PORT_MAPPINGS) {
             entries.push(json!(mapping));

@@ -1,7 +1,11 @@
-//! Limits for the traffic between a sandbox and the host, and the kernel's queueing disciplines that enforce them.
+//! Bandwidth limits for the traffic between a sandbox (a container's network namespace) and the host, and the kernel's
+//! queueing disciplines (qdiscs) that enforce them.
 //!
-//! The discipline tbf limits all traffic. If the limit depends on the subnet, the discipline htb sorts the packets into
-//! two classes: limited and unlimited.
+//! If a limit applies to all traffic, the qdisc tbf (token bucket filter) enforces it. If it depends on the subnet, the
+//! qdisc htb (hierarchical token bucket) sorts the packets into two classes: limited and unlimited.
+//!
+//! A burst size is passed to the kernel as a duration, called `buffer`: the time needed to send the burst at the
+//! configured rate, in packet scheduler ticks of 64 ns.
 //!
 //! Handles and parameters are the same as in the reference plugin `bandwidth`. So CHECK accepts what the reference
 //! plugin has created, and vice versa.
@@ -19,16 +23,16 @@ const TICKS_PER_SECOND: u64 = 15_625_000;
 /// The longest burst duration, in packet scheduler ticks of 64 ns, on kernels that store it as a 32-bit number of
 /// nanoseconds.
 const LONGEST_BUFFER: u32 = u32::MAX / 64;
-/// The placeholder that runtimes with the library go-cni pass if the user has set no burst: 2^32 - 1 bits, converted to
-/// bytes.
+/// The burst that stands for "not set" in runtimes that use the go-cni library, such as containerd. They pass 2^32 - 1
+/// bits; this constant is in bytes.
 const UNSET_BURST: u32 = u32::MAX / 8;
 /// The placeholder that CRI-O passes as the burst of every pod with a bandwidth annotation, converted from bits to
 /// bytes.
 const UNSET_BURST_OF_CRI_O: u32 = u32::MAX - 1;
 /// The largest packet before segmentation (GSO), 64 KiB. A smaller token bucket would never let such a packet pass.
 const LARGEST_PACKET: u64 = 65_536;
-/// A rate divided by this number gives the bytes of 25 ms. As in the reference plugin, a queue holds that many bytes
-/// plus the burst.
+/// Dividing a rate in bytes per second by this number gives the bytes that are sent in 25 ms. As in the reference
+/// plugin, a queue holds that many bytes plus the burst.
 const QUEUE_RATE_DIVISOR: u64 = 40;
 /// The rate of the htb class for unlimited traffic, as in the reference plugin. Bytes per second.
 pub const UNLIMITED_RATE: u64 = 100_000_000_000;
@@ -48,14 +52,13 @@ pub struct RateLimit {
 
 impl RateLimit {
     /// Computes the parameters of the token bucket for the kernel. They are the same as in the reference plugin, with
-    /// two exceptions.
+    /// two exceptions:
     ///
-    /// If the user has set no burst, the burst is one second of traffic. The reference plugin takes the runtime's
-    /// placeholder of up to 4 GiB literally, so the limit has no effect for minutes.
-    ///
-    /// The kernel takes the burst as a duration in ticks. If this duration overflows 32 bits, the reference plugin's
-    /// value wraps around and may be almost 0. If the wrapped value is too small for a 64 KiB packet, cnm uses the
-    /// largest possible value instead.
+    /// - If the user has set no burst, the runtime passes a placeholder of up to 4 GiB. The reference plugin uses it as
+    ///   the burst, and so lets traffic exceed the rate for minutes. cnm uses one second of traffic instead.
+    /// - The kernel takes the burst as a duration in ticks. If this duration overflows 32 bits, the reference plugin's
+    ///   value wraps around and may be almost 0. If the wrapped value is too small for a 64 KiB packet, cnm uses the
+    ///   largest possible value instead.
     #[must_use]
     pub fn bucket(self) -> TokenBucket {
         let one_second = u32::try_from(self.rate).unwrap_or(UNSET_BURST).min(UNSET_BURST);
@@ -69,7 +72,8 @@ impl RateLimit {
     fn literal_bucket(self) -> TokenBucket {
         let bucket = self.reference_bucket();
         let capacity = self.rate.saturating_mul(bucket.buffer.into()) / TICKS_PER_SECOND;
-        // If the burst's duration has wrapped around, the bucket may be too small for a single packet.
+        // `buffer` is the burst as a 32-bit number of ticks, so it wraps around for a very large burst. If the wrapped
+        // value is too small for one 64 KiB packet, use the maximum instead.
         if self.overflows() && capacity < LARGEST_PACKET {
             return TokenBucket { buffer: u32::MAX, ..bucket };
         }
@@ -100,10 +104,12 @@ impl RateLimit {
         self.rate.saturating_mul(u64::from(self.bucket().buffer)) >= TICKS_PER_SECOND
     }
 
-    /// Compares the token bucket `have` with this limit. Both cnm's parameters and the reference plugin's are accepted.
+    /// Checks that the kernel's token bucket, `have`, enforces this limit. Both cnm's parameters and the reference
+    /// plugin's are accepted.
     ///
     /// # Errors
-    /// The first difference, as the end of a sentence.
+    /// Describes the first difference, such as `has the rate 999, not 1000 bytes per second`. The caller adds the
+    /// subject of that sentence.
     pub fn compare(self, have: &TokenBucket) -> Result<(), String> {
         let want = self.bucket();
         let reference = self.reference_bucket();
@@ -178,7 +184,8 @@ impl LimitedTraffic {
 pub struct Shaping {
     /// Identifies the container interface whose traffic is limited. It must be one end of a veth pair.
     pub owner: Owner,
-    /// Names of the host's links in prevResult. The host's end of the veth pair must be one of them.
+    /// The names of the host-side interfaces that `prevResult` lists. The host's end of the veth pair must be one of
+    /// them.
     pub ports: Vec<String>,
     /// The limit for packets to the sandbox.
     pub ingress: Option<RateLimit>,
@@ -234,14 +241,15 @@ pub enum QdiscChange {
     CreateClass(HtbClass),
     /// Creates a queue (bfifo) for an htb class. The values are the class's minor number and the queue's size in bytes.
     ///
-    /// The class's default queue would have the link's `txqueuelen` as its size, which may be 0.
+    /// Without a bfifo, the class gets a default queue whose size is the link's `txqueuelen`, which may be 0.
     CreateBfifo(u16, u32),
     /// Creates a filter of the htb.
     CreateFilter(SubnetFilter),
     /// Creates the ingress discipline, which holds filters for packets that the link receives. If it exists, the error
     /// is `EEXIST`.
     CreateIngress,
-    /// Redirects all packets that the link receives to the link with this index: a u32 filter with the action mirred.
+    /// Creates a u32 filter whose mirred action redirects all received packets to another link. The value is the index
+    /// of that link.
     Redirect(u32),
     /// Deletes the root discipline if it is a tbf.
     DeleteTbf,

@@ -1,8 +1,8 @@
 //! Translates Kubernetes NetworkPolicies, pods and namespaces into the [`Ruleset`](model::pod_policy::Ruleset) of one
-//! node. This crate does no I/O: it knows neither the kernel nor a client of the API.
+//! node. This crate does no I/O: it talks neither to the kernel nor to the Kubernetes API.
 //!
-//! The ruleset is a function of the [`Cluster`] alone. [`Translator`] keeps the previous result, so that the change of
-//! one pod does not need a pass over all pods.
+//! The only input is a [`Cluster`], which holds what the node knows about these objects. [`Translator`] keeps the
+//! previous ruleset and updates it, so that a change to one pod does not require a pass over all pods.
 
 #![forbid(unsafe_code)]
 

@@ -43,7 +43,8 @@ impl Listener {
 pub(crate) struct OnDemandDaemon {
     pub(crate) name: &'static str,
     pub(crate) socket: PathBuf,
-    /// A request without side effects that tests whether the daemon responds, and how the request is terminated.
+    /// The request that tests whether the daemon responds; it has no side effects. `Framing` says how the end of the
+    /// request is marked on the socket.
     ping: (&'static str, Framing),
     /// Returns whether the daemon should be probed. The DHCP daemon is probed only while cnm has leases, because its
     /// socket may otherwise belong to the reference plugin's daemon.
@@ -73,13 +74,16 @@ pub(crate) fn on_demand_daemons() -> [OnDemandDaemon; 2] {
 /// The result of [`OnDemandDaemon::ping_and_kill_if_hung`], which pings a daemon through its Unix socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DaemonHealth {
-    /// There is nothing to restart: the daemon answers, is not needed or has no socket, or it hangs but cnm cannot or
-    /// must not kill it.
+    /// There is nothing to restart, for one of these reasons:
+    ///
+    /// - The daemon has answered.
+    /// - The daemon is not needed, or has no socket.
+    /// - The daemon hangs, but cnm cannot kill it, or it is the reference plugin's daemon.
     Fine,
     /// The daemon has exited without deleting its socket.
     Dead,
-    /// The daemon did not answer, so cnm has killed it. A plugin starts a new daemon during its next CHECK or
-    /// REPAIR.
+    /// The daemon did not answer, so cnm has killed it. A plugin starts a new daemon the next time that it checks or
+    /// repairs a container.
     Hung,
 }
 

@@ -21,8 +21,10 @@ pub(crate) struct HeldPort<'a> {
 }
 
 impl HeldPort<'_> {
-    /// Whether this port would collide with the same port number at the host address `host`. Either address can be a
-    /// wildcard: `0.0.0.0` collides with every IPv4 address. If `host` is `None`, the result is always true.
+    /// Whether this port prevents publishing the same port number at the host address `host`.
+    ///
+    /// A wildcard address, in `host` or in this port, collides with every address of its IP family. A `host` of `None`
+    /// stands for all addresses, so it always collides.
     pub(crate) fn collides_at(&self, host: Option<IpAddr>) -> bool {
         let Some(host) = host else { return true };
         let container_address = self.port.target.ip();
@@ -61,8 +63,10 @@ pub(crate) fn list_by_netns_state<'a>(
     Ok(ports.into_iter().filter_map(|port| Some(HeldPort { holder: holders.get(&port.target.ip())?, port })).collect())
 }
 
-/// Returns the indexes of the attachments that publish the same host port number as an older attachment, oldest first.
-/// Only one container gets a port's connections, so these attachments may be waiting for the port to become free.
+/// Finds the attachments that may be waiting for a host port to become free, because an older attachment publishes the
+/// same port number. Only one container can get a port's connections.
+///
+/// Returns indexes into `attachments`, ordered from the oldest attachment to the newest.
 pub(crate) fn later_publishers(runtime: &Runtime, attachments: &[Attachment]) -> Vec<usize> {
     let mut indexes =
         Vec::from_iter((0..attachments.len()).filter(|&index| !attachments[index].port_mappings().is_empty()));

@@ -70,7 +70,7 @@ pub enum StepKind {
     Delivery,
     /// The following steps belong to the reply.
     Reply,
-    /// A firewall rule or policy has matched.
+    /// A firewall rule has matched, or a chain's default policy has applied.
     Rule,
     /// A Kubernetes NetworkPolicy has allowed the connection.
     Policy,
@@ -81,11 +81,11 @@ pub enum StepKind {
 pub struct Cause {
     /// The class of the cause, for scripts.
     pub kind: CauseKind,
-    /// The cause, for people.
+    /// The human-readable description of the cause.
     pub text: String,
     /// What would let the probe through.
     pub advice: Option<String>,
-    /// The rule or chain policy that has dropped the packet, if the cause is a firewall.
+    /// If the cause is a firewall: the rule, or the chain's default policy, that has dropped the packet.
     pub rule: Option<Box<DroppingRule>>,
     /// Whether the cause concerns the reply, and not the probe itself.
     #[serde(rename = "reply")]
@@ -131,7 +131,7 @@ impl Cause {
 pub enum CauseKind {
     /// The destination's name does not resolve.
     Name,
-    /// A firewall rule or policy.
+    /// A firewall rule, or a chain's default policy.
     Firewall,
     /// An option of the network, such as `internal`, forbids the connection.
     Option,
@@ -153,7 +153,7 @@ pub enum CauseKind {
     Unknown,
 }
 
-/// The rule or policy that has dropped a packet.
+/// The firewall rule, or the chain's default policy, that has dropped a packet.
 #[derive(Debug, Clone, Serialize)]
 pub struct DroppingRule {
     /// The family and name of the rule's table.
@@ -162,7 +162,7 @@ pub struct DroppingRule {
     pub chain: String,
     /// The rule as iptables or nft prints it, or `policy drop`.
     pub text: String,
-    /// The kernel's description of the rule.
+    /// The rule as the kernel's trace event reports it: its table, chain, handle and verdict.
     #[serde(skip)]
     pub matched: MatchedRule,
     /// The jumps that have led to the rule, the innermost first.

@@ -25,9 +25,11 @@ use crate::underlay::Underlay;
 /// The file that lists the subnets of the cluster's pods. After a boot, a pod may start before `cnm-kubernetes` has
 /// added the subnets' `unreachable` routes. The plugin `ptp` then adds the routes from this file.
 pub(crate) const FILE: &str = "/var/lib/cni/cnm-pod-subnets";
-/// Neighbouring `podCIDRs` share one `unreachable` route, with at least this prefix length. The route also covers the
-/// gaps between them, and a larger gap could contain services or other machines.
+/// Neighbouring IPv4 `podCIDRs` are merged into one subnet with one `unreachable` route, but never into a subnet larger
+/// than a /16. The route also blocks the gaps between the `podCIDRs`, and larger gaps could contain the addresses of
+/// services or other machines.
 const SHORTEST_IPV4_PREFIX: u8 = 16;
+/// Neighbouring IPv6 `podCIDRs` are never merged into a subnet larger than a /48.
 const SHORTEST_IPV6_PREFIX: u8 = 48;
 
 /// Whether `route` is an `unreachable` route that `cnm-kubernetes` or `ptp` has added for the cluster's pods.
@@ -46,8 +48,9 @@ pub(crate) fn plan(local: &Node, nodes: &Nodes, underlay: &Underlay, previous: V
 
     for node in nodes.values() {
         for pod_cidr in &node.pod_cidrs {
-            // Skip a podCIDR if its `unreachable` route would cut off machines in the nodes' own networks. If the node
-            // runs cnm, a podCIDR inside a larger LAN is harmless, because the podCIDR is routed to the node anyway.
+            // Skip a podCIDR that overlaps the nodes' own networks, because its `unreachable` route would cut off the
+            // machines there. There is one exception: a podCIDR that lies inside a larger LAN, and whose node runs cnm.
+            // Packets for that podCIDR are routed to its node anyway, so the `unreachable` route does no further harm.
             let runs_cnm = node.advertisement.is_some();
             let conflict = if runs_cnm { underlay.find_within(*pod_cidr) } else { underlay.find_overlap(*pod_cidr) };
             if conflict.is_none() {

@@ -1,12 +1,13 @@
 //! Fetches a container's id, DNS names and published ports from Docker's API, and passes them to the CNI plugins.
 //!
-//! Docker reports these details only after the container has started, so `Join` connects the container without them.
-//! The driver adds them after it has responded to `Join` (`update_after_join`). Commands like `cnm repair` make up for
-//! a missed update (`catch_up`).
+//! Docker sends the request `Join` to cnm's network driver to connect a container. But Docker reports these details
+//! only after the container has started, so the driver connects the container without them. The driver adds the details
+//! after it has responded to `Join` (`update_after_join`). If that update is missed, commands like `cnm repair` do it
+//! later (`catch_up`).
 //!
-//! The details are stored in the *attachment*, cnm's saved record of the arguments and the result of ADD. Its
-//! `container_id` is Docker's endpoint id. Until the update, its capabilities have the key `STARTING_UNTIL`, which
-//! marks a starting container.
+//! The details are stored in the *attachment*, cnm's saved record of the arguments and the result of ADD. The
+//! attachment's `container_id` is Docker's endpoint id. Until the details are stored, the attachment's `capabilities`
+//! contain the key `STARTING_UNTIL`, which marks the container as still starting.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,8 +43,9 @@ use crate::{before_27, endpoint};
 /// If Docker does not answer, or a name or port cannot be added.
 pub(crate) fn update_after_join(runtime: &Runtime, request: &EndpointRequest) -> Result<(), Error> {
     let Some(attachment) = find_attachment(runtime, &request.id)? else { return Ok(()) };
-    // With Docker before version 27, `Join` had to connect a temporary namespace, so cnm's DNS resolver listens there.
-    // Move its sockets into the container's namespace. With later versions, this does nothing.
+    // Docker before version 27 creates the container's namespace only after `Join`. The plugins then ran on a temporary
+    // namespace, and cnm's DNS resolver still listens there. Move the resolver's sockets into the container's
+    // namespace. With later Docker versions, this call does nothing.
     let moved = before_27::move_dns_sockets(runtime, &attachment);
 
     let is_selected = |attachment: &Attachment| attachment.container_id == request.id;
@@ -144,13 +146,14 @@ fn apply_container_info(
     let repaired = repair(runtime, &Locator::default(), &attachment, RepairMode::Everything)
         .and_then(|report| if report.errors.is_empty() { Ok(()) } else { Err(join_errors(&report.errors)) });
     let repaired = repaired.and(add_link_local_addresses(&attachment, container));
-    // Save the attachment last. As long as its file has `STARTING_UNTIL`, `cnm check` knows that this update is
-    // unfinished: it waits for the update, or repeats it if this process is killed.
+    // Save the attachment last, because saving removes the marker `STARTING_UNTIL` from the attachment's file. The
+    // marker shows `cnm check` that this update is unfinished. `cnm check` then waits for the update, or repeats it if
+    // this process has been killed.
     runtime.cache.write(&attachment).and(repaired).and(remembered)
 }
 
-/// Adds the addresses of `--link-local-ip` to the container's interface. Docker does not add them if the driver has
-/// created the interface directly in the container.
+/// Adds the addresses from `docker run --link-local-ip` to the container's interface. Docker adds these addresses only
+/// to an interface that it moves into the container, not to one that the driver has created there.
 fn add_link_local_addresses(attachment: &Attachment, container: &ContainerInfo) -> Result<(), Error> {
     let endpoints =
         container.network_settings.networks.values().filter(|endpoint| endpoint.id == attachment.container_id);
@@ -189,8 +192,8 @@ pub(crate) fn copy_container_info(attachment: &mut Attachment, container: &Conta
     capabilities.remove(STARTING_UNTIL);
     capabilities.insert("aliases".into(), json!({&attachment.network: names}));
     capabilities.insert(PORT_MAPPINGS.into(), json!(cluster_ports));
-    // Docker publishes `local_ports` on this host only. They are saved for `cnm graph` to show, and no
-    // plugin receives them.
+    // The ports that `ingress` cannot publish are left to Docker, which publishes them on this host only. Save them so
+    // that `cnm graph` can show them. No plugin receives this key.
     capabilities.insert(DOCKERS_PORTS.into(), json!(local_ports));
 }
 
@@ -214,8 +217,8 @@ fn to_port_mappings(published: &BTreeMap<String, Vec<PortBinding>>) -> Vec<PortM
             let (Ok(container_port), Ok(host_port)) = (number.parse::<u16>(), host_port.parse::<u16>()) else {
                 continue;
             };
-            // Docker lists a port without a host address twice, for `0.0.0.0` and for `::`. Merge such a pair into one
-            // mapping without `hostIP`.
+            // If the user has published a port without a host address, Docker lists two bindings: `0.0.0.0` and `::`.
+            // Merge such a pair into one mapping without `hostIP`.
             let host_ip = match address.as_str() {
                 "::" if is_published_at("0.0.0.0") => continue,
                 "0.0.0.0" if is_published_at("::") => None,

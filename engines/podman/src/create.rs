@@ -1,4 +1,5 @@
-//! `create`: validates a new podman network, and fills in the settings that the user has left out.
+//! Implements `create`, the command of cnm's network driver that podman runs during `podman network create`. The
+//! command validates the new network, and fills in the settings that the user has left out.
 //!
 //! podman later runs the driver's command `setup` for each container that it connects to the network.
 
@@ -20,8 +21,9 @@ use serde_json::Value;
 use crate::document::NetworkDocument;
 use crate::rootless::refuse_rootless_overlay;
 
-/// The label on networks that docker compose creates. The driver always tries to enable container DNS for these
-/// networks. It cannot rely on `dns_enabled`, which podman's Docker-compatible API turns off for third-party drivers.
+/// The label on networks that docker compose creates. The driver tries to enable container DNS for these networks even
+/// if `dns_enabled` is false, because podman's Docker-compatible API always turns that flag off for third-party
+/// drivers.
 const COMPOSE_LABEL: &str = "com.docker.compose.network";
 /// The prefix of labels that are treated as driver options. podman's Docker-compatible API passes labels to third-party
 /// drivers, but no options.
@@ -30,7 +32,7 @@ const OPTION_LABEL_PREFIX: &str = "cnm.";
 /// Checks a new network, and returns the description that podman saves.
 ///
 /// # Errors
-/// If the network is not valid, its subnet is used, or a plugin is missing.
+/// If the network is not valid, its subnet is already in use, or a plugin is missing.
 pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Result<Value, Error> {
     refuse_rootless_overlay(driver)?;
     let mut network: PodmanNetwork = serde_json::from_value(request.clone()).map_err(|error| {
@@ -108,8 +110,9 @@ fn validate_and_complete(
     new.dns = wants_dns && has_dns(runtime);
     document.set_flags(&new);
     if driver == Driver::Bridge && !definitions::MTU_OPTION_NAMES.iter().any(|name| new.options.contains_key(*name)) {
-        // With MTU 0, the first container's `setup` derives the MTU from the uplink. This process cannot do that:
-        // rootless podman runs `setup` in another network namespace, which has a different uplink.
+        // MTU 0 postpones the choice: the `setup` command for the first container derives the MTU from the uplink (the
+        // interface with the default route). `create` cannot choose the MTU, because rootless podman runs `setup` in
+        // another network namespace, which has a different uplink.
         document.set_option("mtu", "0");
     }
 

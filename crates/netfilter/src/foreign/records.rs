@@ -1,11 +1,16 @@
-//! Records which subnets need accept rules: the rules that let the containers' packets through other programs'
-//! firewalls.
+//! Records which subnets need accept rules: the rules that cnm adds to other programs' firewalls, to let the
+//! containers' packets through.
 //!
-//! The records are kept in the kernel, so that DEL and GC find the rules without a configuration.
+//! DEL and GC must find these rules even without the network's configuration, so cnm keeps the records in the kernel. A
+//! record is a *marker chain*: an empty chain in the nftables table `inet cnm`. It filters nothing, and all its
+//! information is in its name. For example, `accept-cni0-10.1.2.0/24` says that the subnet 10.1.2.0/24 on the interface
+//! `cni0` needs accept rules. The interface and the subnet are enough to rebuild the rules ([`accept_of`]).
 //!
-//! A record, or *marker chain*, is an empty chain in `inet cnm` whose name describes the rules, such as
-//! `accept-cni0-10.1.2.0/24`. Options follow as a suffix, such as `//outbound`. The record's owners are the networks or
-//! endpoints that need the rules. When the last owner is removed, the record and the rules are deleted.
+//! A suffix of the name stores an option. For example, `//outbound` says that the network's `acceptPublishedPorts` is
+//! false, so cnm does not open the published ports in other firewalls.
+//!
+//! The map `chain_users` lists the networks and endpoints that need each marker chain. When the last of them is
+//! removed, the chain and its accept rules are deleted.
 
 use std::slice::Iter;
 
@@ -20,8 +25,8 @@ use crate::nftables::features::forward_filter::{FIREWALL_OWNERS, FIREWALLD_SUBNE
 use crate::nftables::features::ingress_policy::{ISOLATED, SAME_BRIDGE};
 use crate::wire::{Element, Key, Nft, Reply, Request};
 
-/// An empty marker chain, such as `accept-cni0-10.1.2.0/24`. Its name records that the subnet needs accept rules in
-/// other programs' firewalls.
+/// The kind of empty chain whose name records that a subnet needs accept rules in other programs' firewalls. An example
+/// is `accept-cni0-10.1.2.0/24`.
 ///
 /// The map `chain_users` lists the networks and endpoints that need these rules.
 pub(crate) static ACCEPT: ChainKind = ChainKind {
@@ -32,23 +37,24 @@ pub(crate) static ACCEPT: ChainKind = ChainKind {
     elements: |_| Vec::new(),
     ..ISOLATED
 };
-/// An empty marker chain. Its name records that other programs' firewalls must accept a subnet's traffic, including new
-/// inbound connections.
+/// The kind of empty chain whose name records that other programs' firewalls must accept a subnet's traffic, including
+/// all new inbound connections.
 pub(crate) static ACCEPT_ALL: ChainKind = ChainKind { prefix: "acceptall", ..ACCEPT };
-/// An empty marker chain for a container with the iptables backend. Its name records that the container also needs
-/// accept rules in other programs' nftables tables.
+/// The kind of empty chain whose name records that a container needs accept rules in other programs' nftables tables,
+/// although the `firewall` plugin uses its iptables backend for that container.
 pub(crate) static ACCEPT_BESIDE_IPTABLES: ChainKind = ChainKind { prefix: "nftaccept", ..ACCEPT };
 
 const ACCEPT_KINDS: [&ChainKind; 3] = [&ACCEPT, &ACCEPT_ALL, &ACCEPT_BESIDE_IPTABLES];
-/// The chain name suffixes that store `acceptPublishedPorts`: `//outbound` for false, `//published` for true.
+/// A chain name that ends in `//outbound` records that `acceptPublishedPorts` is false.
 const OUTBOUND_SUFFIX: &str = "outbound";
+/// A chain name that ends in `//published` records that `acceptPublishedPorts` is true.
 const PUBLISHED_SUFFIX: &str = "published";
-/// The suffix `//last` in a marker chain's name. It means that all of cnm's accept rules for the subnet, inbound and
-/// outbound, go after the administrator's explicit rules.
+/// A chain name that ends in `//last` records that the host's own firewall rules take precedence: all of cnm's accept
+/// rules for the subnet, inbound and outbound, are placed after them.
 const LAST_SUFFIX: &str = "last";
 
-/// Returns the marker chain for a routed subnet ([`Intent::AcceptRouted`](model::Intent)). Its accept rules go after
-/// the administrator's explicit rules.
+/// Returns the empty chain whose name records that a routed subnet needs accept rules in other programs' firewalls
+/// ([`Intent::AcceptRouted`](model::Intent)). The accept rules are placed after those firewalls' own rules.
 pub(crate) fn routed_chain(subnet: IpNet) -> SharedChain {
     // The empty interface name makes the rules apply to every interface.
     SharedChain::of_subnet(&ACCEPT, "", subnet).with_arguments([LAST_SUFFIX.to_owned()])
@@ -75,18 +81,20 @@ pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     }
     Some(ForwardAccept {
         setting_chains,
-        // The suffix `//last` counts as true, like `//published`.
+        // The chain name's suffix gives `acceptPublishedPorts`: false for `//outbound`, and true for `//published` or
+        // `//last`. Without a suffix, the option is unset.
         accepts_published: chain.arguments.first().map(|argument| argument != OUTBOUND_SUFFIX),
         precedes_host_rules: chain.arguments != [LAST_SUFFIX],
         ..ForwardAccept::new(&chain.name(), device, subnet, inbound)
     })
 }
 
-/// Returns a copy of `accepts` with `acceptPublishedPorts` filled in where it is unset: from the network, or else from
-/// the host's settings.
+/// Returns a copy of `accepts` in which each unset `acceptPublishedPorts` is filled in. The network's value is used if
+/// there is one, and otherwise the host-wide setting.
 ///
-/// `acceptPublishedPorts` is an option of the plugin `firewall`, so a driver like `bridge` does not see it. The
-/// network's value is therefore read from the kernel, where `firewall` has stored it in a chain name.
+/// `acceptPublishedPorts` is an option of the plugin `firewall`, so other plugins, such as `bridge`, do not find it in
+/// their configuration. The network's value is therefore read from the kernel, where `firewall` has stored it in a
+/// chain name.
 pub(crate) fn with_settings(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<ForwardAccept>, KernelError> {
     let replies = nft.ask(&setting_requests(accepts))?.replies;
     with_settings_from_replies(nft, accepts, &mut replies.iter())
@@ -98,15 +106,15 @@ pub(crate) fn setting_requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
     accepts.iter().flat_map(|accept| &accept.setting_chains).map(|chain| Request::Chain(INET, &chain.name)).collect()
 }
 
-/// Whether the option `acceptPublishedPorts` has changed. `accepts` has the wanted value, and the `replies` to
-/// [`setting_requests`] show the value that is stored in the kernel.
+/// Whether the kernel stores a value of `acceptPublishedPorts` that differs from the value in `accepts`. `replies` are
+/// the kernel's replies to [`setting_requests`].
 pub(crate) fn has_other_accept_setting(accepts: &[ForwardAccept], replies: &[Reply]) -> bool {
     let mut chains = accepts.iter().flat_map(|accept| &accept.setting_chains).zip(replies);
     chains.any(|(chain, reply)| reply.exists() && accepts[0].accepts_published != Some(chain.accepts_published))
 }
 
-/// Returns a copy of `incomplete` with the option `acceptPublishedPorts` filled in, like [`with_settings`]. `replies`
-/// are the kernel's replies to [`setting_requests`].
+/// Does the same as [`with_settings`], for a caller that has already sent [`setting_requests`] and received the
+/// `replies`. Returns a copy of `incomplete` in which each unset `acceptPublishedPorts` is filled in.
 pub(crate) fn with_settings_from_replies(
     nft: &mut Nft,
     incomplete: &[ForwardAccept],
@@ -155,8 +163,9 @@ pub(crate) fn existing_accepts(nft: &mut Nft) -> Result<Vec<ForwardAccept>, Kern
     Ok(chains.iter().filter_map(|chain| accept_of(&SharedChain::parse(&chain.name, &ACCEPT_KINDS)?)).collect())
 }
 
-/// Returns the empty chains that record the accept rules of an attachment with the iptables backend. Such an attachment
-/// also needs accept rules in other programs' nftables tables, which could otherwise drop its packets.
+/// Returns one empty chain for each address of an attachment, for use with the `firewall` plugin's iptables backend.
+/// The chain's name records that the address also needs accept rules in other programs' nftables tables, which could
+/// otherwise drop its packets.
 pub(crate) fn chains_beside_iptables(forwarding: &Forwarding) -> Vec<SharedChain> {
     forwarding.addresses.iter().map(|address| accept_chain(&ACCEPT_BESIDE_IPTABLES, forwarding, *address)).collect()
 }
@@ -171,8 +180,11 @@ fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNe
         .with_arguments(argument.map(str::to_owned))
 }
 
-/// Returns the chains that the `firewall` plugin needs for an attachment: one for its `ingressPolicy`, and for each
-/// address an empty chain whose name says which accept rules the address needs in other programs' firewalls.
+/// Returns the chains that the `firewall` plugin needs for an attachment:
+///
+/// - A chain that enforces `ingressPolicy`, unless the policy is `open`.
+/// - An empty chain for each address. Its name records that the address needs accept rules in other programs'
+///   firewalls.
 pub(crate) fn firewall_plugin_chains(forwarding: &Forwarding) -> Vec<SharedChain> {
     let device = forwarding.device.as_deref();
     let policy = match forwarding.ingress {
@@ -194,10 +206,11 @@ pub(crate) fn owner_element(owner: &Owner) -> Element {
     Element { comment: owner.comment(), ..Element::new(&FIREWALL_OWNERS, key) }
 }
 
-/// Returns the set element with which cnm remembers that it has added a subnet or interface to a firewalld zone.
+/// Returns the set element that records that cnm has added a subnet or interface to a firewalld zone. While the element
+/// exists, ADD can skip that step.
 ///
-/// The key includes `handle`, the handle of firewalld's nftables table. A reload of firewalld discards the addition and
-/// changes the handle, so the old element stops matching.
+/// A reload of firewalld discards what cnm has added to the zone. It also gives firewalld's nftables table a new
+/// `handle`. The handle is part of the element's key, so ADD finds no element after a reload, and repeats the step.
 pub(crate) fn zone_member_element(handle: u64, member: &Member) -> Element {
     let key = Key::default().bytes(&(handle as u32).to_ne_bytes());
     Element::new(&FIREWALLD_SUBNETS, key.bytes(&hash_to_key(&OwnerTag::short_hash(&member.name())).into_bytes()))

@@ -1,8 +1,9 @@
-//! Finds outdated iptables rules: the accept rules for published ports that cnm before 0.3.0 has created.
+//! Finds outdated iptables rules: the accept rules for published ports that cnm versions before 0.3.0 have created.
 //!
-//! An example is `-A CNI-FORWARD -d 10.1.2.3/32 -m conntrack --ctstate DNAT -j ACCEPT`. `CNI-FORWARD` runs at the top
-//! of `FORWARD`, so such a rule overrides the administrator's bans. The callers replace it by a rule that comes after
-//! the host's rules (see `iptables_inbound`).
+//! An example is `-A CNI-FORWARD -d 10.1.2.3/32 -m conntrack --ctstate DNAT -j ACCEPT`. `FORWARD` jumps to
+//! `CNI-FORWARD` first, so such a rule accepts a client even if the administrator blocks that client further down in
+//! `FORWARD`. The callers of this module replace it with a rule that comes after the administrator's rules (see
+//! `iptables_inbound`).
 
 use ipnet::IpNet;
 use model::KernelError;
@@ -13,7 +14,8 @@ use crate::iptables::change::ListedRule;
 use crate::iptables::rule::{Match, Rule};
 use crate::iptables::tables::{FILTER, Tables};
 
-/// Lists the rules by which versions before 0.3.0 accept new connections in a subnet's `CNM-…` chain.
+/// Lists the outdated rules in a subnet's `CNM-…` chain. Versions before 0.3.0 add them to accept new connections to
+/// the subnet.
 pub(crate) fn outdated_subnet_rules(
     tables: &mut Tables<'_>,
     accept: &ForwardAccept,
@@ -22,13 +24,14 @@ pub(crate) fn outdated_subnet_rules(
     tables.rules(FILTER, &accept.chain, &|rule| outdated.contains(rule))
 }
 
-/// Returns the rule in `CNI-FORWARD` by which versions before 0.3.0 open the published ports of an address.
+/// Returns the rule that versions before 0.3.0 add to `CNI-FORWARD` to open the published ports of a container's
+/// `address`.
 pub(crate) fn outdated_address_rule(address: IpNet) -> Rule {
     accept_rule(&ForwardAccept::of_address(address), Some(Match::Redirected))
 }
 
-/// Lists the rules in `CNI-FORWARD` by which cnm versions before 0.3.0 open published ports, each with its container
-/// address.
+/// Lists the rules that versions before 0.3.0 have added to `CNI-FORWARD` to open published ports. Each rule is
+/// returned with the container address that it matches.
 pub(crate) fn outdated_address_rules(tables: &mut Tables<'_>) -> Result<Vec<(IpNet, ListedRule)>, KernelError> {
     let address =
         |rule: &Rule| Some(rule.destination.as_ref()?.value).filter(|address| *rule == outdated_address_rule(*address));

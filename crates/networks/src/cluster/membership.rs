@@ -1,7 +1,10 @@
-//! `cnm cluster`: writes the configuration of `overlay-agent`, starts it, and takes hosts out of the cluster.
+//! `cnm cluster`: creates, joins and leaves a cluster, the group of hosts that share overlay networks. Each host runs
+//! the daemon `overlay-agent` (the agent). This module writes the agent's configuration, and starts and stops the
+//! agent.
 //!
 //! A host joins with a token, which contains the cluster's keys, the agents' port and some seeds. A seed is the address
-//! of a member that a new agent contacts first, to learn the other hosts.
+//! of a member that a new agent contacts first, to learn the other hosts. The agent's configuration file stores the
+//! same three things, so this module also uses a [`Token`] to describe that file.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -28,18 +31,18 @@ use crate::cluster::{agent, agent_files, definitions};
 use crate::daemon_socket::Listener;
 use crate::store;
 
-/// How long the agent may need to start, and to get a response of another host.
+/// How long the agent may need to start, and to get a response from another host.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a repeated `cnm cluster join` waits for an answer from the hosts in the join token. If none answers, they
-/// are added to `seeds`, the hosts that the agent contacts first.
+/// How long `cnm cluster join` waits for an answer from the token's hosts when this host is already a member. If none
+/// answers, cnm adds their addresses to the agent's configuration.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two status requests. cnm must poll, because the agent sends no events.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// If another host has been silent for less than this time, `cnm cluster leave` assumes that the host has received the
-/// leave message.
+/// `cnm cluster leave` assumes that another host has received the leave message if that host's last heartbeat is more
+/// recent than this.
 ///
-/// The agent gossips that message for 1.5 seconds. A shorter silence shows that the other host was reachable during
-/// that time.
+/// The agent has just gossiped the message for 1.5 seconds. A heartbeat that arrived within that period shows that the
+/// other host was reachable while the message was being sent.
 const MAX_SILENCE_SECONDS: f64 = 1.3;
 /// The maximum number of host addresses in a token.
 const MAX_TOKEN_SEEDS: usize = 3;
@@ -77,8 +80,8 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
             .with_details("`ip address show` lists this host's addresses"));
     }
 
-    // Make the agent advertise `--address` as its own address, by writing it as the only entry of `seeds`. This works
-    // because the agent advertises the source address of its route to the first seed.
+    // Make the agent advertise `--address` as its own address. The agent advertises the source address of its route to
+    // the first host in the configuration's `seeds` list. So write `--address` as the only entry of that list.
     let seeds = address.into_iter().collect();
     agent_files::write_first_configuration(&Token {
         port: AGENT_PORT,
@@ -97,9 +100,10 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
 /// Joins the cluster that a token describes.
 ///
 /// If the agent has a configuration already, there are two cases:
-/// - An earlier join wrote the configuration, and no host has ever answered. The new token replaces it.
-/// - This host is a member of the cluster. If it reaches none of the hosts in the token, they are added to `seeds`, the
-///   hosts that the agent contacts first.
+/// - An earlier join wrote the configuration, and no host has ever answered. The configuration is then rewritten from
+///   the new token.
+/// - This host is already a member of the cluster. If the agent reaches none of the token's hosts, their addresses are
+///   added to the configuration, so that the agent contacts them.
 ///
 /// # Errors
 /// If the host is in another cluster, or the agent does not start.
@@ -113,7 +117,8 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
     }
 
     let current_token = self::token()?;
-    // One common key is enough: during a key rotation, the two lists differ.
+    // The token belongs to this host's cluster if it contains one of this host's keys. The two key lists need not be
+    // equal, because they differ during a key rotation.
     let has_common_key =
         current_token.keys == token.keys || current_token.keys.iter().any(|key| token.keys.contains(key));
     if is_unanswered_join(&current_token)? {
@@ -176,8 +181,8 @@ fn are_own_addresses(addresses: &[IpAddr]) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// Whether an earlier [`join`] wrote the agent's configuration, but no other host has ever answered. `current_token`
-/// holds the port and the keys of that configuration.
+/// Whether an earlier [`join`] wrote the agent's configuration, but no other host has ever answered. `current_token` is
+/// the result of [`token`], which reflects that configuration.
 fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
     let has_contact = agent_files::remembers_hosts()
         || agent::ask::<Status>(&Request::Status {}).is_ok_and(|status| !status.hosts.is_empty());
@@ -186,8 +191,9 @@ fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
     }
 
     let Some(seeds) = agent_files::seeds_if_unedited(current_token) else { return Ok(false) };
-    // COMPAT(0.2.0): that version's `cnm cluster init` omits the comment that distinguishes its configuration file from
-    // a file of `join`. So also check `seeds`, where only `join` lists another host.
+    // COMPAT(0.2.0): in that version, `cnm cluster init` does not mark its configuration file with a comment, so the
+    // file looks as if `join` had written it. Check `seeds` to tell the difference: only `join` lists another host
+    // there.
     Ok(!are_own_addresses(&seeds)?)
 }
 
@@ -224,8 +230,8 @@ pub fn token() -> Result<Token, Error> {
     })?;
 
     let hosts = agent::ask::<Status>(&Request::Status {}).map(|status| status.hosts).unwrap_or_default();
-    // Put only addresses of this host's IP family into the token. In an IPv4 cluster, this skips the hosts behind NAT:
-    // they are listed with an IPv6 address inside the WireGuard tunnels, which a joining host cannot reach.
+    // Add only hosts whose address has the same IP family as this host's. In an IPv4 cluster, a host behind NAT is
+    // listed with an IPv6 address that exists only inside the WireGuard tunnels. A joining host could not reach it.
     let is_ipv4 = token.seeds[0].is_ipv4();
     let other_hosts = hosts.iter().filter(|host| host.alive && host.address.is_ipv4() == is_ipv4);
     token.seeds.extend(other_hosts.map(|host| host.address.ip()).take(MAX_TOKEN_SEEDS - 1));
@@ -266,7 +272,8 @@ pub fn leave(runtime: &Runtime) -> Result<Option<Removed>, Error> {
     Ok(removed)
 }
 
-/// Lets the agent advertise that this host leaves. Warns if the agent reaches none of the other hosts.
+/// Asks the agent to announce to the cluster that this host is leaving. Warns if the agent reaches none of the other
+/// hosts.
 fn announce_leaving(runtime: &Runtime) -> Result<Removed, Error> {
     let removed: Removed = agent::require(&Request::Leave {})?;
     let hosts = agent::ask::<Status>(&Request::Status {}).map(|status| status.hosts).unwrap_or_default();
@@ -283,8 +290,8 @@ fn announce_leaving(runtime: &Runtime) -> Result<Removed, Error> {
 /// Fails if this host has a container in an overlay. `cnm cluster leave` calls this only if the agent is stopped,
 /// because a running agent does the check itself.
 fn check_no_containers(runtime: &Runtime) -> Result<(), Error> {
-    // Check the agent's overlays: those with a configuration file here, and those in which this host has reserved
-    // address ranges.
+    // Check each overlay that the agent manages on this host. Such an overlay has a configuration file here, or the
+    // agent has reserved one of its address ranges for this host.
     let configured = store::networks(runtime)?.into_iter().filter(definitions::is_agent_overlay);
     let names: BTreeSet<String> =
         configured.map(|network| network.name).chain(agent_files::claimed_networks()).collect();
@@ -328,7 +335,7 @@ fn is_agent_running() -> bool {
     matches!(Listener::at(Path::new(OVERLAY_AGENT_SOCKET)), Listener::Running(_))
 }
 
-/// Starts the agent, and advertises the overlays that this host has already.
+/// Starts the agent. If this host already has overlay networks, advertises their settings to the cluster.
 fn start_agent(runtime: &Runtime) -> Result<Started, Error> {
     if has_systemd() {
         systemctl(&["enable", agent::PROGRAM]).map_err(|error| {

@@ -39,7 +39,7 @@ impl<'a> Connector<'a> {
     pub fn lock_for(runtime: &'a Runtime, attachment: &Attachment) -> Result<Self, Error> {
         let locks = (lock_network(&attachment.network, LockMode::Shared)?, sandbox::lock(&attachment.netns)?);
         let sandbox = Sandbox::from_argument(&attachment.netns)?;
-        // The master index 0 lists all links.
+        // The second argument selects the links of one master, such as a bridge. 0 selects all links.
         let links = sandbox.open()?.links(Netns::Sandbox, 0)?;
         let interfaces: Vec<&Link> = links.iter().filter(|link| link.up && link.name != "lo").collect();
 

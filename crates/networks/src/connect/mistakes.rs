@@ -15,23 +15,30 @@ use crate::cluster::agent;
 use crate::connect::target::Selector;
 use crate::store::{self, engine_containers::engine_command};
 
-/// Rewrites the error of a failed `command` (`connect`, `disconnect` or `check`) if an argument names the wrong kind of
-/// object, or the network's file is invalid. The error keeps its code.
+/// Rewrites the error of a failed `cnm COMMAND NETWORK CONTAINER`, where `command` is `connect`, `disconnect` or
+/// `check`. The error keeps its code.
+///
+/// - If the network is unknown, the error points out an invalid configuration file, swapped arguments, or a container
+///   that belongs to Docker or podman.
+/// - If the network is known but the container is not, the error suggests Docker's or podman's own command.
 pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error: Error) -> Error {
     let Selector { network, sandbox, .. } = selector;
     let is_sandbox_known =
         is_known_sandbox(runtime, sandbox) || selector.id.as_deref().is_some_and(|id| is_known_sandbox(runtime, id));
 
+    // First handle an unknown network: it has neither a valid configuration nor a saved attachment.
     if let Err(lookup_error) = store::network(runtime, network)
         && !runtime.cache.has_attachment_to(network)
     {
         let lookup_error = Error::new(error.code, lookup_error.msg).with_details(lookup_error.details);
-        // If the network's file exists but is invalid, the arguments are right, and `lookup_error` explains the fault.
+        // If the network has a configuration file that is invalid, the arguments are not at fault. Return
+        // `lookup_error`, which says what is wrong with the file.
         if store::invalid_file_advice(runtime, network).is_some() {
             return lookup_error;
         }
-        // The user has probably swapped network and container if the second argument names a network. If it names both
-        // a network and a container, assume a swap only if the first argument names a container.
+        // If the second argument, which should be the container, names a network, the user has probably swapped the
+        // arguments. But a container can have the same name as a network. In that case, assume a swap only if the first
+        // argument also names a container.
         let is_container_first = is_known_sandbox(runtime, network) || engine_command(network).is_some();
         let is_container_second = is_sandbox_known || engine_command(sandbox).is_some();
         if store::network(runtime, sandbox).is_ok() && (is_container_first || !is_container_second) {
@@ -49,6 +56,7 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
         return error;
     }
 
+    // The network is known. Add advice only if the command has failed because the container is unknown.
     let is_about_sandbox = matches!(error.code, Code::InvalidNetns | Code::UnknownContainer);
     // An argument with a slash is the path of a network namespace, so it cannot name a Docker or podman container.
     if is_sandbox_known || !is_about_sandbox || sandbox.contains('/') {
@@ -79,7 +87,8 @@ fn engine_advice(engine: &str, selector: &Selector, command: &str) -> String {
     )
 }
 
-/// Whether an argument names an existing network namespace, or at least one container that has a saved attachment.
+/// Whether an argument names an existing network namespace, or a container that has a saved attachment. An ambiguous
+/// argument, which matches several such containers, also counts.
 fn is_known_sandbox(runtime: &Runtime, argument: &str) -> bool {
     let Ok(sandbox) = Sandbox::from_argument(argument) else { return false };
     let attachments = runtime.cache.read().unwrap_or_default().attachments;

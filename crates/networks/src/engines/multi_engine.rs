@@ -1,8 +1,8 @@
-//! Lets `cnm`, podman and Docker share an overlay on one host.
+//! Lets `cnm`, podman and Docker share an overlay on one host. This module calls all three programs *engines*.
 //!
-//! Each engine keeps its own configuration of the overlay, called a description. All descriptions have the same name
-//! and VNI, so all containers are on one bridge, and get their addresses from one IPAM store. The network is removed
-//! with its last description.
+//! Each engine keeps its own configuration of the overlay, called a *description*. All descriptions have the same name
+//! and VNI, so all containers are on one bridge, and get their addresses from one IPAM store. The overlay is removed
+//! when its last description is deleted.
 
 use agent_protocol::Difference;
 use cni::Error;
@@ -25,8 +25,9 @@ pub fn descriptions(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     Ok([visible.networks, hidden].concat())
 }
 
-/// Returns "podman", "Docker" or "cnm" if that program also defines the overlay `network` on this host. The program
-/// that `network` itself comes from does not count.
+/// Returns the name of a second program that shares the overlay `network` on this host: "podman", "Docker" or "cnm".
+/// For example, for Docker's configuration of an overlay, the result is "podman" if podman has created the same
+/// overlay.
 pub fn other_engine(runtime: &Runtime, network: &NetworkConfig) -> Result<Option<&'static str>, Error> {
     if !definitions::is_agent_overlay(network) {
         return Ok(None);
@@ -41,13 +42,13 @@ pub fn other_engine(runtime: &Runtime, network: &NetworkConfig) -> Result<Option
 }
 
 /// Whether `engine` may create a network with the same name as the existing `network`, and so share it. This is allowed
-/// only for an overlay that another engine or `cnm` has created.
+/// only for an overlay that a different engine (Docker, podman or `cnm`) has created.
 pub fn is_joinable(network: &NetworkConfig, engine: Origin) -> bool {
     ![engine, Origin::Other].contains(&network.metadata.origin) && definitions::is_agent_overlay(network)
 }
 
-/// Fills in the settings that the user has left out of the network `new`. They come from the overlay with the same name
-/// on this host, or else on the cluster's other hosts.
+/// Fills in the settings that the user has left out of the network `new`, by copying them from the overlay with the
+/// same name. If this host has no such overlay, the settings that the cluster stores under that name are used.
 ///
 /// Returns this host's overlay with that name, if there is one.
 ///
@@ -81,7 +82,7 @@ pub fn check_same_overlay_settings(new: &NetworkConfig, existing: &NetworkConfig
     let existing_keys = network_wide_keys(existing)?;
     let definition_difference =
         definition(new).zip(definition(existing)).and_then(|(new, existing)| new.difference(&existing));
-    // The two strings are words for the error message: what an entry is called, and the value of a missing entry.
+    // "key" and "not set" go into the error message, as in "its key `mtu` is not set, not 1400".
     let difference = definition_difference.or_else(|| Difference::of_maps("key", "not set", &new_keys, &existing_keys));
 
     let Some(Difference { setting, here, there }) = difference else { return Ok(()) };

@@ -1,8 +1,10 @@
 //! Detects which overlays podman has created or removed, because podman does not notify its drivers of that. cnm keeps
-//! a copy of each overlay's configuration, so that it can clean up after podman has deleted the original.
+//! a copy of each overlay's configuration, so that it can clean up after podman has deleted the original. An overlay
+//! without a copy is new, and a copy without an original belongs to a removed overlay.
 //!
-//! `cnm-ingress.path` starts `cnm repair --ingress` when podman's network directory changes. systemd does not watch the
-//! directory while that command runs, so it can miss a change. `cnm repair --watch` catches such changes.
+//! This comparison is part of `cnm repair --ingress`, which the systemd unit `cnm-ingress.path` runs whenever podman's
+//! network directory changes. systemd misses changes that happen while the command is running, so `cnm repair --watch`
+//! makes the comparison, too.
 
 use cni::Error;
 use libcni::runtime::Runtime;
@@ -31,7 +33,8 @@ pub(crate) fn apply_changes(runtime: &Runtime) -> Result<PodmanChanges, Error> {
         return Ok(changes);
     }
 
-    // Read the overlays again under the lock: another process may have handled a newer change while this one waited.
+    // Take the lock, and read podman's overlays again. They may have changed while this process waited for the lock,
+    // and another process may already have updated the copies.
     let _lock = runtime.lock_configurations()?;
     let networks = overlays(runtime)?;
     for copy in outdated(runtime, &networks) {

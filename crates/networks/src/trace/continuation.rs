@@ -12,14 +12,14 @@ use crate::cluster::agent;
 /// Where and how a trace continues.
 #[derive(Debug, Clone, Serialize)]
 pub struct Continuation {
-    /// The other host, by its name or address.
+    /// The name or address of the host on which the trace should continue.
     pub host: String,
-    /// The command to run there.
+    /// The `cnm trace` command to run on `host`.
     pub command: String,
 }
 
-/// Returns the host and the command with which to continue a trace, if its test packet has left for another host of the
-/// cluster, and was lost or refused there.
+/// Returns the host and the command with which the user can continue a trace. Returns `None` unless the test packet was
+/// sent to another host of the cluster and then lost or refused.
 pub(super) fn find(host: &Namespace, request: &Request<'_>, report: &Report) -> Option<Continuation> {
     let cause = report.cause.as_ref()?;
     if cause.is_for_reply || !matches!(cause.kind, CauseKind::Unknown | CauseKind::Refused) {
@@ -29,8 +29,9 @@ pub(super) fn find(host: &Namespace, request: &Request<'_>, report: &Report) -> 
     let Departure { mut source, mut destination, .. } = departure;
 
     // If a published port's container is on another host, DNAT sends the packet to a stand-in address (in 240.0.0.0/4
-    // for IPv4) that only this host knows. The other host needs the container's real address, which is the next hop of
-    // the route to the stand-in. As the source, use this host's address in the overlay.
+    // for IPv4). Only this host knows the stand-in, so the command needs other addresses:
+    // - The destination is the container's real address, which is the next hop of the route to the stand-in.
+    // - The source is this host's address in the overlay.
     if ingress_addresses(Family::of(destination.ip())).contains(&destination.ip()) {
         destination.set_ip(host.route_to(destination.ip()).ok()??.gateway?);
         source = host.source_towards(destination.ip())?;

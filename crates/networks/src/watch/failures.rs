@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use model::Owner;
 use system::log;
 
-/// The pause before the first retry. It doubles with each further one.
+/// The pause before the first retry of a failed repair. The pause doubles each time that a retry fails.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// The longest pause between two retries.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
@@ -18,7 +18,8 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
 pub(super) enum RepairTarget {
     /// One container's attachment to a network.
     Endpoint(Owner),
-    /// An overlay whose links and rules this host needs even without a local container, as with `ingress`.
+    /// An overlay whose links and rules this host needs even if none of its containers is in the overlay. An example is
+    /// an overlay with the option `ingress`, whose ports are published on every host.
     Ingress { network: String },
     /// The task of updating this host after podman has created or removed overlay networks.
     PodmanNetworks,
@@ -69,7 +70,7 @@ impl Failures {
         self.0.retain(|target, _| exists(target));
     }
 
-    /// Resets the back-off of all failed repairs. Call it when a link has come up, or has got an address or a default
+    /// Resets the back-off of all failed repairs. Call it when a link comes up, or receives an address or a default
     /// route, because the repairs may then succeed.
     pub(super) fn retry_soon(&mut self) {
         let now = Instant::now();

@@ -1,12 +1,18 @@
 //! Stores published ports in nftables maps, and derives the map elements that perform the NAT.
 //!
-//! An entry says that one attachment publishes one host port.
+//! An [`Entry`] says that one attachment (a container's connection to a network) publishes one host port. Two kinds of
+//! maps keep track of the entries:
 //!
-//! - The maps `published4` and `published6` store the entries by port. Several attachments (holders) can publish the
-//!   same port, so its entries are numbered from 0.
-//! - The map `publishers` is the reverse index: it stores each attachment's port ranges.
+//! - `published4` and `published6` store a list of entries for each host port, because several attachments can publish
+//!   the same port.
+//! - `publishers` is the reverse index: it stores a list of port ranges for each attachment.
 //!
-//! In these maps, fields of the nftables type `mark` hold plain 32-bit numbers, not packet marks.
+//! An nftables map cannot have a list as its value. So each list item is a separate element, whose key ends with the
+//! item's index, counted from 0.
+//!
+//! The DNAT and masquerading rules use other maps and sets. [`elements`] computes their contents from a port's entries.
+//!
+//! In the maps, fields of the nftables type `mark` hold plain 32-bit numbers, not packet marks.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -28,8 +34,8 @@ fn add_port(key: Key, protocol: Protocol, port: u16) -> Key {
     key.bytes(&[protocol.number()]).bytes(&port.to_be_bytes())
 }
 
-/// Returns an element of `published4` or `published6` that has only the key for a host port. Several attachments may
-/// publish the same port, and `index` selects one of them.
+/// Returns the key of an entry in the nftables map `published4` or `published6`, as an element without a value. Several
+/// attachments may publish the same host `port`, and `index` selects one of their entries.
 pub(super) fn slot(port: HostPort, index: usize) -> Element {
     Element::new(
         &maps(port.family).published,
@@ -67,16 +73,19 @@ impl PortRange {
         (first.port..=self.last).map(move |port| HostPort { port, ..first })
     }
 
-    /// Returns a key in the nftables map `publishers`, which lists each attachment's port ranges. `index` is a position
-    /// in the list of the attachment `tag`.
+    /// Returns the key of a port range in the nftables map `publishers`, as an element without a value. `tag`
+    /// identifies the attachment, and `index` selects one of its port ranges.
     pub(super) fn slot(tag: &OwnerTag, index: usize) -> Element {
         // `tag` is a pair of hexadecimal hashes that identifies the attachment. `hash_to_key` packs them into 32-bit
         // fields.
         Element::new(&PUBLISHERS, hash_to_key(&format!("{}{}", tag.network, tag.endpoint)).bytes(&encode_index(index)))
     }
 
-    /// Encodes the port range as the attachment's element number `index` in the map `publishers`. The value begins with
-    /// a 32-bit field: the IP version in the low half, and the number of ports minus one in the high half.
+    /// Encodes the port range as an element of the nftables map `publishers`. `tag` identifies the attachment, and
+    /// `index` is the range's position among the attachment's ranges.
+    ///
+    /// The value begins with a 32-bit field: the IP version in the low half, and the number of ports minus one in the
+    /// high half. The protocol and the first port follow.
     pub(super) fn element(&self, tag: &OwnerTag, index: usize) -> Element {
         let HostPort { family, protocol, port } = self.first;
         let count_and_version = u32::from(self.last - port) << 16 | if family.is_v6() { 6 } else { 4 };
@@ -102,7 +111,7 @@ impl PortRange {
     }
 }
 
-/// Returns the attachment that an element of `publishers` belongs to.
+/// Takes an element of the nftables map `publishers`, and returns the attachment that has published its port range.
 pub(super) fn publisher(element: &Element) -> Option<OwnerTag> {
     // The key begins with the network's hash and the endpoint's hash, each in two 32-bit words.
     let word = |at: usize| Some(u32::from_ne_bytes(element.key.get(at * 4..at * 4 + 4)?.try_into().ok()?));
@@ -117,6 +126,7 @@ pub(super) struct Entry {
     pub(super) host_port: HostPort,
     /// The address of the host, if the port is published at one address only.
     pub(super) host: Option<IpAddr>,
+    /// The container's address, to which connections are redirected.
     pub(super) target: IpAddr,
     pub(super) target_port: u16,
     /// The host interface that leads to the container, such as its bridge. Empty if it is unknown.
@@ -133,7 +143,8 @@ pub(super) struct Entry {
     pub(super) comment: String,
 }
 
-/// The bit that stores `Entry::conditional` in the flags field of a `published4` or `published6` element.
+/// The flag bit that is set if the port has `conditionsV4` or `conditionsV6`. The flags are the last field in the value
+/// of a `published4` or `published6` element.
 const CONDITIONAL_FLAG: u32 = 0x100;
 /// The flag bit that is set if the container has no default route in the network through which the port is published.
 const NO_DEFAULT_ROUTE_FLAG: u32 = 0x200;
@@ -175,15 +186,19 @@ impl Entry {
         OwnerTag::read(&self.comment).as_ref() == Some(tag)
     }
 
-    /// Whether two entries are equal except for `has_default_route`, which releases before 0.1.0 do not store.
+    /// Whether two entries are equal except for `has_default_route`.
+    ///
+    /// COMPAT(0.1.0-beta): that version does not store `has_default_route`.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         *self == Self { has_default_route: self.has_default_route, ..other.clone() }
     }
 
     /// Whether two different containers compete for the same host port.
     ///
-    /// Ports with `conditionsV4` or `conditionsV6` never conflict. Neither do ports in the same overlay's routing mesh,
-    /// which are load-balanced.
+    /// Containers can share a port without a conflict in two cases:
+    ///
+    /// - One of the entries has `conditionsV4` or `conditionsV6`.
+    /// - Both entries are ingress ports of the same overlay, whose routing mesh load-balances the connections.
     pub(super) fn conflicts(&self, other: &Self) -> bool {
         self.host_port == other.host_port
             && (self.host.is_none() || other.host.is_none() || self.host == other.host)
@@ -303,7 +318,7 @@ impl Entry {
     }
 }
 
-/// The clients whose packets a map element redirects to an endpoint.
+/// The clients to which a DNAT map element applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Clients {
     All,
@@ -316,11 +331,13 @@ fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-/// Returns the nftables elements that store the `entries` of one host port, and that perform the port's NAT.
+/// Returns all nftables elements for one host port: the elements that store its `entries`, and the elements for DNAT
+/// and masquerading.
 ///
-/// A container may publish the same port on several networks. Clients in one of these networks reach the container's
-/// address in that network. All other clients arrive through the first network that gives the container a default
-/// route. If that network is disconnected, the next one takes over.
+/// A container may publish the same port on several networks, and has a different address in each. A client in one of
+/// these networks is redirected to the container's address in that network. All other clients are redirected to its
+/// address in the first network that gives it a default route. If the container is disconnected from that network, the
+/// next network takes over.
 ///
 /// `entries` can contain conflicting containers, because ADD may accept a port that is in use
 /// (`Publication::may_wait`). The later container then waits: it gets no DNAT element as long as an earlier container
@@ -333,6 +350,7 @@ pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
         }
     };
 
+    // An entry is active unless it must wait for an earlier container to release the port.
     let mut active: Vec<&Entry> = Vec::with_capacity(entries.len());
     for entry in entries {
         let covers_address = |earlier: &Entry| earlier.host.is_none() || earlier.host == entry.host;
