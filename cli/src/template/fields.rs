@@ -1,8 +1,8 @@
 //! Lets `cnm inspect --format` accept the same field names as Docker.
 //!
-//! Docker applies a template to a Go struct, and cnm applies it to JSON. The struct has fields that its JSON lacks:
-//! empty fields, and Go's field names, like `ID` for `Id`. This module adds these fields for the template, and removes
-//! them again for `{{json .}}`.
+//! Docker applies a template to a Go struct, and cnm applies it to JSON. Some fields of Docker's struct are not in
+//! Docker's JSON: the JSON omits some fields if they are empty, and renames others (`ID` becomes `Id`). This module
+//! adds the struct's fields to the JSON before the template runs, and removes them again for `{{json .}}`.
 
 use serde_json::{Map, Value, json};
 
@@ -13,7 +13,7 @@ const OPTIONAL: [&str; 4] = ["Gateway", "IPRange", "Peers", "Services"];
 /// Go's name of the field `AuxiliaryAddresses`.
 const AUX_ADDRESS: &str = "AuxAddress";
 
-/// Adds the template-only fields to a network's `docker network inspect` JSON.
+/// Takes a network's JSON, as `docker network inspect` prints it, and adds the fields that only templates can use.
 pub(super) fn add(network: &mut Value) {
     // The rows of `cnm ls` have `ID` instead of `Id`, and need no additional fields.
     if network["Id"].is_null() {
@@ -22,10 +22,12 @@ pub(super) fn add(network: &mut Value) {
     network["ID"] = network["Id"].clone();
     network["Peers"] = json!([]);
     network["Services"] = json!({});
+    // In a template, Docker prints the time in Go's format, like `2026-12-18 16:38:19 +0000 UTC`.
     if let Some(created) = network["Created"].as_str().map(go_time) {
         network["Created"] = json!(created);
     }
-    // `IPAM.Config` may be missing: this function also gets a table's heading row, in which `IPAM` is just a string.
+    // `IPAM.Config` may be missing. For `--format 'table …'`, this function is also called with an object that holds
+    // the column headings, and there `IPAM` is just a string.
     for config in network.pointer_mut("/IPAM/Config").and_then(Value::as_array_mut).into_iter().flatten() {
         for field in ["Gateway", "IPRange"] {
             if config[field].is_null() {

@@ -1,9 +1,10 @@
 //! Redirects DNS queries for the networks' gateway addresses to the sockets of `cnm-resolver`. This leaves port 53 of
 //! the host free for another DNS server.
 //!
-//! For example, a query to 10.1.2.1:53 gets the resolver's port as its destination port, and the response gets the
-//! source port 53 back. A query is rewritten after all other chains, and a response before them, so the host's firewall
-//! and connection tracking see only port 53.
+//! The resolver listens on a port other than 53. The rules in `table inet cnm-gateway-dns` change a query's destination
+//! port from 53 to the resolver's port, and change the response's source port back to 53. A query is rewritten after it
+//! has passed all other chains, and a response is rewritten before it passes any of them. So the host's firewall and
+//! connection tracking see only port 53.
 //!
 //! The rules rewrite each packet instead of using NAT, which decides only once per connection. So a change of the rules
 //! applies at once, even to clients that keep their socket.
@@ -57,8 +58,8 @@ pub type GatewayClients = BTreeMap<IpAddr, BTreeSet<IpAddr>>;
 pub struct GatewayRedirection {
     /// The port of the resolver's sockets.
     port: u16,
-    /// The gateways and containers that the kernel's sets contain, or `None` if unknown. This copy saves a dump of the
-    /// sets for each change.
+    /// The gateways and containers that the kernel's sets contain, or `None` if unknown. With this copy, an update does
+    /// not need to read the sets from the kernel.
     installed: Option<GatewayClients>,
     /// The generation (nf_tables' transaction counter) at which `check` last found the sets complete.
     checked_generation: Option<u32>,
@@ -75,8 +76,8 @@ impl GatewayRedirection {
     /// table is deleted.
     ///
     /// # Errors
-    /// If the kernel lacks a module, or if the network namespace belongs to a user namespace, where the kernel refuses
-    /// rules that rewrite packet headers.
+    /// If a kernel module is missing, or if a user namespace other than the initial one owns the network namespace. In
+    /// such a namespace, the kernel refuses rules that rewrite packet headers.
     pub fn set(&mut self, wanted: GatewayClients) -> Result<(), KernelError> {
         if wanted.is_empty() {
             // If the previous call had no gateways either, it has deleted the table already.
@@ -117,8 +118,8 @@ impl GatewayRedirection {
         Ok(())
     }
 
-    /// Whether all rules and elements from [`Self::set`] still exist. If not, the next call of `set` replaces the
-    /// table.
+    /// Whether all rules and set elements that [`Self::set`] has installed still exist. If any is missing, the next
+    /// call of [`Self::set`] recreates the whole table `cnm-gateway-dns`.
     pub fn check(&mut self) -> Result<bool, KernelError> {
         let Some(installed) = &self.installed else { return Ok(false) };
         if installed.is_empty() {
@@ -126,6 +127,7 @@ impl GatewayRedirection {
         }
 
         let TableState { mut nft, generation, has_rules } = open(&chains(self.port))?;
+        // If the generation is unchanged, nothing in nf_tables has changed, so the sets are still complete.
         if has_rules && self.checked_generation == Some(generation) {
             return Ok(true);
         }
@@ -178,8 +180,8 @@ fn open(chains: &[Chain]) -> Result<TableState, KernelError> {
     Ok(TableState { nft, generation: view.generation, has_rules: have_all_rules(chains, &view.replies) })
 }
 
-/// Returns the steps that delete the table. They first create the table if it is missing, so that the deletion cannot
-/// fail.
+/// Returns the steps that delete the table `cnm-gateway-dns`. Deleting a missing table would fail, so the first step
+/// creates the table if it does not exist.
 fn delete_table() -> [Step; 2] {
     [Step::AddTable(TABLE, ""), Step::DeleteTable(TABLE)]
 }
@@ -275,6 +277,7 @@ fn select_server_rules(port: u16) -> Vec<Rule> {
             Rule::default().port(protocol, Selector::DPORT, port).verdict(Verdict::Drop).comment("only by port 53"),
         );
     }
+    // Leave packets to ports other than 53 unchanged.
     let other_port = Rule::default().differs(Selector::DPORT, DNS_PORT.to_be_bytes());
     rules.push(other_port.verdict(Verdict::Accept).comment("no DNS query"));
 
@@ -294,6 +297,7 @@ fn select_server_rules(port: u16) -> Vec<Rule> {
         ];
         rules.push(Rule::default().then(socket).verdict(Verdict::Accept).comment("another DNS server listens"));
     }
+    // No other server listens on port 53, so the resolver also answers the remaining clients.
     rules.push(Rule::default().verdict(to_resolver).comment("the host, or a container on another host"));
     rules
 }

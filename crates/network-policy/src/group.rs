@@ -1,7 +1,9 @@
-//! Defines groups: the address sets in a NetworkPolicy's rules whose members change with the cluster's pods and nodes.
+//! Defines groups. A *group* is a set of addresses that a rule of a NetworkPolicy refers to. Its members change with
+//! the cluster's pods and nodes.
 //!
-//! For example, `from: [podSelector: {matchLabels: {app: web}}]` gives the group of the addresses of the namespace's
-//! pods with that label. In the kernel, a group is an nftables set, and a `Condition` is a lookup in that set.
+//! For example, `from: [podSelector: {matchLabels: {app: web}}]` refers to a group. That group has the addresses of the
+//! pods in the policy's namespace that have the label `app: web`. In the kernel, a group is an nftables set, and a
+//! `Condition` is a lookup in that set.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -11,17 +13,19 @@ use model::pod_policy::Condition;
 
 use crate::pod::{Labels, PortName};
 
-/// Defines which addresses belong to one of the sets that a NetworkPolicy's firewall rules match.
+/// A set of addresses that a rule of a NetworkPolicy refers to. It describes the members, but does not list them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Group {
     /// The addresses of the selected pods.
     Pods(PodSelector),
-    /// The addresses of the selected pods, each with the number that the pod gives to the named port.
+    /// Pairs of a selected pod's address and a port number. The number is that pod's container port with the given
+    /// name, like 8080 for `http`.
     NamedPort(PodSelector, PortName),
-    /// The gateway addresses (the first address of each `podCIDR`) of the nodes whose host address is in these ranges.
+    /// The gateway addresses of the nodes whose IP address is in one of these ranges (first and last address). A node's
+    /// gateway address is the first address of its `podCIDR`.
     ///
-    /// To allow a node, operators write its host address into an `ipBlock`. But the node's packets to the pods of other
-    /// nodes have the gateway address as their source, so that address must be allowed too.
+    /// To allow a node, operators write the node's IP address into an `ipBlock`. But the node's packets to the pods of
+    /// other nodes have the gateway address as their source, so the gateway address must be allowed too.
     Gateways(Vec<(IpAddr, IpAddr)>),
 }
 

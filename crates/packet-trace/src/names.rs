@@ -86,11 +86,13 @@ fn read_etc(client: Option<&Container>, file: &str) -> Option<String> {
     let path = format!("etc/{file}");
     let Some(Container { name, netns, .. }) = client else { return read_below("/", &path) };
 
-    // `ip netns exec` replaces the host's files by the files in /etc/netns/NAME.
+    // The container may be a namespace of `ip netns`. Then do as `ip netns exec` does: prefer the file in
+    // /etc/netns/NAME, and fall back to the host's file.
     if Path::new(netns) == linux::named_netns::path(name) && !name.contains('/') {
         return read_below("/", &format!("etc/netns/{name}/{file}")).or_else(|| read_below("/", &path));
     }
-    // Read the file through the root directory of a process in the container's network namespace, lowest PID first.
+    // Find the processes in the container's network namespace, and read the file below `/proc/PID/root`. Try the
+    // process with the lowest PID first.
     let inode = fs::metadata(netns).ok()?.ino();
     let mut processes = system::file::file_names(Path::new("/proc")).ok()?;
     processes.retain(|id| fs::metadata(format!("/proc/{id}/ns/net")).is_ok_and(|netns| netns.ino() == inode));
@@ -106,6 +108,7 @@ fn read_below(root: &str, path: &str) -> Option<String> {
     if !handle.metadata().ok()?.is_file() {
         return None;
     }
+    // An `O_PATH` descriptor cannot be read, so open the same file again through /proc.
     let file = File::open(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&handle))).ok()?;
     let mut bytes = Vec::new();
     file.take(MAX_FILE_SIZE).read_to_end(&mut bytes).ok()?;

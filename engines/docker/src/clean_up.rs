@@ -1,8 +1,9 @@
 //! Removes the endpoints that Docker has deleted without telling the driver, after a crash or while the driver was
 //! unreachable.
 //!
-//! An endpoint has two files. `CreateEndpoint` saves Docker's request in the endpoint file (`saved::endpoint_path`).
-//! `Join` saves the CNI attachment, whose `container_id` is Docker's endpoint id.
+//! Docker sends the driver the requests `CreateEndpoint` and `Join` for each endpoint, and the driver saves one file
+//! for each. For `CreateEndpoint`, it saves the request itself (`saved::endpoint_path`). For `Join`, it saves the CNI
+//! attachment, whose `container_id` is Docker's endpoint id.
 
 use std::path::Path;
 
@@ -38,8 +39,9 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
         // Disconnect stopped containers before calling `prune`. The kernel destroys a deleted namespace with a delay,
         // and until then `prune` would treat the container as running.
         let has_ended = |attachment: &&Attachment| {
-            // Either the container's namespace is deleted, or `Join` was killed. With Docker before version 27, a
-            // killed `Join` leaves the endpoint in a temporary namespace, which `is_unfinished` detects.
+            // An endpoint has ended if the container's namespace is deleted, or if the driver was killed during
+            // Docker's `Join` request. With Docker before version 27, an interrupted `Join` leaves the endpoint in a
+            // temporary namespace, which `is_unfinished` detects.
             !named_netns::is_namespace(Path::new(&attachment.netns)) || before_27::is_unfinished(attachment)
         };
         let mut ended = attached_to(&attachments, &network.name).filter(has_ended);

@@ -1,7 +1,9 @@
-//! Typed views of a network's plugins, so that other modules need not know the keys of the JSON.
+//! Typed views of the plugins' JSON in a network's configuration. A view, like `IpamConf`, has methods that return a
+//! plugin's settings, so that other modules need not know the JSON keys.
 //!
-//! Keys are case-insensitive, as in the plugins. A view reads a key only when it is asked for it, and treats an invalid
-//! value as missing unless the method returns a `Result`. So a network with a wrong key can be listed and removed.
+//! Keys are case-insensitive, as in the plugins. A view does not parse the whole JSON in advance: each method reads
+//! only the keys that it needs. A method treats an invalid value as missing, unless the method returns a `Result`. So a
+//! network can still be listed and removed if one of its values is invalid.
 
 mod chained;
 mod driver;

@@ -1,4 +1,5 @@
-//! The settings of each kind of link (`IFLA_INFO_DATA`; `linux/if_link.h`).
+//! Writes and parses the netlink attribute `IFLA_INFO_DATA`, which holds the settings that are specific to a link's
+//! kind, such as a VLAN's id. The constants are from `linux/if_link.h`.
 
 use model::{IpvlanFlag, IpvlanMode, LinkKind, MacvlanMode, Tap};
 use netlink::{Attributes, Batch, read_text, read_u16, read_u32};
@@ -17,13 +18,14 @@ const IFLA_TUN_OWNER: u16 = 1;
 const IFLA_TUN_GROUP: u16 = 2;
 const IFLA_TUN_TYPE: u16 = 3;
 const IFLA_TUN_MULTI_QUEUE: u16 = 7;
-/// `IFF_TAP`.
+/// The value of `IFLA_TUN_TYPE` for a tap device (`IFF_TAP`).
 const TYPE_TAP: [u8; 1] = [2];
 
 /// Writes the kind-specific settings of a new link. The caller writes the peer of a veth.
 pub(super) fn write(data: &mut Batch, kind: &LinkKind) {
     match kind {
-        // Kernels without VLAN filtering refuse the attribute, also with the value 0.
+        // Send this attribute only to enable VLAN filtering. A kernel without that feature refuses the attribute even
+        // if its value is 0.
         LinkKind::Bridge { vlan_filtering: true } => data.u8(IFLA_BR_VLAN_FILTERING, 1),
         LinkKind::Vxlan(vxlan) => vxlan::write(data, vxlan),
         LinkKind::Macvlan { mode, broadcast_queue, broadcast_cutoff } => {
@@ -54,7 +56,8 @@ pub(super) fn write(data: &mut Batch, kind: &LinkKind) {
     }
 }
 
-/// Parses `IFLA_INFO_KIND` and `IFLA_INFO_DATA`. Returns [`LinkKind::Other`] for kinds that no driver creates.
+/// Parses a link's `IFLA_INFO_KIND` (`name`) and `IFLA_INFO_DATA` (`data`). Returns [`LinkKind::Other`] for the kinds
+/// of links that cnm's plugins never create.
 pub(super) fn parse(name: &[u8], data: Option<&[u8]>) -> LinkKind {
     let name = read_text(name);
     let data = Attributes::inside(data.unwrap_or_default());

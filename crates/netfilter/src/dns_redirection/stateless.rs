@@ -1,11 +1,13 @@
-//! The rules that redirect a container's DNS queries to `cnm-resolver` without NAT, which would make the container's
-//! network namespace track all its connections.
+//! The rules that redirect a container's DNS queries to `cnm-resolver` by rewriting each packet. They avoid NAT,
+//! because NAT would make the container's network namespace track all its connections.
 //!
-//! One rule rewrites a query's destination from port 53 of the DNS server's address (`address`) to the resolver's
-//! socket (`socket`). Another rule rewrites the response's source back.
+//! In this file, `address` is the DNS server's address to which the container sends its queries, and `socket` is the
+//! address and port at which the resolver really listens. One rule changes a query's destination from `address:53` to
+//! `socket`. Another rule changes the response's source from `socket` back to `address:53`.
 //!
-//! A query is rewritten before all other chains, and a response after the output and postrouting chains. So a firewall
-//! in the container sees the same packets as with NAT, and tracks them as one connection.
+//! A query is rewritten before it passes any other chain. A response is rewritten after it has passed the output and
+//! postrouting chains. So a firewall in the container sees the same packets as with NAT, and tracks them as one
+//! connection.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -22,12 +24,13 @@ const RESPONSES: &str = "responses";
 
 /// Runs before the table `raw` and conntrack. The type `route` makes the kernel route the rewritten packet again.
 const OUTPUT: Hook = Hook::route(HookPoint::Output, -350);
+/// The hook at which responses are rewritten when they arrive on `lo`. It runs before the table `raw` and conntrack.
 const PREROUTING: Hook = Hook::filter(HookPoint::Prerouting, -350);
 /// The index of `lo` in every network namespace.
 const LOOPBACK_INDEX: u32 = 1;
 
 /// Returns the chains that redirect DNS queries, in creation order: a chain comes before the chains that jump to it.
-/// Other packets cost only one comparison in each base chain.
+/// Packets that are neither sent to port 53 nor received on `lo` cost only one comparison in each base chain.
 pub(super) fn chains(targets: &DnsTargets) -> Vec<Chain> {
     let mut queries = Vec::new();
     let mut responses = Vec::new();
@@ -75,8 +78,8 @@ fn port_unreachable_rule(address: IpAddr, socket: SocketAddr) -> Rule {
     let icmp = if address.is_ipv6() { IPPROTO_ICMPV6 } else { IPPROTO_ICMP };
     let unreachable = if address.is_ipv6() { ICMPV6_DEST_UNREACH } else { ICMP_DEST_UNREACH };
 
-    // An ICMP error quotes the query's IP header. These are the lengths of that header and of its last field, the
-    // destination address.
+    // An ICMP error quotes the query's IP header and the UDP header after it. Locate the quoted destination: the
+    // address is the last field of the IP header, and the port is at offset 2 of the UDP header.
     let ip_header_length = u32::from(Family::of(address).ip_header_length());
     let address_length = if address.is_ipv6() { 16 } else { 4 };
     let daddr = Selector::Payload {

@@ -12,9 +12,10 @@ use crate::nftables::vxlan_senders;
 impl HostFirewall {
     /// Restores the rules that check an overlay's VXLAN senders, if another program has deleted them.
     ///
-    /// Acts only if the overlay is known to use `overlay-agent`: either `uses_agent` is true, or an earlier call has
-    /// found the agent's rules intact. Any other overlay might use EVPN, and must be left alone. The nftables record
-    /// that identifies an EVPN overlay may have been deleted with the rules.
+    /// The restored rules are for an overlay that uses `overlay-agent`, so they would be wrong for an overlay that uses
+    /// EVPN. cnm's nftables table records which overlays use EVPN, but that information may have been deleted together
+    /// with the rules. So this function restores the rules only if the overlay is known to use the agent: either
+    /// `uses_agent` is true, or an earlier call has found the agent's rules intact.
     pub fn restore_vxlan_filter(
         &mut self,
         kernel: &mut dyn LockableKernel,
@@ -25,6 +26,7 @@ impl HostFirewall {
         self.upgrade()?;
         let was_intact = self.agent_overlays.iter().any(|name| name == network);
         if !vxlan_senders::needs_install(self.required_nft()?, network, &[filter_intent(vxlan, Vec::new())])? {
+            // The rules are intact. Remember this overlay, so that a later call restores the rules if they get deleted.
             if !was_intact {
                 self.agent_overlays.push(network.to_owned());
             }
@@ -53,7 +55,8 @@ impl HostFirewall {
     }
 }
 
-/// Describes the filter of an overlay whose control plane is `overlay-agent`.
+/// Describes the VXLAN filter of an overlay that uses `overlay-agent`. Until the agent has listed the overlay's hosts,
+/// the filter accepts VXLAN packets from any host that is reached through the interfaces in `devices`.
 const fn filter_intent(vxlan: Vxlan, devices: Vec<String>) -> Intent {
     let from = VxlanSenders::Dynamic { control_plane: ControlPlane::OverlayAgent, devices };
     Intent::Vxlan { port: vxlan.port, vni: vxlan.vni, from }

@@ -1,4 +1,5 @@
-//! Publishes ports with the same iptables rules as the reference plugin. Each container has a chain in the table `nat`:
+//! Publishes ports with the same iptables rules as the reference plugin `portmap`. In the table `nat`, a container has
+//! one chain `CNI-DN-<hash>` for each network. For example, `-p 8080:80` gives these rules:
 //!
 //! ```text
 //! -A CNI-HOSTPORT-DNAT -p tcp -m comment --comment "dnat name: …" -m multiport --dports 8080 -j CNI-DN-6fa0…
@@ -7,14 +8,17 @@
 //! ```
 //!
 //! The first rule is called the container's *jump*. The second marks connections from the container's own subnet for
-//! masquerading (hairpin NAT). `owner` is the attachment whose ports are published.
+//! masquerading (hairpin NAT). The third redirects the connections to the container.
+//!
+//! In this module, an `Owner` identifies the attachment whose ports are published, and a `Redirection` describes one
+//! DNAT rule.
 //!
 //! cnm differs from the reference plugin in three ways:
 //!
 //! - It drops packets from outside whose source or destination is a loopback address.
 //! - It does not redirect loopback addresses other than 127.0.0.1.
 //! - If a container publishes a port on two networks, clients in each network reach the container's address in that
-//!   network. Outside clients reach it through the first network that gives it a default route.
+//!   network. Outside clients reach the container through the first network that gives the container a default route.
 
 mod chains;
 mod planner;
@@ -32,7 +36,8 @@ use crate::iptables::tables::{Iptables, RequiredRule, Tables, change_all, find_i
 use crate::redirection::Redirection;
 use crate::wire::Nft;
 
-/// Plans to delete a container's published ports in one network, and appends their redirections to `deleted`.
+/// Returns the changes that delete a container's published ports in one network. Appends a `Redirection` to `deleted`
+/// for each DNAT rule that these changes delete.
 fn plan_deletion(
     tables: &mut Tables<'_>,
     owner: &Owner,
@@ -51,7 +56,7 @@ fn plan_deletion(
     Ok(changes)
 }
 
-/// Returns the containers of a network that have published ports, except the ids for which `keep` returns true.
+/// Returns the containers that have published ports in `network`. Omits a container if `keep` returns true for its id.
 fn find_stale_owners(
     tables: &mut Tables<'_>,
     network: &str,
@@ -61,15 +66,17 @@ fn find_stale_owners(
     let owner = |rule: &Rule| {
         let id = rule.comment()?.strip_prefix(&prefix)?.strip_suffix('"').filter(|id| !keep(id))?;
         // Another program's rule may have a similar comment, so also check that the rule jumps to the container's
-        // chain. That chain's name does not depend on the interface, whose name stays empty.
+        // chain. The chain's name depends only on the network and the container id, so pass an empty interface name.
         Some(Owner::new(network, id, "")).filter(|owner| rule.jump() == Some(&dnat_chain(owner)))
     };
     let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| owner(rule).is_some())?;
     Ok(jumps.iter().filter_map(|jump| owner(&jump.rule)).collect())
 }
 
-/// Publishes a container's ports in one network. Returns the DNAT targets that the same host ports have in the
-/// container's other networks.
+/// Publishes a container's ports in one network.
+///
+/// The container may already publish the same host ports in its other networks. Returns the redirections of those
+/// ports.
 pub(crate) fn install(
     nft: Option<&mut Nft>,
     owner: &Owner,
@@ -119,8 +126,9 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
     let mut owners = Vec::new();
     for owner in jumps.iter().filter_map(|jump| owner(&jump.rule)).collect::<HashSet<_>>() {
         let rules = tables.rules(NAT, &dnat_chain(&owner), &|_| true)?;
-        // Recognise cnm's chains by their RETURN rule, which the reference plugin does not create. Setting
-        // `is_traceable` allows cnm to delete the chain as stale once the container has no link on the host.
+        // Only cnm puts a RETURN rule into a container's chain; the reference plugin does not. Report a chain with that
+        // rule as `is_traceable`, which means that cnm may delete it as stale once the container has no link on the
+        // host.
         let is_created_by_cnm = rules.iter().any(|listed| listed.rule.target == Some(Target::Return));
         let target = rules.iter().find_map(|listed| parse_redirection(&listed.rule));
         owners.extend(target.map(|redirection| RuleOwner {
@@ -141,8 +149,8 @@ pub(crate) fn remove(
     change_all(nft, &programs, NAT, |_, tables| plan_deletion(tables, owner, deleted))
 }
 
-/// Deletes the published ports of a network's containers, except the ids for which `keep` returns true. Appends their
-/// redirections to `deleted`, possibly with duplicates.
+/// Deletes the published ports of the containers in `network`. Skips a container if `keep` returns true for its id.
+/// Appends the redirections of the deleted ports to `deleted`, possibly with duplicates.
 pub(crate) fn remove_invalid(
     mut nft: Option<&mut Nft>,
     network: &str,

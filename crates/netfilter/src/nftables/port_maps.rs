@@ -1,11 +1,12 @@
-//! Published ports in table `inet cnm`: the maps that hold the ports, and the fixed rules that look packets up in them.
+//! Defines the maps in `table inet cnm` that hold the published ports, and the fixed rules that use these maps.
 //!
 //! For example, `-p 8080:80` becomes the element `tcp . 8080 : 10.1.2.3 . 80` in the map `ports4`. The module `ports`
-//! writes the elements. A *hairpin* connection comes from the container's own network. It is masqueraded, because the
-//! container would otherwise respond directly, and the host could not undo the DNAT.
+//! writes the elements. One DNAT rule serves all ports in a map, so the cost per packet does not depend on the number
+//! of ports. A map's value is the container's address and port. A verdict map that jumps to chains would be slower
+//! to fill, because the kernel validates all its elements whenever an element is added.
 //!
-//! The cost per packet does not depend on the number of ports. The maps hold data instead of verdicts, because the
-//! kernel validates all elements of a verdict map whenever an element is added.
+//! A *hairpin* connection is a connection to a published port from the container's own network. It is masqueraded,
+//! because the container would otherwise respond directly to the client, and the host could not undo the DNAT.
 //!
 //! Fields of the type `Mark` hold plain 32-bit numbers here, not packet marks.
 
@@ -19,7 +20,9 @@ use crate::nftables::features::forward_filter::{FORGED_LOOPBACK, LOOPBACK};
 use crate::wire::{DataType, Expression, Hook, HookPoint, Operator, Rule, Selector, Set, Value, Verdict};
 
 /// The conntrack label for connections that were sent to an address of the host. It is set before DNAT, because later
-/// rules do not see the original destination. Named labels are numbered from 0, so 126 is unlikely to collide.
+/// rules do not see the original destination.
+///
+/// The labels that have a name in `connlabel.conf` are numbered from 0, so another program is unlikely to use 126.
 pub(super) const TO_HOST_LABEL: u8 = 126;
 
 /// The sets and maps for the published ports of one address family.
@@ -27,7 +30,9 @@ pub(super) const TO_HOST_LABEL: u8 = 126;
 pub(crate) struct PortMaps {
     /// Records which attachments publish a host port. No rule uses this map; the other sets are derived from it.
     ///
-    /// - Key: protocol, host port, and an index that numbers the attachments with this port from 0.
+    /// Several attachments can publish the same host port. The map has one element for each of them:
+    ///
+    /// - Key: protocol, host port, and an index (0 for the first attachment, 1 for the second, and so on).
     /// - Value: host address, container address, container port, the host's interface to the container, and flags.
     pub(crate) published: Set,
     /// Maps protocol and host port to a container's address and port.
@@ -75,8 +80,11 @@ static V6: PortMaps = PortMaps {
 
 /// Records each attachment's ranges of host ports, so that DEL finds them without listing all ports of the host.
 ///
-/// - Key: the attachment's hash (`OwnerTag`) in four fields, and an index that numbers its ranges from 0.
-/// - Value: the IP version and the range's length in one field, the protocol, and the first port.
+/// The map has one element for each range:
+///
+/// - Key: the 128-bit hash that identifies the attachment (`OwnerTag`), split into four 32-bit fields. The fifth field
+///   is an index (0 for the attachment's first range, 1 for the second, and so on).
+/// - Value: a 32-bit field that combines the IP version and the number of ports, then the protocol and the first port.
 pub(crate) static PUBLISHERS: Set = data_map("publishers", &[Mark, Mark, Mark, Mark, Mark], &[Mark, Protocol, Port]);
 
 pub(crate) const fn maps(family: Family) -> &'static PortMaps {
@@ -88,6 +96,7 @@ const PUBLISH: &str = "publish";
 /// The chain with the rules for ports that have portmap's `conditionsV4` or `conditionsV6`.
 pub(crate) const CONDITIONAL_CHAIN: &str = "publish-conditional";
 
+/// The sets and chains that the published ports of all containers share.
 pub(crate) static BASE: Base = Base {
     table: INET,
     sets: &[
@@ -107,11 +116,12 @@ pub(crate) static BASE: Base = Base {
         &V6.masqueraded,
         &PUBLISHERS,
     ],
-    // This chain is created empty. Other modules add its rules.
+    // `CONDITIONAL_CHAIN` is created without rules. The modules `ports::conditions` and `ingress::ports` add them.
     empty_chains: &[CONDITIONAL_CHAIN],
     chains: || {
         let jump = |reason| Rule::default().daddr_local().verdict(Verdict::Jump(PUBLISH.into())).comment(reason);
 
+        // Label the connection before DNAT. The chain `publish-postrouting` masquerades only labelled connections.
         let label = Rule::default().set_label(TO_HOST_LABEL).comment("for publish-postrouting");
         let conditional =
             Rule::default().verdict(Verdict::Jump(CONDITIONAL_CHAIN.into())).comment("ports with conditions");
@@ -159,12 +169,15 @@ fn dnat_rules(family: Family) -> Vec<Rule> {
         Rule::default().family(family).lookup(key, map).then([Expression::Dnat { family }]).comment(reason)
     };
     vec![
+        // If a container publishes a port in several networks, these two rules send a client in one of those networks
+        // to the container's address in the same network. The input interface identifies the client's network.
         dnat(&[interface, address, protocol, port], &maps.interface_host_ports, FROM_NETWORK),
         dnat(&[interface, protocol, port], &maps.interface_ports, FROM_NETWORK),
         dnat(&[address, protocol, port], &maps.host_ports, "to a port with hostIP"),
         // Exempt addresses like 127.0.0.53 only after the look-ups for ports with a hostIP, so that a port can still be
         // published explicitly at such an address.
         loopback_exemption(family),
+        // Redirect the ports without a `hostIP`, which are published at all addresses of the host.
         dnat(&[protocol, port], &maps.ports, "to a port of all addresses"),
     ]
 }
@@ -186,8 +199,13 @@ pub(super) fn loopback_exemption(family: Family) -> Rule {
     rule.verdict(Verdict::Return).comment("other loopback addresses belong to programs of the host")
 }
 
-/// Returns the rules that masquerade hairpin and `masqAll` connections to published ports. They do not affect
-/// connections to a container's own address, or connections that other programs redirect, such as Kubernetes services.
+/// Returns the rules that masquerade two kinds of connections to a published port:
+///
+/// - Connections from the container's own network or from a loopback address of the host (hairpin NAT).
+/// - All connections, if the port is published with portmap's key `masqAll`.
+///
+/// The rules do not affect connections that a client sends directly to a container's address, or connections that other
+/// programs redirect, such as Kubernetes services.
 fn masquerade_rules() -> Vec<Rule> {
     let mut rules = Vec::new();
     for family in Family::BOTH {
@@ -197,6 +215,7 @@ fn masquerade_rules() -> Vec<Rule> {
         let redirected = || Rule::default().family(family).redirected().has_label(TO_HOST_LABEL);
 
         rules.push((redirected().lookup(&output_key, &maps(family).masqueraded), "masqAll"));
+        // The client is in the container's own network if the packet came in on the host's interface to the container.
         rules.push((redirected().lookup(&input_key, hairpins), "from the container's own network"));
         // With `bridge-nf-call-iptables`, a packet from a container on the same bridge is bridged after DNAT, and has
         // no input interface in postrouting (index 0). The host's own packets have none either, so exclude local source
@@ -207,12 +226,14 @@ fn masquerade_rules() -> Vec<Rule> {
             "the same with bridge-nf-call-iptables, which hides the interface",
         ));
         if !family.is_v6() {
-            // Only IPv4 needs this rule: the kernel never sends packets from ::1 to other interfaces.
+            // Masquerade the host's own connections from 127.0.0.0/8, because the container cannot respond to such an
+            // address. Only IPv4 needs this rule: the kernel never sends packets from ::1 to other interfaces.
             let loopback = Rule::default().saddr(LOOPBACK).redirected().has_label(TO_HOST_LABEL);
             rules.push((loopback.lookup(&output_key, hairpins), "from a loopback address of the host"));
         }
     }
 
+    // Let connections without DNAT leave the chain at its first rule, which saves them the look-ups.
     let skip_unredirected =
         Rule::default().not_redirected().verdict(Verdict::Return).comment("not to a published port");
     let rules = rules.into_iter().map(|(rule, reason)| rule.then([Expression::Masquerade]).comment(reason));
@@ -222,18 +243,23 @@ fn masquerade_rules() -> Vec<Rule> {
 /// The index of `lo` in every network namespace.
 const LOOPBACK_INDEX: u32 = 1;
 
-/// Makes `rule`, which matches a loopback address, drop the packets that did not arrive on `lo`.
+/// Completes `rule`, which matches a loopback address, so that it drops the packets that did not arrive on `lo`.
 ///
-/// The kernel's own check is not enough: it runs only after DNAT, and `route_localnet` switches it off.
+/// The kernel has its own check for such forged packets, but that check is not enough: it runs only after DNAT, and
+/// `route_localnet` switches it off.
 ///
-/// Several chains have such a rule. A single filter chain in the prerouting hook would be simpler, but would cost each
-/// forwarded packet 2 % more CPU time. A NAT chain, in contrast, sees only a connection's first packet.
+/// cnm puts these drop rules into several chains. A single filter chain in the prerouting hook would be simpler, but
+/// would cost each forwarded packet 2 % more CPU time. So cnm uses a NAT chain in that hook, which sees only a
+/// connection's first packet.
 fn drop_forged(rule: Rule) -> Rule {
     rule.differs(Selector::IIF, LOOPBACK_INDEX.to_ne_bytes()).verdict(Verdict::Drop).comment(FORGED_LOOPBACK)
 }
 
-/// Drops packets to the host with forged loopback addresses.
+/// Returns the rules for the input hook. They drop packets that have a loopback address as their source or destination,
+/// but did not arrive on `lo`.
 fn input_rules() -> Vec<Rule> {
+    // Exempt packets whose loopback destination comes from NAT. For example, if the host connects to a published port
+    // at 127.0.0.1, NAT changes the destination of the container's response back to 127.0.0.1.
     let translated = Rule::default().daddr(LOOPBACK).translated().verdict(Verdict::Return);
     vec![
         drop_forged(Rule::default().saddr(LOOPBACK)),

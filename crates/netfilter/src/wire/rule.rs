@@ -1,5 +1,8 @@
-//! A builder for rules, whose methods follow the syntax of nft(8) from left to right. It produces the same expressions
-//! as nft(8), so `nft list` shows cnm's rules as a person would write them.
+//! A builder for nftables rules. Its methods are chained in the order in which nft(8) writes the parts of a rule. It
+//! produces the same expressions as nft(8), so `nft list` shows cnm's rules as a person would write them.
+//!
+//! Most methods are documented with the nft(8) syntax that they append. A `Selector` names a property of the packet,
+//! like `meta l4proto` or `ip daddr`.
 
 use std::net::IpAddr;
 
@@ -151,7 +154,8 @@ impl Rule {
         self.load_key(selectors, set).then([Expression::NotIn(set)])
     }
 
-    /// Loads a key of a set into the first registers.
+    /// Appends the expressions that build the key for a look-up in `set`. They load the packet's `selectors` into
+    /// consecutive registers, beginning with the first register.
     fn load_key(mut self, selectors: &[Selector], set: &Set) -> Self {
         let mut offset = 0;
         for (selector, part) in selectors.iter().zip(set.key) {
@@ -195,8 +199,10 @@ impl Rule {
     }
 
     /// Matches the TCP reset that a server sends to refuse a connection:
-    /// `tcp flags & rst == rst ct direction reply ct status dying`. The status `dying` tells a refusal from a later
-    /// reset, because conntrack deletes a connection at once if its first reply is a reset.
+    /// `tcp flags & rst == rst ct direction reply ct status dying`.
+    ///
+    /// If the first reply in a connection is a reset, conntrack deletes the connection at once, which gives it the
+    /// status `dying`. So the rule does not match a reset that ends an established connection.
     pub(crate) fn refusal(self) -> Self {
         const RST: u8 = 4;
         const REPLY: u8 = 1;
@@ -302,13 +308,14 @@ enum Route {
     Exists = 1,
 }
 
-/// The status of a connection whose destination was changed.
+/// The bit of `ct status` that is set if DNAT has changed the connection's destination.
 pub(crate) const IPS_DST_NAT: u32 = 1 << 5;
 /// The bits of `ct state established,related`.
 pub(crate) const ESTABLISHED_RELATED: u32 = 2 | 4;
 
-/// `NFTA_FIB_F_SADDR` and `NFTA_FIB_F_DADDR`.
+/// `NFTA_FIB_F_SADDR`: makes a `fib` expression look up the packet's source address.
 const SADDR: u32 = 1;
+/// `NFTA_FIB_F_DADDR`: makes a `fib` expression look up the packet's destination address.
 const DADDR: u32 = 2;
 
 /// Returns the 128-bit mask of conntrack labels with only `bit` set, as two words in host byte order.

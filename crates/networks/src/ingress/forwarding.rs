@@ -1,10 +1,11 @@
-//! Enables IP forwarding for an overlay on a host without containers, without weakening Docker's firewall.
+//! Enables IP forwarding for an overlay that has no container on this host. The host still forwards connections from
+//! its published ports to containers on other hosts.
 //!
-//! Such a host still forwards connections from its published ports to containers on other hosts.
+//! Enabling forwarding can weaken Docker's firewall: when Docker starts, it sets the policy of the `FORWARD` chain to
+//! DROP only if it finds `net.ipv4.ip_forward` off. Docker may start at any time, so cnm leaves that sysctl off.
+//! Instead, cnm sets `net.ipv4.conf.LINK.forwarding` for each link, which is enough for the kernel to forward.
 //!
-//! Docker sets the policy of the `FORWARD` chain to DROP only if `net.ipv4.ip_forward` is off when Docker starts, which
-//! may be at any time. So cnm leaves that sysctl off, and sets `net.ipv4.conf.LINK.forwarding` for each link, which is
-//! enough for the kernel. IPv6 forwarding needs the host-wide sysctl, so cnm delays it while Docker is starting.
+//! IPv6 forwarding can be enabled only host-wide, so cnm delays it while Docker is starting.
 
 use cni::{Code, Error};
 use libcni::configuration::NetworkConfig;
@@ -17,8 +18,11 @@ use system::docker_start::must_delay_ipv6_forwarding;
 use crate::new_network::Conflist;
 use crate::properties::{has_family, is_internal};
 
-/// Fails if the network would enable IPv6 forwarding while Docker starts. Docker sets the policy of `FORWARD` to DROP
-/// only if it finds forwarding disabled. `cnm-ingress.service` and `cnm repair --watch` retry after this error.
+/// Fails if the network has IPv6, IPv6 forwarding is still off, and Docker is starting. `cnm-ingress.service` and
+/// `cnm repair --watch` retry after this error.
+///
+/// Setting up the network at that moment would enable IPv6 forwarding. Docker would then not set the policy of
+/// `FORWARD` to DROP, because it does that only if it finds forwarding disabled.
 pub(super) fn check_docker_has_started(network: &NetworkConfig) -> Result<(), Error> {
     let has_ipv6 = network.ip_subnets().iter().any(|subnet| subnet.addr().is_ipv6());
     if has_ipv6 && must_delay_ipv6_forwarding() {
@@ -44,9 +48,9 @@ pub(super) fn enable_ipv4_on_links(network: &NetworkConfig) -> Result<(), Error>
         return Ok(());
     }
 
-    // Do nothing if forwarding is enabled host-wide (`all`), or if an earlier call has enabled it on each link. Such a
-    // call sets `default` first and `lo` last. An administrator may have disabled forwarding for individual links since
-    // then, and that choice must stay.
+    // Do nothing if forwarding is enabled host-wide (`all`). Also do nothing if an earlier call of this function has
+    // completed, because an administrator may since have disabled forwarding for individual links on purpose. The code
+    // below enables `default` first and `lo` last, so these two sysctls show that a call has completed.
     let host = &mut Linux::open(None)?;
     if is_forwarding(host, "all")? || (is_forwarding(host, "default")? && is_forwarding(host, "lo")?) {
         return Ok(());

@@ -24,11 +24,8 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often to poll whether the kernel has deleted a network namespace.
 const DELETION_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Waits until the kernel has destroyed the network namespaces whose paths were just deleted. Until then, their links
-/// still exist, so pruning would mistake them for running containers.
-///
-/// # Errors
-/// If the attachments or the links cannot be read.
+/// Waits until the kernel has destroyed the network namespaces whose paths were just deleted. Until then, the links of
+/// these namespaces still exist, so pruning would treat their containers as running.
 pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
     let mut deleted = runtime.attachments()?;
     let locator = Locator::default();
@@ -40,7 +37,8 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
     // The DNS server `cnm-resolver` has sockets in the containers' namespaces, which keep the namespaces alive. Ask it
     // to close the sockets of deleted containers.
     dns::close_deleted_sandboxes();
-    // Poll, because the host gets no notification when the namespace of a macvlan container is destroyed.
+    // Poll instead of waiting for a notification. A macvlan container has no link on the host, so the host gets no
+    // notification when that container's namespace is destroyed.
     try_wait_until(DELETION_TIMEOUT, DELETION_INTERVAL, || {
         // Open no sandbox (first `None`), and list the endpoints of all networks (second `None`).
         let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
@@ -51,9 +49,6 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
 }
 
 /// Returns the networks that `cnm network create` has created and that no container uses.
-///
-/// # Errors
-/// If the networks' configurations or the saved CNI results cannot be read.
 pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
     let attachments = runtime.attachments()?;
@@ -63,13 +58,13 @@ pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     used_networks.extend(connected.iter().map(|endpoint| &endpoint.network));
 
     let mut networks = store::networks(runtime)?;
-    // Keep a network with `ingress` (the routing mesh) even without local containers: this host publishes the ports of
-    // other hosts' containers.
+    // A network with `ingress` (the routing mesh) counts as used even without local containers: this host publishes the
+    // ports of other hosts' containers.
     networks.retain(|network| {
         network.metadata.origin == Origin::Cnm
             && !has_ingress(network)
             && !used_networks.contains(&network.name)
-            // Also keep a network in which a reference plugin has connected a container that cnm does not know.
+            // A network also counts as used if a reference plugin has connected a container that cnm does not know.
             && matches!(unknown::find_veth(runtime, network, &attachments), Ok(None))
     });
     Ok(networks)
@@ -93,10 +88,8 @@ pub fn prune(runtime: &Runtime, argument: &str, options: &PruneOptions) -> Resul
     })
 }
 
-/// Prunes every network that is not in `skipped`, even if its configuration was deleted. Continues after a failure.
-///
-/// # Errors
-/// If the host's links or the saved CNI results cannot be read.
+/// Removes the stale state of deleted containers from all networks except `skipped`. This includes networks whose
+/// configuration was deleted. Continues with the other networks if one fails.
 pub fn prune_all(
     runtime: &Runtime,
     options: &PruneOptions,
@@ -110,8 +103,9 @@ pub fn prune_all(
     let saved = runtime.cache.read()?;
     runtime.warn_of_invalid_files(&saved.invalid_files);
     networks_with_state.extend(saved.attachments.into_iter().map(|attachment| attachment.network));
-    // Prune Multus's network last, because its DEL also disconnects the pod from the networks to which Multus
-    // delegates. If it ran first, the reports of those networks would lack a pod that `--dry-run` lists.
+    // Prune Multus's network last. Its DEL also disconnects the pod from the networks to which Multus delegates. If
+    // that DEL ran first, pruning those networks would not find the pod any more. Their reports would then omit the
+    // pod, although `--dry-run` lists it there.
     let multus_networks: BTreeSet<String> = saved.delegated.into_iter().map(|attachment| attachment.network).collect();
     for name in &multus_networks {
         networks_with_state.remove(name);
@@ -125,6 +119,7 @@ pub fn prune_all(
             results.push(Pruner::with_lock(runtime, options, &network.name, |pruner| pruner.prune_network(&network)));
         }
     }
+    // The networks that remain in `networks_with_state` have links or saved results, but no configuration.
     for name in progress::count("deleted network", networks_with_state) {
         let result = Pruner::with_lock(runtime, options, &name, |pruner| pruner.prune_without_configuration(&name));
         if !result.as_ref().is_ok_and(Report::is_empty) {

@@ -1,5 +1,7 @@
-//! Finds networks where they are stored: in CNI configuration files, in podman's directory, and in the files of
-//! Docker's driver.
+//! Finds networks where they are stored: in CNI configuration files, in podman's directory, and in the files of cnm's
+//! driver for Docker.
+//!
+//! The parameter `argument` is a network's name, id or id prefix, as the user has typed it.
 
 pub(crate) mod conflist;
 pub mod docker;
@@ -30,8 +32,8 @@ pub fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     Ok(stored.networks)
 }
 
-/// Reads the networks in `NETCONFPATH`, and the networks that podman 5 and Docker created with cnm's drivers. Reports
-/// no warnings.
+/// Reads the networks in `NETCONFPATH`, and the networks that podman 5 and Docker created with cnm's drivers. Unlike
+/// [`networks()`], it does not warn of invalid files, but lists them in the result.
 pub fn read_networks(runtime: &Runtime) -> Result<Directory, Error> {
     Ok(read_with_hidden(runtime)?.0)
 }
@@ -52,12 +54,12 @@ pub(crate) fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<Netw
     Ok((stored, hidden))
 }
 
-/// Returns the network with this name or id. Unlike [`network_or_suggest_create`], also finds a network that has no
-/// configuration file, from its containers' saved CNI [`results`].
+/// Returns the network with this name or id, like [`network_or_suggest_create`]. In addition, it finds networks that
+/// have no configuration file, by searching the saved CNI results of the containers (see [`results`]).
 pub fn network_from_file_or_results(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
     let mut networks = networks(runtime)?;
-    // Search the saved results even if a built-in network matches. nerdctl, for example, has its own network `bridge`,
-    // which takes precedence over cnm's built-in `bridge`.
+    // Search the containers' saved CNI results if no network matches, or if the match is a built-in network.
+    // nerdctl, for example, has its own network `bridge`, which takes precedence over cnm's built-in `bridge`.
     if find(runtime, &networks, argument).is_none_or(NetworkConfig::is_built_in) {
         results::add_networks(runtime, &mut networks, &runtime.cache.read().unwrap_or_default().attachments);
     }
@@ -171,8 +173,11 @@ pub fn name_in_use(network: &NetworkConfig) -> Error {
     Error::config(format!("network {name} exists already")).with_details(details)
 }
 
-/// Finds a network by its name or id prefix. A short argument like `cafe` is not taken as an id prefix if containers
-/// are still connected to a deleted network of that name.
+/// Finds a network by its name or by a prefix of its id.
+///
+/// A word like `cafe` can be both the name of a deleted network and the start of another network's id. If containers
+/// are still connected to the deleted network, the user means that network, so this function returns `None`. This
+/// exception applies only to arguments that are shorter than `SHORT_ID_LENGTH`.
 fn find<'a>(runtime: &Runtime, networks: &'a [NetworkConfig], argument: &str) -> Option<&'a NetworkConfig> {
     let network = find_network(networks, argument)?;
     if network.name == argument || argument.len() >= SHORT_ID_LENGTH {
@@ -182,7 +187,7 @@ fn find<'a>(runtime: &Runtime, networks: &'a [NetworkConfig], argument: &str) ->
     attached_to(&attachments, argument).next().is_none().then_some(network)
 }
 
-/// Returns a network that lists `loopback` before `plugin`, as Nomad does.
+/// Returns a network with two plugins: first `loopback`, then `plugin`. Nomad's networks also begin with `loopback`.
 #[cfg(test)]
 pub(crate) fn network_after_loopback(plugin: &str) -> NetworkConfig {
     let list = format!(r#"{{"name": "web", "plugins": [{{"type": "loopback"}}, {plugin}]}}"#);

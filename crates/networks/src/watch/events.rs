@@ -2,6 +2,8 @@
 //!
 //! The watcher (`cnm repair --watch`) checks these containers in its next round, which is one pass of checks and
 //! repairs.
+//!
+//! Each change is an `Event`. An `EventSummary` collects the events between two rounds.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -33,7 +35,8 @@ pub(super) enum Event {
     PodmanNetworks,
     /// A runtime has saved or deleted the result of an ADD.
     SavedResults,
-    /// `cnm-firewall.json` has changed, or the key `acceptPublishedPorts` has changed in a network's configuration.
+    /// The settings for cnm's rules in other programs' firewalls have changed: either the file
+    /// `/etc/cni/cnm-firewall.json`, or the key `acceptPublishedPorts` in a network's configuration.
     FirewallSettings,
 }
 
@@ -63,6 +66,7 @@ pub(super) struct EventSummary {
     /// containers may be back.
     pub(super) has_firewall_changed: bool,
     pub(super) has_podman_changed: bool,
+    /// Whether a runtime has saved or deleted the result of an ADD, so there may be new containers to check.
     pub(super) has_new_results: bool,
     /// Descriptions of the events for the log, like `nft changed the firewall`.
     pub(super) causes: BTreeSet<String>,
@@ -81,10 +85,11 @@ impl EventSummary {
         (!causes.is_empty()).then(|| format!("after {}", causes.join(" and ")))
     }
 
-    /// Records what an event may have broken. Returns the kind of the event, like `nft changed the firewall`, or `None`
-    /// if the event is ignored.
+    /// Records what an event may have broken.
     ///
-    /// If events of the same kind keep turning out to be harmless, the watcher reacts to them more slowly.
+    /// Returns a string that names the kind of the event, like `nft changed the firewall`, or `None` if the event is
+    /// ignored. The watcher uses this string to recognise repeated events: if events of one kind keep turning out to be
+    /// harmless, it reacts to them more slowly.
     pub(super) fn add(&mut self, event: Event) -> Option<String> {
         let (scope, cause) = match event {
             // Ignore the deletion of a container's veth, because a repair cannot recreate it; only a new ADD can. Such
@@ -98,7 +103,7 @@ impl EventSummary {
                 match Linux::open(None).and_then(|mut host| host.link(Netns::Host, &LinkName::Index(index))) {
                     Ok(Some(link)) => return Some(self.add_link(link)),
                     Ok(None) => return None,
-                    // Without the link, the affected containers are unknown.
+                    // The link cannot be read, so it is unknown which containers use it. Check all containers.
                     Err(error) => (CheckScope::All, format!("a link changed that cannot be read ({error})")),
                 }
             }
@@ -150,11 +155,13 @@ impl EventSummary {
         Some(cause)
     }
 
-    /// Records a deleted or degraded link, unless a DEL is removing it. Returns the kind of the event, so that the
-    /// watcher can recognise repetitions.
+    /// Records a link that was deleted, went down, left its bridge or lost an address. Does not record a link that a
+    /// DEL is removing.
+    ///
+    /// Returns a string that names the kind of the event. The watcher treats events with equal strings as repetitions.
     fn add_link(&mut self, link: Link) -> String {
-        // Repeated events should be of the same kind. Programs like Docker give each link a new name, so use the type
-        // of their links, like `veth`. For cnm's links, use the name.
+        // Identify cnm's links by their name, but other programs' links by their type, like `veth`. Programs like
+        // Docker give each link a new name, so by name their events would never count as repetitions.
         let event_kind = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
         // DEL moves a link to the link group `leaving_group` before it deletes the link.
         let is_being_removed =
@@ -175,14 +182,15 @@ fn is_cnm_program(name: &str) -> bool {
 /// Whether a container's attachment depends on the host link `link`. This is true in two cases:
 ///
 /// - The result of the attachment's ADD lists the link.
-/// - The link is shared, like a bridge, and the network has created it or names it in its configuration. A link counts
-///   as shared if its alias has no `OwnerTag`, which would identify a single container.
+/// - The link does not belong to a single container, but to the attachment's whole network, like a bridge (see
+///   [`is_link_of_network`]). A single container's link is recognised by the `OwnerTag` in its alias.
 pub(super) fn needs_link(attachment: &Attachment, link: &Link) -> bool {
     attachment.interfaces().any(|interface| interface.name == link.name && !interface.is_in_sandbox)
         || (OwnerTag::read(&link.alias).is_none() && is_link_of_network(&attachment.network, &attachment.config, link))
 }
 
-/// Whether a network has created a link, or names it in its `configuration`.
+/// Whether `link` belongs to a network. It does if its alias shows that cnm has created it for that network, or if its
+/// name appears as a string in the network's JSON `configuration`.
 pub(super) fn is_link_of_network(network: &str, configuration: &[u8], link: &Link) -> bool {
     Owner::network_of_alias(&link.alias) == Some(network)
         || String::from_utf8_lossy(configuration).contains(&format!("\"{}\"", link.name))

@@ -39,6 +39,7 @@ pub(super) struct Round<'a> {
     /// What the events since the last round may have broken. Its `scope` says whether to check all containers, one
     /// sample per network, or only the containers that an event concerns.
     pub(super) summary: EventSummary,
+    /// The repairs that have failed, each with the time of its next retry.
     pub(super) failures: &'a mut Failures,
 }
 
@@ -51,9 +52,6 @@ struct RepairedAttachment {
 
 impl Round<'_> {
     /// Checks and repairs the containers and networks that may be broken, and retries the failed repairs that are due.
-    ///
-    /// # Errors
-    /// If the saved results or the networks cannot be read.
     pub(super) fn run(mut self, known_attachments: &mut KnownAttachments) -> Result<RoundOutcome, Error> {
         self.repair_host();
         let (mut selected, mut unchecked) = self.select_attachments(known_attachments)?;
@@ -76,14 +74,15 @@ impl Round<'_> {
         Ok(if repaired.is_empty() { RoundOutcome::NothingRepaired } else { RoundOutcome::Repaired })
     }
 
-    /// Upgrades cnm's firewall tables and deletes stale rules, after another program has changed the firewall. Does
-    /// nothing if only one network is watched.
+    /// Cleans up after another program has changed the firewall, because that program may have restored an old ruleset.
+    /// Converts cnm's tables to the current layout, and deletes stale rules. Does nothing if only one network is
+    /// watched.
     fn repair_host(&self) {
         if self.network.is_some() || !self.summary.has_firewall_changed {
             return;
         }
-        // Upgrade cnm's tables first: `nft -f` may have restored the tables of an earlier cnm version, and CHECK does
-        // not report their old layout as damage.
+        // COMPAT(0.2.0): `nft -f` may have restored the tables of that version or an earlier one, and CHECK does not
+        // report their old layout as damage. So upgrade cnm's tables first.
         let upgraded = HostFirewall::new(linux::is_own_address).upgrade().map_err(Error::from);
         match upgraded.and_then(|()| {
             host::delete_stale_rules(&|rule_owner| !may_belong_to_other_plugin(&self.runtime, rule_owner))
@@ -117,8 +116,9 @@ impl Round<'_> {
         let EventSummary { scope, links, sandboxes, has_new_results, .. } = &self.summary;
         for attachment in attachments.into_iter().filter(|attachment| self.is_watched(&attachment.network)) {
             let endpoint = locator.locate(&attachment);
-            // Skip containers that another project's plugin has connected. In the states `Marked` and `Moved`, cnm has
-            // created the container's link. If the link is `Missing`, its creator is unknown.
+            // Watch only containers that cnm may have connected, and skip the containers of other projects' plugins.
+            // `Marked` and `Moved` both mean that cnm has created the container's link. If the link is `Missing`, its
+            // creator is unknown, so it may be cnm.
             let may_belong_to_cnm =
                 matches!(endpoint.link_state, LinkState::Marked | LinkState::Moved | LinkState::Missing);
             if !may_belong_to_cnm || endpoint.netns_state != NetnsState::Exists {
@@ -141,8 +141,10 @@ impl Round<'_> {
         Ok((selected, unchecked))
     }
 
-    /// Chooses one attachment of each network configuration as the sample to check. It prefers an attachment without a
-    /// failed repair, and then one with published ports, because that needs the most firewall rules.
+    /// Chooses one attachment of each network configuration as the sample to check.
+    ///
+    /// Attachments without a failed repair are preferred. Among them, attachments with published ports are preferred,
+    /// because they need the most firewall rules.
     fn choose_samples(&self, attachments: &[Attachment]) -> HashSet<Owner> {
         let mut candidates = Vec::from_iter(attachments);
         candidates.sort_by_cached_key(|attachment| {
@@ -150,7 +152,8 @@ impl Round<'_> {
             let has_no_failed_repair = !self.failures.contains(&RepairTarget::Endpoint(attachment.owner()));
             (has_no_failed_repair, has_ports, attachment.capabilities.len())
         });
-        // The best candidates are sorted last, so they overwrite the earlier entries of the map.
+        // The map keeps only the last candidate of each network configuration. The list is sorted from worst to best,
+        // so that candidate is the best one.
         let samples: HashMap<_, _> =
             candidates.into_iter().map(|attachment| ((&attachment.network, &attachment.config), attachment)).collect();
         samples.into_values().map(Attachment::owner).collect()
@@ -159,10 +162,11 @@ impl Round<'_> {
     /// Checks and repairs the attachments, and records the failures.
     ///
     /// Returns the repaired attachments, and the names of the networks whose other containers may be damaged, too.
-    /// Intact attachments and repeated failures do not put a network on that list; every other outcome does.
+    /// These are the networks in which an attachment was not found intact. A repair that has failed before and fails
+    /// again does not count.
     fn repair(&mut self, attachments: &[Attachment]) -> (Vec<RepairedAttachment>, BTreeSet<String>) {
-        // Leave the argument `host_attachments` empty. It serves to order the default routes inside a container, and
-        // `HostOnly` checks only the host's network namespace.
+        // Pass `&[]` instead of the list of all attachments on the host. That list is needed only to order the default
+        // routes inside a container, and `HostOnly` checks only the host's network namespace.
         let outcomes = repair_attachments(&self.runtime, attachments, &[], RepairMode::HostOnly);
         let mut repaired = Vec::new();
         let mut damaged_networks = BTreeSet::new();
@@ -172,9 +176,9 @@ impl Round<'_> {
             let name = format!("{} in network {network}", container::describe(attachment));
             let has_failed_before = self.failures.contains(&target);
             match outcome {
-                // `UnknownContainer` means that the interface is missing. The container is probably stopping, and its
-                // runtime will delete the saved result in a moment. So pass an empty message, which is not logged, and
-                // log the failure only if the retry fails, too.
+                // `UnknownContainer` means that the container's interface is missing. The container is probably
+                // stopping, and its runtime will delete the saved CNI result in a moment. So schedule a retry, and log
+                // the failure only if the retry fails, too. `Failures::add` does not log an empty message.
                 Outcome::Failed(errors)
                     if !has_failed_before && errors.iter().all(|error| error.code == Code::UnknownContainer) =>
                 {
@@ -206,9 +210,10 @@ impl Round<'_> {
         (repaired, damaged_networks)
     }
 
-    /// Cleans up after the overlays that podman has removed, and returns the names of podman's new overlays.
+    /// Handles the overlays that podman has created or removed, and returns the names of the new ones.
     ///
-    /// Saves a copy of each new overlay's configuration, which the clean-up needs once podman has removed the overlay.
+    /// For a new overlay, cnm saves a copy of its configuration. For a removed overlay, cnm uses that copy to clean up,
+    /// because podman has deleted the original.
     fn follow_podman(&mut self) -> Vec<String> {
         let is_due = self.summary.has_podman_changed
             || self.summary.scope != CheckScope::OnlyAffected
@@ -230,11 +235,11 @@ impl Round<'_> {
         new_overlays
     }
 
-    /// Restores the links and rules of the overlays with `ingress`. This host needs them even without a local
-    /// container, to forward published ports to other hosts.
+    /// Restores the links and rules of the overlays with `ingress` or `podNetwork`. This host needs them even without a
+    /// local container, to reach the containers of other hosts.
     ///
-    /// Restoring an overlay is costly, because it connects a temporary sandbox. So periodic checks, which have no
-    /// `causes`, skip it. An overlay is restored only in these cases:
+    /// Restoring ("joining") an overlay is costly: cnm creates a temporary network namespace and connects it to the
+    /// overlay. So the periodic checks skip this step, and an overlay is restored only in these cases:
     ///
     /// - An event may have damaged it.
     /// - The retry of a failed attempt is due.
@@ -250,6 +255,7 @@ impl Round<'_> {
         for network in networks {
             let name = &network.name;
             let target = RepairTarget::Ingress { network: network.name.clone() };
+            // The test of `causes` excludes the periodic checks: only an event adds a cause.
             let may_need_join = (*scope != CheckScope::OnlyAffected && !causes.is_empty())
                 || new_overlays.contains(name)
                 || links.iter().any(|link| is_link_of_network(name, &network.bytes, link));

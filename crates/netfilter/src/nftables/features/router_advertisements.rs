@@ -14,8 +14,9 @@ pub(crate) static BASE: Base = Base {
         const IPV6: [u8; 2] = [0x86, 0xdd];
         const ICMPV6: u8 = 58;
         const ROUTER_ADVERTISEMENT: u8 = 134;
-        // This value and mask match the link groups that cnm gives to endpoints (`model::network_group`). nft(8) lists
-        // the match as `iifgroup 1073741824/3`.
+        // Recognise a container's packet by the link group of its input interface. cnm puts each endpoint's link into a
+        // group whose three highest bits are 010 (see `model::network_group`). nft(8) lists this match as
+        // `iifgroup 1073741824/3`.
         const GROUPS: u32 = 0x4000_0000;
         const MASK: u32 = 0xe000_0000;
         let rule = Rule::default()

@@ -110,7 +110,8 @@ impl PodmanNetwork {
         Families { v4: None, v6: self.ipv6_enabled.then_some(true) }
     }
 
-    /// Converts the network to the description that `cnm network create` uses.
+    /// Converts podman's network to a `NewNetwork`, the settings from which `cnm network create` also builds a CNI
+    /// configuration.
     pub fn to_new_network(&self, driver: Driver) -> NewNetwork {
         let mut options = self.options.clone().unwrap_or_default();
         if let Some(interface) = self.network_interface.as_ref().filter(|name| !name.is_empty()) {
@@ -119,8 +120,9 @@ impl PodmanNetwork {
         // Ignore an unknown `mode` here: `parsed_options::parse` reports it later.
         let driver = driver.with_mode(&options).unwrap_or(driver);
         let subnets: Vec<NewSubnet> = self.subnets.iter().flatten().map(Subnet::to_new_subnet).collect();
-        // cnm's podman driver also sets the IPAM driver `dhcp` on networks with subnets, only to keep podman from
-        // assigning addresses. So a network really uses DHCP only if it has no subnets.
+        // The IPAM driver `dhcp` does not always mean DHCP. To keep podman from assigning addresses, cnm's driver for
+        // podman sets `dhcp` even on networks that have subnets. So a network really uses DHCP only if it has no
+        // subnets.
         let wants_dhcp = self.ipam_driver() == IpamDriver::Dhcp;
         NewNetwork {
             name: self.name.clone(),
@@ -158,7 +160,7 @@ impl Subnet {
     fn to_new_subnet(&self) -> NewSubnet {
         let Self { subnet, gateway, lease_range } = self;
         let range = lease_range.as_ref().and_then(|LeaseRange { start_ip, end_ip }| {
-            // podman's range may end with the broadcast address.
+            // podman's range may end with the subnet's broadcast address, so limit it to the last host address.
             let last = subnet.hosts().next_back()?;
             Some((start_ip.or_else(|| first_address(*subnet))?, end_ip.map_or(last, |end| end.min(last))))
         });
@@ -172,6 +174,7 @@ impl Subnet {
 /// If the network is not valid.
 pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist, Error> {
     let mut new = network.to_new_network(driver);
+    // Remember the options as the user gave them, before the default metric is added.
     let user_options = new.options.clone();
     new.options.entry("metric".to_owned()).or_insert_with(|| default_metric(driver).to_string());
     if driver == Driver::Overlay {
@@ -181,8 +184,9 @@ pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist
 
     let mut conflist = new.conflist()?;
     conflist.mark_created_by_podman(&network.id, &user_options);
-    // When cnm's driver creates a bridge network, it saves the placeholder `mtu=0` to postpone the choice until a
-    // container starts. Choose the MTU of the running containers, or else of the uplink.
+    // A bridge network's MTU is chosen when a container starts, not when the network is created. For this, cnm's driver
+    // saves the placeholder `mtu=0` in a new network. Replace the placeholder by the MTU of the containers that are
+    // already connected, or else by the uplink's MTU.
     // COMPAT(0.1.0-beta): that version saves no placeholder, so its networks keep the kernel's default MTU.
     conflist.choose_postponed_mtu();
     if is_rootless_podman() {

@@ -106,11 +106,13 @@ async fn follow_key(api: Api<core::Secret>, objects: watch::Sender<Objects>) {
     }
 }
 
-/// Writes the cluster key of `overlay-agent` into the empty Secret. Uses `saved_key`, the last valid key that this pod
-/// has saved, or else generates a new key.
+/// Writes the cluster key of `overlay-agent` into the empty Secret.
 ///
-/// The patch includes the Secret's `resourceVersion`, so only the first node's patch succeeds. All nodes then receive
-/// that node's key, because they watch the Secret.
+/// `saved_key` is this pod's copy of the last valid key. If there is such a copy, it is written back, so that the
+/// cluster keeps its key. Otherwise a new key is generated.
+///
+/// All nodes may try this at the same time. The patch includes the Secret's `resourceVersion`, so only the first node's
+/// patch succeeds. All nodes then receive that node's key, because they watch the Secret.
 async fn fill_secret(api: &Api<core::Secret>, secret: &core::Secret, saved_key: Option<String>) -> anyhow::Result<()> {
     let key = match saved_key {
         Some(key) => key,
