@@ -12,8 +12,8 @@ use std::os::unix::fs::MetadataExt;
 
 use nix::sys::socket::{SockType, getsockopt, sockopt};
 
-/// The open files of the previous resolver. Sockets are listed by the inode of their network namespace and their
-/// address.
+/// The lock and the sockets that the previous resolver process has left open for this one. Each socket's key is a pair:
+/// the inode of its network namespace, and its local address.
 #[derive(Debug, Default)]
 pub(crate) struct InheritedSockets {
     /// The open directory `/run/cnm-dns`. Its flock(2) keeps a second resolver from running.
@@ -23,7 +23,7 @@ pub(crate) struct InheritedSockets {
 }
 
 impl InheritedSockets {
-    /// Indexes the previous resolver's lock and sockets, and closes its other descriptors.
+    /// Picks the lock and the listening sockets out of the previous resolver's `descriptors`, and closes the rest.
     pub(crate) fn new(descriptors: Vec<OwnedFd>) -> Self {
         let mut inherited = Self::default();
         for file in descriptors.into_iter().map(File::from) {
@@ -54,12 +54,12 @@ impl InheritedSockets {
         self.current_netns().is_some_and(|netns| self.udp.contains_key(&(netns, address)))
     }
 
-    /// Takes the UDP socket with this address in the network namespace of the calling thread.
+    /// Removes and returns the inherited UDP socket that is bound to `address` in this thread's network namespace.
     pub(crate) fn take_udp(&mut self, address: SocketAddr) -> Option<UdpSocket> {
         self.udp.remove(&(self.current_netns()?, address))
     }
 
-    /// Takes the TCP socket with this address in the network namespace of the calling thread.
+    /// Removes and returns the inherited TCP socket that is bound to `address` in this thread's network namespace.
     pub(crate) fn take_tcp(&mut self, address: SocketAddr) -> Option<TcpListener> {
         self.tcp.remove(&(self.current_netns()?, address))
     }

@@ -1,4 +1,8 @@
-//! The upstream servers, and the exchange of a query with one of them.
+//! Sends a DNS query to one upstream server, by UDP or TCP, and receives the response. Also reads the host's upstream
+//! servers from `/etc/resolv.conf`.
+//!
+//! A query is sent either from the host's network namespace or from a container's ([`Origin`]). The module `forward`
+//! decides when each server is queried. It bases that on the server's [`Health`]: how the server has responded so far.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,8 +38,10 @@ pub(crate) enum Origin {
     Host,
     /// A container's network namespace, identified by the resolver's listening socket in it.
     Sandbox(Weak<UdpSocket>),
-    /// The host's namespace, as a fallback for a container that cannot reach the server. The fallback is skipped if
-    /// `Health` shows that the server has ever answered a query from the container's namespace.
+    /// The host's namespace, as a fallback for a container that cannot reach the server itself.
+    ///
+    /// The field is the server's health as seen from the container. Once the server has answered any query from the
+    /// container's namespace, the fallback is not needed and fails without sending anything.
     HostFallback(Rc<Health>),
 }
 
@@ -115,6 +121,7 @@ impl Upstream {
     async fn exchange_by_tcp(&self, query: &Query, mut stream: TcpStream) -> io::Result<Vec<u8>> {
         let sent = SentQuery::new(self, stream.local_addr()?.port());
         let message = query.with_id(sent.id);
+        // Over TCP, each DNS message is preceded by its length in two bytes.
         let length = u16::try_from(message.len()).map_err(io::Error::other)?;
         stream.write_all(&[&length.to_be_bytes(), message.as_slice()].concat()).await?;
 
@@ -136,8 +143,8 @@ async fn receive(socket: &UdpSocket, query: &Query, id: [u8; 2]) -> io::Result<V
 }
 
 impl<'a> SentQuery<'a> {
-    /// Registers a query with a random transaction id. Together with the random source port, the id makes a response
-    /// hard to forge (RFC 5452).
+    /// Chooses a random transaction id for a query that will be sent from `port`, and adds both to `upstream.sent`.
+    /// Together with the random source port, the random id makes a response hard to forge (RFC 5452).
     fn new(upstream: &'a Upstream, port: u16) -> Self {
         let id = rand::random();
         upstream.sent.borrow_mut().insert((port, id));
@@ -152,7 +159,8 @@ impl Drop for SentQuery<'_> {
 }
 
 impl Origin {
-    /// Opens a socket that is connected to a server, or for TCP begins to connect.
+    /// Opens a socket in this origin's network namespace, and connects it to `server`. A TCP handshake may still be in
+    /// progress when this function returns.
     fn connect(&self, server: SocketAddr, transport: Transport) -> io::Result<OwnedFd> {
         match self {
             Self::HostFallback(health) if health.is_reachable.get() => {

@@ -1,4 +1,8 @@
 //! `cnm install`: puts the binaries where container runtimes and systemd search for them.
+//!
+//! This module decides which file goes where, and `crate::installation` writes the files. Then [`upgrade`] restarts the
+//! daemons and updates the running containers' networking. With `--root DIR`, the files are only written below `DIR`,
+//! for an image or a package.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -83,7 +87,7 @@ pub(crate) fn install(
 
 /// What is installed, and into which directories. With `--root DIR`, the directories' paths already begin with `DIR`.
 struct Layout<'a> {
-    /// The binary with all plugins. The other binaries to install are in the same directory.
+    /// The multicall binary, which contains all plugins. The other binaries to install are in the same directory.
     plugin_binary: PathBuf,
     plugin_names: Vec<&'a str>,
     driver_names: Vec<&'a str>,
@@ -116,6 +120,7 @@ fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result
         }
     }
 
+    // The systemd units must name the directories as the installed system will see them, without the `--root` prefix.
     let final_bin_dir = installation.without_root(bin_dir);
     let final_plugin_dir = installation.without_root(plugin_dir);
     for (name, template) in *units {
@@ -147,7 +152,8 @@ fn install_and_activate(
     let backup_dirs = installation.install(files)?;
 
     let mut runtime = runtime.clone();
-    // Put the plugin directory first in `CNI_PATH`, so that the upgrade calls the new plugins.
+    // `upgrade` calls the plugins to update the running containers' networking. Put the plugin directory first in
+    // `CNI_PATH`, so that it finds the plugins that were just installed.
     runtime.path.insert_str(0, &format!("{}:", layout.plugin_dir.display()));
     let upgraded = upgrade(&runtime, previous_version.as_deref(), Caller::Install)?;
     let started = start_units(installation);
@@ -263,7 +269,8 @@ fn start_units(installation: &mut Installation) -> String {
     text
 }
 
-/// Returns the path of the multicall binary, and the names of its plugins, separated by white space.
+/// Returns the path of the multicall binary, which contains all plugins. Also returns the plugins' names, separated by
+/// white space.
 fn find_plugins() -> Result<(PathBuf, String), Error> {
     let mut binary = multicall_binary_path().map_err(|error| {
         Error::internal(format!("cannot find the running cnm binary through /proc/self/exe: {error}"))

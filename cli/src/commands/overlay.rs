@@ -1,4 +1,6 @@
-//! `cnm overlay`: the hosts and containers of overlay networks.
+//! `cnm overlay`: prints the hosts and containers of overlay networks, as this host's `overlay-agent` reports them.
+//!
+//! The output also lists the *ingress ports*: the ports that every host publishes for an overlay's containers.
 
 use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
 use agent_protocol::{OverlayDefinition, Vni};
@@ -38,6 +40,7 @@ fn list_remote_overlays(runtime: &Runtime, status: &Status) -> Vec<RemoteOverlay
     let mut networks = Vec::new();
     for OverlayDefinition { name, vni, subnets, .. } in definitions::list_all(runtime) {
         if status.networks.iter().all(|local| local.definition.name != name) {
+            // A host has a tunnel address (VTEP) for the VNI if it uses the overlay.
             let hosts = status.hosts.iter().filter(|host| !host.down && host.tunnel_addresses.contains_key(&vni));
             let hosts = hosts.map(|host| host.name.clone()).collect();
             networks.push(RemoteOverlay {
@@ -65,7 +68,8 @@ fn text(status: &Status, remote_overlays: &[RemoteOverlay], style: Style) -> Str
     text += &format!("\n{}", style.table(["NETWORK", "CONTAINER", "ADDRESSES", "MAC", "HOST"], &endpoints));
     let ports = port_rows(status);
     if !ports.is_empty() {
-        // With an unlimited width, `fit` escapes control characters without truncating the list of containers.
+        // Escape control characters, as `cell` does in the other tables. `cell` would also truncate a long list of
+        // containers, so call `fit` with an unlimited width.
         let ports: Vec<_> = ports.iter().map(|row| row.each_ref().map(|text| fit(text, usize::MAX))).collect();
         text += &format!("\n{}", style.table(["NETWORK", "PORT OF ALL HOSTS", "CONTAINERS"], &ports));
     }

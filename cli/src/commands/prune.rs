@@ -15,7 +15,8 @@ use crate::filter::{Usage, is_selected};
 use crate::inspect::endpoints_json;
 use crate::output::{Output, Style, confirm};
 
-/// Finds the networks that no container uses, and asks whether to remove them, like Docker. `--force` answers yes.
+/// Returns the networks that `cnm prune` should remove because no container uses them. Like `docker network prune`, it
+/// first asks the user for confirmation, except with `--force` or `--dry-run`.
 pub(crate) fn choose_unused_networks(
     runtime: &Runtime,
     arguments: &PruneArguments,
@@ -96,7 +97,7 @@ fn report_text(report: &Report, options: &PruneOptions, style: Style) -> String 
     text
 }
 
-/// Returns a network's report for `--json`. `asked` lists the plugins whose GC was called.
+/// Returns a network's report for `--json`. The JSON key `asked` lists the plugins that were called with GC.
 fn report_json(report: &Report, options: &PruneOptions) -> Value {
     json!({
         "network": report.network,

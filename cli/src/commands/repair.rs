@@ -1,4 +1,8 @@
-//! `cnm repair`: restores what other programs have changed since containers were connected.
+//! `cnm repair`: restores the networking of running containers after another program has changed it, for example by
+//! deleting cnm's firewall rules.
+//!
+//! `networks::repair` checks and repairs each attachment (a container's connection to one network). This module calls
+//! it and formats the outcomes.
 
 use cni::{Code, Error};
 use docker_driver::Containers;
@@ -18,12 +22,12 @@ use crate::output::{Output, Style, escape_control_characters};
 /// `cnm repair [NETWORK]`.
 ///
 /// # Errors
-/// If an attachment (a "connection" in the output) cannot be repaired. The other attachments are repaired nevertheless,
-/// and the error's text reports on them, too.
+/// If an attachment (a "connection" in the output) cannot be repaired. The other attachments are still repaired, and
+/// the error message contains the report for all attachments.
 pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Style) -> Result<Output, Error> {
     let network = network_name(runtime, arguments)?;
-    // `--ingress` checks no container. It sets up the overlays that this host needs even without a local container, for
-    // example to publish the ports of containers on other hosts.
+    // With the overlay option `ingress`, every host publishes the containers' ports. So a host needs such an overlay's
+    // links and rules even if it runs none of the containers. `--ingress` only sets these up, and repairs no container.
     if arguments.ingress {
         repair::join_ingress_networks(runtime, network.as_deref())?;
         return Ok(Output::new(String::new(), json!([])));
@@ -66,7 +70,7 @@ pub(super) fn repair_containers(
     // about all containers, because Docker does not tell its network driver when a container is renamed.
     docker_driver::catch_up(runtime, if dry_run { Containers::New } else { Containers::All });
     if !dry_run {
-        // Also fetch the name of each Docker network that cnm knows only by its id.
+        // Ask Docker for the name of each Docker network that cnm knows only by its id.
         docker_driver::learn_names(runtime, |_| true);
     }
     let mut host_text = String::new();

@@ -1,4 +1,4 @@
-//! `cnm sandbox`: creates, removes and lists named network namespaces.
+//! `cnm sandbox`: creates, removes and lists sandboxes, which here are the named network namespaces in `/run/netns`.
 
 use std::io;
 

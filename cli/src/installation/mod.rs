@@ -1,4 +1,10 @@
-//! Installs cnm's files, backs up the plugins that they replace, and records everything for `cnm uninstall`.
+//! Installs cnm's files for `cnm install`, and removes them for `cnm uninstall`.
+//!
+//! The file `installed.json` (the *record*) lists the installed files and the directories that were created for them.
+//! Files are written in a transaction: each is first *staged* in a temporary directory, and then renamed into place.
+//!
+//! cnm's plugins may have the same names as another project's, such as `bridge`. Such a *foreign* plugin is backed up
+//! in the subdirectory `replaced-by-cnm` before it is replaced, and `cnm uninstall` restores it.
 
 mod backups;
 pub(crate) mod daemons;
@@ -24,7 +30,7 @@ const RECORD: &str = "cnm/installed.json";
 /// The directory of network configurations. cnm never deletes it, because containerd 2 exits when the directory
 /// disappears.
 ///
-/// COMPAT(0.2.0): that release's `installed.json` lists it among the directories to delete.
+/// COMPAT(0.2.0): the `installed.json` of 0.2.0 lists this directory among the directories to delete.
 const NETWORK_DIRECTORY: &str = "/etc/cni/net.d";
 
 /// A file, or a group of files, to install.
@@ -33,7 +39,7 @@ pub(crate) enum Item<'a> {
     Plugins { source: PathBuf, directory: &'a Path, names: &'a [&'a str] },
     /// podman's drivers: hard links to one copy of a binary. Other projects' drivers may have the same names.
     Drivers { source: PathBuf, directory: &'a Path, names: &'a [&'a str] },
-    /// A binary with a name that only cnm uses.
+    /// A binary such as `cnm`. No other project uses its name, so an existing file is replaced without a backup.
     Binary { source: PathBuf, path: PathBuf },
     /// A text file.
     Text { path: PathBuf, text: String },
@@ -134,8 +140,8 @@ impl Installation {
         transaction.stage(&self.record_file, Content::Text(&(record + "\n")))
     }
 
-    /// Installs all items in order, or none after a failure. Returns the directories in which other projects' plugins
-    /// were backed up.
+    /// Installs the items in order. If one fails, the changes are rolled back. Returns the directories in which other
+    /// projects' plugins were backed up.
     pub(crate) fn install(&mut self, items: &[Item<'_>]) -> Result<BTreeSet<PathBuf>, Error> {
         let mut plugins = Vec::new();
         let mut files = vec![self.record_file.clone()];
@@ -178,7 +184,7 @@ impl Installation {
         self.plugin_directories().into_iter().map(|directory| directory.join(REPLACED)).collect()
     }
 
-    /// Restores the replaced plugins, and returns their paths.
+    /// Restores the other projects' plugins that `cnm install` has backed up, and returns their paths.
     pub(crate) fn restore_plugins(&self) -> Result<Vec<PathBuf>, Error> {
         let restored = backups::restore(&self.plugins())?;
         for directory in self.backup_directories() {
@@ -200,11 +206,11 @@ impl Installation {
     /// Removes all installed files, restores the replaced plugins, and returns the restored paths. Can be repeated
     /// after a failure.
     pub(crate) fn remove(&self) -> Result<Vec<PathBuf>, Error> {
-        // Runtimes may call a plugin at any time. So a plugin with a backup is not deleted first, but directly replaced
-        // by the backup.
         let plugins = self.plugins();
         let foreign = find_foreign_files(&plugins)?;
-        // Keep the `foreign` plugins: another installer has overwritten them.
+        // Delete a plugin, except in two cases:
+        // - Another installer has overwritten it (`foreign`), so the file is not cnm's.
+        // - It has a backup. `restore_plugins` replaces it directly, because a runtime may call the plugin at any time.
         let must_delete = |path: &&PathBuf| !foreign.contains(path) && backup_path(path).symlink_metadata().is_err();
         let plugins_to_delete: Vec<&PathBuf> = plugins.iter().filter(must_delete).collect();
         let restored = self.restore_plugins()?;
@@ -224,6 +230,7 @@ impl Installation {
         other_files.into_iter().try_for_each(|path| remove_file(path))?;
         self.remove_directories()?;
         cnm_binaries.into_iter().chain([&self.record_file]).try_for_each(|path| remove_file(path))?;
+        // Delete the directories that held `cnm` and `installed.json`, if they are empty.
         self.remove_directories().unwrap_or_else(warn);
         Ok(restored)
     }
@@ -239,7 +246,8 @@ impl Installation {
 impl Item<'_> {
     fn stage(&self, transaction: &mut Transaction) -> Result<(), Error> {
         match self {
-            // Use copies, not links: `cp` writes through a link, so overwriting one plugin would replace all plugins.
+            // Install a separate copy for each plugin. If they were links to one file, copying another project's plugin
+            // over one of them with `cp` would overwrite that shared file, and so all plugins.
             Self::Plugins { source, directory, names } => {
                 names.iter().try_for_each(|name| transaction.stage(&directory.join(name), Content::Binary(source)))
             }

@@ -1,5 +1,6 @@
-//! Netns IDs, by which a network namespace refers to other namespaces (`RTM_NEWNSID`, `RTM_GETNSID`;
-//! `linux/net_namespace.h`).
+//! Assigns and reads netns IDs (`RTM_NEWNSID`, `RTM_GETNSID`; `linux/net_namespace.h`).
+//!
+//! A netns ID is the number by which one network namespace, here the host's, refers to another in netlink messages.
 
 use std::os::fd::RawFd;
 

@@ -35,6 +35,7 @@ pub struct Namespace {
     pub(crate) name: String,
     /// The handle for entering a container's network namespace. `None` for the host.
     sandbox: Option<Sandbox>,
+    /// A copy of [`Container::internal_network`]. `None` for the host.
     pub(crate) internal_network: Option<String>,
     /// The links, by index.
     pub links: BTreeMap<u32, Link>,
@@ -113,7 +114,8 @@ impl Namespace {
 
     /// Returns this namespace's end of a veth pair whose other end is `veth`.
     pub(crate) fn peer_of(&self, veth: &Link) -> Option<&Link> {
-        // A veth's `parent` is its peer's index. Indexes are unique only within a namespace, so check both directions.
+        // A veth's `parent` is its peer's index. An unrelated link in this namespace may have the same index, so also
+        // check that the link's own `parent` points back to `veth`.
         self.links.get(&veth.parent).filter(|peer| veth.kind == LinkKind::Veth && peer.parent == veth.index)
     }
 
@@ -143,7 +145,7 @@ impl Namespace {
         Some(self.connect_udp(destination, DISCARD_PORT).and_then(|socket| socket.local_addr()).ok()?.ip())
     }
 
-    /// Opens a UDP socket for one peer. That sends no packet.
+    /// Opens a UDP socket in this namespace, and connects it to `address` and `port`. Connecting sends no packet.
     pub(crate) fn connect_udp(&self, address: IpAddr, port: u16) -> io::Result<UdpSocket> {
         let any = if address.is_ipv6() { IpAddr::from([0u8; 16]) } else { IpAddr::from([0u8; 4]) };
         let socket = self.run(|| UdpSocket::bind((any, 0))).map_err(io::Error::other)??;

@@ -1,4 +1,5 @@
-//! Creates and configures the VXLAN or WireGuard device that carries pods' packets to other nodes.
+//! Creates and configures the VXLAN or WireGuard device (the *tunnel device*) that carries pods' packets to other
+//! Kubernetes nodes. Also finds the uplink, by which the tunnel's packets leave this node.
 //!
 //! The device has the node's gateway addresses (the first address of each `podCIDR`), so that other nodes can ping this
 //! node even while it has no pods.
@@ -20,7 +21,8 @@ use wireguard::{KEY_SIZE, PublicKey, WireGuard};
 
 use crate::node::{Advertisement, Mode, Node, TUNNEL_ADDRESS_ANNOTATION};
 
-/// The pseudo network name with which cnm labels the tunnel device and the accept rules, to find them again.
+/// The pseudo network name with which cnm labels the tunnel device and the firewall rules that accept the pods'
+/// packets. cnm finds the device and the rules again by this label.
 ///
 /// It must differ from the pod network's name. Otherwise the last pod's DEL would delete the device and the rules, as
 /// it deletes everything that is labelled with the pod network.
@@ -78,15 +80,17 @@ pub(crate) struct Uplink {
 }
 
 impl Uplink {
-    /// Finds the link with the tunnel's source address. `assigned` has the host's addresses with their link indexes.
+    /// Chooses the address from which this node sends its tunnel packets, and finds the link that has this address.
+    /// `assigned` lists all addresses of the host, each with the index of its link.
     pub(crate) fn find(kernel: &mut Linux, node: &Node, assigned: &[(u32, IpNet)]) -> anyhow::Result<Self> {
         let mut assigned = assigned.to_vec();
         assigned.retain(|(_, net)| node.all_addresses().any(|address| address == net.addr()));
+        // The operator can annotate the Node with the address at which the other nodes reach its tunnel.
         let source = match node.annotated_address() {
             None => node.addresses[0],
             Some(annotated) if assigned.iter().any(|(_, net)| net.addr() == annotated) => annotated,
-            // The annotated address is not on any interface, so assume that it is a NAT gateway's address. Send from
-            // one of the node's own addresses instead.
+            // No interface has the address in the Node's annotation `cnm.dev/tunnel-address`, so assume that it belongs
+            // to a NAT gateway. Send from one of the node's own addresses instead.
             Some(annotated) => {
                 let source = node.addresses.iter().find(|address| address.is_ipv4() == annotated.is_ipv4());
                 *source.with_context(|| {

@@ -1,4 +1,7 @@
-//! Queries Docker's API for networks and containers, because Docker's calls to the driver do not include their names.
+//! Queries Docker's HTTP API for networks and containers.
+//!
+//! cnm's network driver needs the API because Docker's calls to a driver omit some details, such as the names of the
+//! network and the container.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -18,8 +21,8 @@ use crate::messages::parse;
 const SOCKET: &str = "/run/docker.sock";
 /// The API timeout while Docker or a user waits for cnm. Docker responds within milliseconds, except while it starts.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
-/// The API timeout after the driver has answered Docker's call, when nobody waits for the driver. It is long, because a
-/// starting dockerd responds only after it has started all containers.
+/// The timeout for API requests that cnm's driver makes in the background, after it has replied to Docker's `Join`.
+/// The timeout is long, because a starting dockerd responds only after it has started all containers.
 pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A network, as Docker describes it.
@@ -145,26 +148,17 @@ impl NetworkInfo {
 }
 
 /// Inspects the network with this id. Returns `None` if Docker does not know the network.
-///
-/// # Errors
-/// If Docker does not answer in time.
 pub(crate) fn network(id: &str, timeout: Duration) -> Result<Option<NetworkInfo>, Error> {
     get(&format!("/networks/{id}"), timeout)
 }
 
 /// Inspects the container with this name, or returns `None` if it was removed. Blocks while the container is starting.
-///
-/// # Errors
-/// If Docker does not answer in time.
 pub(crate) fn container(name: &str, timeout: Duration) -> Result<Option<ContainerInfo>, Error> {
     get(&format!("/containers/{name}/json"), timeout)
 }
 
 /// Lists Docker's running containers. Returns an empty list while dockerd is stopped, because a request would start
 /// dockerd through systemd's socket activation.
-///
-/// # Errors
-/// If Docker does not answer in time.
 pub fn running_containers() -> Result<Vec<EngineContainer>, Error> {
     let mut containers = Vec::new();
     if processes_named("dockerd").is_empty() {
@@ -180,15 +174,13 @@ pub fn running_containers() -> Result<Vec<EngineContainer>, Error> {
 
 /// Lists a network's stopped and starting containers, at most the newest `limit`. Both the network's name and its id
 /// are needed, because a container's configuration may contain either.
-///
-/// # Errors
-/// If Docker does not answer in time.
 pub(crate) fn stopped_containers(
     name_and_id: [&str; 2],
     limit: usize,
     timeout: Duration,
 ) -> Result<Vec<ContainerSummary>, Error> {
     let filters = json!({"network": name_and_id, "status": ["created", "exited", "restarting"]}).to_string();
+    // Percent-encode the JSON for the URL.
     let filters: String = filters.bytes().map(|byte| format!("%{byte:02X}")).collect();
     Ok(get(&format!("/containers/json?all=1&limit={limit}&filters={filters}"), timeout)?.unwrap_or_default())
 }

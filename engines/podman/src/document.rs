@@ -1,4 +1,7 @@
-//! The JSON of a new network that the driver completes, and that podman then saves.
+//! Edits the JSON document that describes a new podman network.
+//!
+//! During `podman network create`, podman passes this document to cnm's network driver. The driver fills in settings
+//! such as the subnets and returns the document, which podman then saves.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +9,8 @@ use networks::new_network::{NewNetwork, NewSubnet};
 use networks::store::podman::IPAM_DRIVER;
 use serde_json::{Value, json};
 
-/// podman's description of a network. Fields that the driver does not know are returned unchanged.
+/// podman's JSON description of a new network, which cnm's driver edits and returns to podman. It is kept as raw JSON,
+/// so that fields which the driver does not know are preserved.
 pub(crate) struct NetworkDocument(Value);
 
 impl NetworkDocument {

@@ -1,7 +1,11 @@
 //! Creates links on the host or in the container's network namespace (the *sandbox*).
 //!
-//! Most links take one `RTM_NEWLINK` request. A tap is created by ioctl. A link in the sandbox whose parent is on the
-//! host, such as a macvlan, is requested on the host, and may need a temporary name.
+//! Most links are created by one `RTM_NEWLINK` request. Two cases differ:
+//!
+//! - A tap is created by ioctl.
+//! - A link such as a macvlan may be in the sandbox while its parent interface is on the host. The request is then sent
+//!   on the host, and names the sandbox as the target. Kernels before 6.15 refuse it if the link's name is taken on the
+//!   host, so the link may have to be created under a temporary name.
 
 use model::{CreatedLink, KernelError, Link, LinkKind, LinkName, LinkSpec, Netns, Tap};
 use netlink::{Batch, Message, Refusal};
@@ -34,8 +38,8 @@ struct Creation<'a> {
 impl Creation<'_> {
     fn run(&self, sockets: &mut Sockets) -> Result<CreatedLink, KernelError> {
         let Self { spec, .. } = self;
-        // The request goes to the parent's namespace. That differs from `spec.netns` for a link in the sandbox whose
-        // parent is on the host, such as a macvlan.
+        // The network namespace in which the request is sent. That is the new link's own namespace (`spec.netns`),
+        // unless the link has a parent interface elsewhere: for a container's macvlan, it is usually the host.
         let requested_in = spec.requested_in();
         // The index of the new link's parent or bridge, or 0 if the link has neither.
         let attached_to = match spec.attached_to() {
@@ -80,10 +84,11 @@ impl Creation<'_> {
         Ok(link.ok_or_else(|| self.error(Errno::ENODEV, format!("there is no interface {name}")))?.index)
     }
 
-    /// Changes the error to `ENODEV` if the parent or bridge was deleted after its index was looked up. The kernel
-    /// returns `EINVAL` for an index that does not exist.
+    /// Replaces the `error` of a failed creation with `ENODEV` if the new link's parent or bridge was deleted after its
+    /// index (`attached_to`) was looked up. The kernel itself reports a nonexistent index only as `EINVAL`.
     fn explain_deleted_parent(&self, sockets: &mut Sockets, attached_to: u32, error: KernelError) -> KernelError {
         let Some(name) = self.spec.attached_to() else { return error };
+        // Remove the cached index, which may be stale.
         sockets.host_links.retain(|(cached, _)| cached != name);
         match get(sockets, self.spec.requested_in(), &LinkName::Name(name.to_owned())) {
             Ok(link) if link.as_ref().is_none_or(|link| link.index != attached_to) => {
@@ -93,7 +98,8 @@ impl Creation<'_> {
         }
     }
 
-    /// Creates a link in the network namespace of its parent. The other end of a veth pair may be in the sandbox.
+    /// Creates the link in `netns`, by a request that is sent in the same namespace. If the link is a veth, its peer
+    /// may be created in the sandbox.
     fn create_in(
         &self,
         sockets: &mut Sockets,
@@ -117,12 +123,14 @@ impl Creation<'_> {
 
         match created {
             Some(created) => Ok(created),
-            // Fallback for a kernel that does not echo the new link. All tested kernels do.
+            // The request asks the kernel to reply with the new link (`NLM_F_ECHO`), and all tested kernels do. If a
+            // kernel does not, look the link up.
             None => self.look_up(sockets, netns, &self.spec.name),
         }
     }
 
-    /// Creates a tap. The kernel deletes it again if this process ends before everything is set.
+    /// Creates a tap and configures it. The tap is made persistent last, so the kernel deletes a half-configured tap if
+    /// this process ends early.
     fn create_tap(&self, sockets: &mut Sockets, tap: &Tap, references: References) -> Result<CreatedLink, KernelError> {
         let failed = |error: std::io::Error| KernelError::io(&*self.what, &error);
         let LinkSpec { name, netns, .. } = self.spec;
@@ -136,7 +144,7 @@ impl Creation<'_> {
         self.look_up(sockets, *netns, name)
     }
 
-    /// Creates a link in the sandbox whose parent is on the host.
+    /// Creates the link in the sandbox, on top of a parent interface that is on the host, as for a macvlan.
     fn create_in_sandbox(&self, sockets: &mut Sockets, references: References) -> Result<CreatedLink, KernelError> {
         let name = &self.spec.name;
         match self.request_in_sandbox(sockets, name, references)? {

@@ -1,4 +1,4 @@
-//! The settings of VXLAN devices (`IFLA_VXLAN_*`; `linux/if_link.h`).
+//! Writes and parses the netlink attributes with the settings of a VXLAN device (`IFLA_VXLAN_*`; `linux/if_link.h`).
 
 use std::net::IpAddr;
 
@@ -17,12 +17,13 @@ const IFLA_VXLAN_PORT: u16 = 15;
 const IFLA_VXLAN_GROUP6: u16 = 16;
 const IFLA_VXLAN_LOCAL6: u16 = 17;
 
-/// The range of UDP source ports of VXLAN packets; the end is exclusive. A hash of the inner connection selects the
-/// port.
+/// The range of UDP source ports of VXLAN packets; the end is exclusive. The kernel picks a packet's port from this
+/// range by a hash of the inner connection.
 ///
-/// Conntrack has an entry for each source port and remote host. With the kernel's default of 28,000 ports, nearly every
-/// container connection would get its own ports, and so add two entries (one per direction) at both ends of the tunnel.
-/// 128 ports are enough to balance packets over receive queues and paths.
+/// The range is small to limit the number of conntrack entries. Conntrack tracks the outer UDP packets, with one entry
+/// per source port and remote host. With the kernel's default range of 28,000 ports, nearly every container connection
+/// would use a new port in each direction, and so add two entries on both hosts. 128 ports are still enough to balance
+/// packets over receive queues and paths.
 const SOURCE_PORTS: [u16; 2] = [49152, 49152 + 128];
 
 /// Writes the settings of a new VXLAN device.
@@ -57,8 +58,8 @@ pub(super) fn parse(data: Attributes<'_>) -> Vxlan {
     }
 }
 
-/// Whether a VXLAN device has other receive flags (`VXLAN_F_RCV_FLAGS`) than cnm's devices. The kernel then does not
-/// let them share a UDP port.
+/// Whether a VXLAN device cannot share its UDP port with cnm's devices. The kernel lets two devices share a port only
+/// if their receive flags (`VXLAN_F_RCV_FLAGS`) are equal, and cnm's devices set none of the flags tested here.
 pub(super) fn has_exclusive_port(data: Attributes<'_>) -> bool {
     /// The receive flags that are on if their attribute has the value 1: `IFLA_VXLAN_UDP_ZERO_CSUM6_RX`,
     /// `IFLA_VXLAN_REMCSUM_RX`, `IFLA_VXLAN_COLLECT_METADATA` and `IFLA_VXLAN_VNIFILTER`.

@@ -1,7 +1,8 @@
-//! iptables: masquerading, published ports and forwarding with the rules of the reference plugins.
+//! The iptables backend for masquerading, publishing ports and accepting forwarded packets. It creates the same rules
+//! as the CNI reference plugins.
 //!
-//! `masquerade`, `host_ports` and `cni_forward` define the required rules and plan the changes. `tables` reads the
-//! existing rules and applies the changes, by netlink or with `iptables-restore`.
+//! The modules `masquerade`, `host_ports` and `cni_forward` each define the rules for one of these tasks, and plan the
+//! changes. The module `tables` reads the existing rules and applies the changes, by netlink or `iptables-restore`.
 
 pub(crate) mod change;
 pub(crate) mod cni_forward;

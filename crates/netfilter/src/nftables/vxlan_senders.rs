@@ -1,12 +1,15 @@
-//! Creates and deletes the rules that filter an overlay's VXLAN packets ([`Intent::Vxlan`]), and maintains the sets of
-//! its senders: the hosts and interfaces from which these packets are accepted.
+//! Creates and deletes the nftables rules that accept an overlay's VXLAN packets only from allowed senders
+//! ([`Intent::Vxlan`]).
 //!
-//! An overlay may have too many senders for ADD to look up each one. So cnm stores a hash of the senders in the
-//! overlay's *registration*: its element in the set [`OVERLAYS`]. If the hash in that element's comment matches, ADD
-//! assumes that the sets have all senders.
+//! Each overlay has a chain that checks packets against the overlay's sets of *senders*. A sender is either a host's
+//! address or an interface on which the packets may arrive.
 //!
-//! Each overlay has a chain that looks up packets in its sets. If a control plane finds the hosts
-//! ([`VxlanSenders::Dynamic`]), ADD creates this chain, and `overlay-agent` fills the sets of hosts ([`set_hosts`]).
+//! Each overlay also has one element in the set [`OVERLAYS`], called its *registration*. The comment of that element
+//! holds the network's name and a hash of the senders. An overlay may have too many senders for ADD to look up each
+//! one. So ADD hashes the configured senders, and assumes that the sets are complete if the comment has the same hash.
+//!
+//! The hosts may instead be discovered at run time by a *control plane*: `overlay-agent` or an EVPN daemon
+//! ([`VxlanSenders::Dynamic`]). ADD then creates the chain, and `overlay-agent` adds the hosts later ([`set_hosts`]).
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -20,19 +23,22 @@ use crate::nftables::upgrade;
 use crate::nftables::vxlan::{BASE, DISPATCH_CHAIN, OVERLAYS, Overlay, Senders, control_plane_label};
 use crate::wire::{Element, Key, MAX_STEPS, Nft, Reply, Request, Step, View};
 
-/// The nftables set elements that are needed to accept an overlay's VXLAN packets only from its allowed senders.
+/// The nftables set elements that one overlay needs in order to filter its VXLAN packets by sender.
 struct RequiredOverlay {
     overlay: Overlay,
-    /// The overlay's element in the set `vxlan_overlays`. The element's comment has a hash of the senders, so that ADD
-    /// can detect a change.
+    /// The overlay's element in the set `vxlan_overlays`. The element's comment has a hash of the allowed senders. ADD
+    /// compares this hash with the one in the kernel, to learn whether the senders have changed.
     registration: Element,
+    /// The set elements for the hosts and interfaces from which the overlay's VXLAN packets are accepted.
     senders: Vec<Element>,
 }
 
 impl RequiredOverlay {
     fn new(network: &str, overlay: Overlay, from: &VxlanSenders) -> Self {
-        // On an interface in `devices`, every sender is accepted. On an interface in `underlays6`, IPv6 packets from
-        // the overlay's hosts skip the reverse path check, which is slow for IPv6.
+        // Two of the overlay's sets hold interface names:
+        // - `devices`: VXLAN packets that arrive on these interfaces are accepted from any source address.
+        // - `underlays6`: IPv6 packets from the overlay's hosts that arrive on these interfaces are accepted without a
+        //   reverse path check, which is slow for IPv6.
         let Senders { devices, underlays6, .. } = Senders::of(overlay);
         let interface = |set, name: &String| Element::new(set, Key::default().ifname(name));
         let mut senders = match from {
@@ -48,14 +54,15 @@ impl RequiredOverlay {
                 senders
             }
             VxlanSenders::Dynamic { control_plane, devices: names } => {
-                // The overlay's hosts are not known yet, so accept VXLAN packets from any sender on these interfaces.
-                // `set_hosts` later replaces the interfaces with the hosts' addresses.
+                // The overlay's hosts are not known yet, so accept any VXLAN packet that arrives on one of the
+                // interfaces in `names`. Once the hosts are known, `set_hosts` restricts the overlay to them.
                 let senders = names.iter().flat_map(|name| [devices, underlays6].map(|set| interface(set, name)));
                 let registration = overlay.registration(dynamic_comment(network, *control_plane));
                 return Self { overlay, registration, senders: senders.collect() };
             }
         };
 
+        // Sort the senders, so that their hash does not depend on their order in the configuration.
         senders.sort_by(|one, two| one.key.cmp(&two.key));
         senders.dedup();
         let sender_names: Vec<String> = senders.iter().map(ToString::to_string).collect();
@@ -63,7 +70,7 @@ impl RequiredOverlay {
         Self { overlay, registration: overlay.registration(comment), senders }
     }
 
-    /// Returns the required set elements for each overlay that `intents`, a plugin's firewall requests, asks to filter.
+    /// Returns the required set elements for each [`Intent::Vxlan`] among a plugin's firewall requests (`intents`).
     fn of(network: &str, intents: &[Intent]) -> impl Iterator<Item = Self> {
         intents.iter().filter_map(move |intent| match intent {
             Intent::Vxlan { port, vni, from } => Some(Self::new(network, Overlay { port: *port, vni: *vni }, from)),
@@ -71,15 +78,18 @@ impl RequiredOverlay {
         })
     }
 
-    /// Returns the ruleset's generation, and the steps that create the overlay's missing objects. The last step adds
-    /// the overlay to the set `vxlan_overlays`, so that its presence there proves that all other steps are done.
+    /// Returns the ruleset's generation, and the steps that create the overlay's missing chains, sets and elements.
+    ///
+    /// The last step adds the overlay's element to the set `vxlan_overlays`. So if a later call finds that element, it
+    /// knows that all other steps were done.
     fn plan(&self, nft: &mut Nft, network: &str) -> Result<(u32, Vec<Step>), KernelError> {
         let Self { overlay, registration, senders } = self;
         let chain = overlay.chain();
         let required = self.required();
         let mut snapshot = look_up(nft, &required, &[Request::Chain(INET, &chain.name)])?;
         let mut steps = snapshot.create_chains(nft)?;
-        // The overlay's current element in `vxlan_overlays`, which is the only element that was looked up.
+        // The overlay's element in the kernel's set `vxlan_overlays`, if any. `required` lists only this element, so
+        // the snapshot contains no other.
         let existing = snapshot.elements.pop().and_then(|(_, existing)| existing);
         // Detect missing rules without listing them. The kernel's use count of a chain is the number of its rules plus
         // the jumps to it, and this chain should have one jump.
@@ -87,13 +97,15 @@ impl RequiredOverlay {
         let has_all_rules = use_count > chain.rules.len();
 
         match &existing {
-            // The overlay still uses the chain that cnm 0.1.0-beta shares among all overlays. Change nothing until
-            // `upgrade::overlays` has given the overlay its own chain.
+            // COMPAT(0.1.0-beta): the overlay still uses the chain that 0.1.0-beta shares among all overlays. Change
+            // nothing until `upgrade::overlays` has given the overlay its own chain.
             None if upgrade::overlays::uses_old_rules(nft, network)? => return Ok((snapshot.generation, Vec::new())),
+            // The comment has the expected hash, so the senders are up to date.
             Some(existing) if existing.comment == registration.comment && has_all_rules => {
                 return Ok((snapshot.generation, steps));
             }
-            // The element's comment also identifies its network: another network has this UDP port and VNI.
+            // The existing element's comment names a different network, so that network already uses this UDP port and
+            // VNI.
             Some(existing) if OwnerTag::read(&existing.comment) != OwnerTag::read(&registration.comment) => {
                 return Err(overlay.conflict(existing));
             }
@@ -114,15 +126,15 @@ impl RequiredOverlay {
     }
 }
 
-/// Returns the comment for the `vxlan_overlays` element of an overlay whose hosts come from a control plane.
+/// Returns the comment of an overlay's element in the set `vxlan_overlays`, for an overlay with a control plane.
 ///
-/// ADD does not know such an overlay's hosts. So the comment has a hash of the control plane's name instead of the
-/// usual hash of the hosts.
+/// Normally, the comment has a hash of the overlay's hosts. But if a control plane such as `overlay-agent` discovers
+/// the hosts, ADD does not know them. So this comment has a hash of the control plane's name instead.
 fn dynamic_comment(network: &str, control_plane: ControlPlane) -> String {
     OwnerTag::shared_comment_with_hash(network, control_plane_label(control_plane))
 }
 
-/// Returns the VNIs of the overlays whose control plane is not `overlay-agent`, such as EVPN.
+/// Returns the VNIs of the overlays whose hosts are discovered by an EVPN daemon instead of `overlay-agent`.
 pub(crate) fn of_other_control_planes(nft: &mut Nft) -> Result<Vec<u32>, KernelError> {
     let evpn_hash = OwnerTag::short_hash(control_plane_label(ControlPlane::Evpn));
     let overlays = nft.elements(&[&OVERLAYS])?;
@@ -170,11 +182,11 @@ fn replace_senders(existing: &[Element], senders: &[Element]) -> Vec<Step> {
     missing.cloned().map(Step::AddElement).chain(stale.cloned().map(Step::DeleteElement)).collect()
 }
 
-/// Accepts an overlay's VXLAN packets only from `hosts`. Does nothing unless the overlay exists and gets its hosts from
-/// a control plane.
+/// Updates an overlay's sets, so that its VXLAN packets are accepted only from `hosts`. Does nothing unless the overlay
+/// exists and a control plane discovers its hosts.
 ///
-/// No lock is needed against a concurrent DEL of the overlay. Each transaction deletes and re-adds the overlay's
-/// element in [`OVERLAYS`]. If DEL has removed that element, the kernel refuses the whole transaction.
+/// A concurrent DEL may remove the overlay, but the caller needs no lock. Each transaction deletes and re-adds the
+/// overlay's element in [`OVERLAYS`]. If DEL has removed that element, the kernel refuses the whole transaction.
 pub(crate) fn set_hosts(
     nft: &mut Nft,
     network: &str,
@@ -197,7 +209,8 @@ pub(crate) fn set_hosts(
             let registration = existing.filter(|existing| dynamic_comments.contains(&existing.comment));
             let mut steps = Vec::new();
             if registration.is_some() {
-                // This also empties the set `devices`, whose interfaces admit any sender until the hosts are known.
+                // While the hosts are unknown, the set `devices` lists interfaces on which any source address is
+                // accepted. `senders` contains only hosts, so this replacement empties that set.
                 steps = replace_senders(&nft.elements(&[hosts4, hosts6, devices])?, &senders);
             }
 
@@ -206,6 +219,7 @@ pub(crate) fn set_hosts(
             if let Some(registration) = registration
                 && !steps.is_empty()
             {
+                // These two steps cancel out, but make the transaction fail if DEL has removed the overlay meanwhile.
                 steps.extend([Step::DeleteElement(registration.clone()), Step::AddElement(registration)]);
             }
             Ok((Some(generation), steps))
@@ -222,6 +236,7 @@ pub(crate) fn compare(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
         let mut required = wanted.required();
         let is_dynamic =
             intents.iter().any(|intent| matches!(intent, Intent::Vxlan { from: VxlanSenders::Dynamic { .. }, .. }));
+        // If a control plane discovers the hosts, the expected senders are unknown here and cannot be compared.
         if !is_dynamic {
             required.elements.extend(wanted.senders);
         }
@@ -230,8 +245,8 @@ pub(crate) fn compare(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
         differences.extend(ruleset::compare_rules(nft, table, &name, &rules)?);
         differences.extend(ruleset::compare_rules(nft, table, DISPATCH_CHAIN, &[wanted.overlay.jump()])?);
     }
-    // cnm 0.1.0-beta filters all overlays in one shared chain. While this overlay still uses that chain, it needs no
-    // rules of its own.
+    // COMPAT(0.1.0-beta): that release filters all overlays in one shared chain. While this overlay still uses that
+    // chain, it needs no rules of its own.
     if !differences.is_empty() && upgrade::overlays::uses_old_rules(nft, network)? {
         differences.clear();
     }
@@ -259,6 +274,6 @@ pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
         steps.extend(registrations.into_iter().map(Step::DeleteElement));
         Ok((Some(generation), steps))
     })?;
-    // Also remove the overlay from the rules that cnm 0.1.0-beta shares among all overlays.
+    // COMPAT(0.1.0-beta): also remove the overlay from the rules that 0.1.0-beta shares among all overlays.
     upgrade::overlays::delete(nft, network)
 }

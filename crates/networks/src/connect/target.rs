@@ -1,5 +1,9 @@
 //! Resolves the arguments of `cnm connect`, `cnm disconnect` and `cnm check` to a network, a sandbox (a network
 //! namespace) and a saved attachment.
+//!
+//! An attachment is one interface's connection to one network. cnm and the container runtimes save each attachment
+//! with its CNI result. The user names either a network namespace or a runtime's container. A container is looked up
+//! among the saved attachments, and its namespace is found from its attachment.
 
 use std::path::Path;
 
@@ -36,10 +40,10 @@ pub(crate) struct ResolvedSelector<'a> {
     pub network: String,
     pub sandbox: Sandbox,
     pub container_id: String,
-    /// The name of the sandbox or container. `None` if the command line has a path.
+    /// The name of the sandbox or container. `None` if the user has given the path of a namespace outside `/run/netns`.
     pub container_name: Option<String>,
-    /// One of the container's interfaces, from a saved attachment. `None` if the command line names a network namespace
-    /// instead of a runtime's container.
+    /// The name of an interface that the container has according to its saved attachment. It serves to check that the
+    /// container still runs. `None` if the user has named a network namespace instead of a runtime's container.
     container_ifname: Option<String>,
 }
 
@@ -96,7 +100,8 @@ impl<'a> ResolvedSelector<'a> {
         }
     }
 
-    /// Creates an attachment from the command line, without configuration and result.
+    /// Builds a new attachment for the interface `ifname` from the command-line arguments. Its network configuration
+    /// and its CNI result are left empty.
     pub(crate) fn attachment(&self, ifname: &str) -> Attachment {
         Attachment {
             network: self.network.clone(),
@@ -109,8 +114,10 @@ impl<'a> ResolvedSelector<'a> {
         }
     }
 
-    /// Finds this sandbox's attachments to the network. They match by container id. If the user has given no id, they
-    /// also match by namespace path, which finds other runtimes' attachments.
+    /// Returns the `attachments` that connect this sandbox to the selected network.
+    ///
+    /// An attachment belongs to the sandbox if it has the same container id. Without `--id`, the same namespace path is
+    /// also enough, because another runtime may have connected the sandbox under a container id of its own.
     pub(crate) fn find_attachments<'b>(&self, attachments: &'b [Attachment]) -> Vec<&'b Attachment> {
         let is_match = |attachment: &&Attachment| {
             attachment.network == self.network
@@ -118,7 +125,7 @@ impl<'a> ResolvedSelector<'a> {
                     || (self.selector.id.is_none() && self.sandbox.is_at(&attachment.netns)))
         };
         let mut selected: Vec<&Attachment> = attachments.iter().filter(is_match).collect();
-        // Put the matches by container id before the matches by path.
+        // Attachments with the same container id come first, before those that only have the same namespace path.
         selected.sort_by_key(|attachment| attachment.container_id != self.container_id);
         selected
     }
@@ -132,7 +139,8 @@ impl<'a> ResolvedSelector<'a> {
         attachments.iter().filter(is_match).min_by_key(|other| other.network != self.network)
     }
 
-    /// Finds the saved attachment that the command line means. `command` is for the error message.
+    /// Finds the saved attachment that the command-line arguments select. Returns `None` if the sandbox is not
+    /// connected to the network. `command` is the name of the subcommand, for the error message.
     ///
     /// # Errors
     /// [`Code::UnknownContainer`] if `--ifname` names none of the sandbox's interfaces in this network, or if there are
@@ -168,6 +176,7 @@ impl<'a> ResolvedSelector<'a> {
             )));
         };
 
+        // `CNI_ARGS` and capability values from the command line override the saved ones.
         let mut attachment = saved[index].clone();
         attachment.args = args.clone().unwrap_or(attachment.args);
         attachment.capabilities = capabilities.clone().unwrap_or(attachment.capabilities);

@@ -1,5 +1,7 @@
-//! `cnm trace FROM TO`: resolves the client and the server, as in `cnm trace web db:5432`. The crate
-//! `packet_trace` then follows a test packet, the probe, through this host.
+//! `cnm trace FROM TO`, as in `cnm trace web db:5432`.
+//!
+//! This module resolves `FROM` to a client (a [`Source`]), and `TO` to one address of the server. The crate
+//! `packet_trace` then sends a test packet (the *probe*) between them, and follows it through this host.
 
 mod containers;
 mod continuation;
@@ -35,7 +37,7 @@ pub struct TraceOptions {
     pub family: Option<Family>,
     /// The host's interface at which a packet from another machine arrives.
     pub interface: Option<String>,
-    /// The length of a UDP or ICMP probe.
+    /// The length of a UDP or ICMP test packet in bytes, including its IP header.
     pub size: Option<u16>,
     /// Whether the report lists each firewall rule that matches.
     pub lists_rules: bool,
@@ -80,10 +82,11 @@ pub fn trace(
     Ok((report, continuation))
 }
 
-/// What the argument `TO` stands for.
+/// The result of resolving the server, which is the argument `TO` of `cnm trace FROM TO`.
 enum Server {
     /// The server's addresses and, if DNS was tried, a sentence that says how its name was resolved.
     At(Vec<IpAddr>, Option<String>),
+    /// The reason why the server's name could not be resolved.
     Unresolved(Cause),
 }
 
@@ -132,8 +135,8 @@ impl ArgumentResolver<'_> {
             return Ok(Server::At(self.host_addresses_for(source), None));
         }
 
-        // If the client is a container, try its DNS before this host's container names. The DNS may also know aliases,
-        // and containers on other hosts.
+        // If the client is a container, first resolve the name as that container would, through its DNS server. DNS may
+        // also know aliases, and containers on other hosts. Only if that fails, search this host's containers by name.
         let client = if let Source::Container(client, _) = source { Some(client) } else { None };
         let mut dns_failure = None;
         // A name with a slash is a path or a pod's `NAMESPACE/NAME`, which DNS cannot resolve.
@@ -148,7 +151,7 @@ impl ArgumentResolver<'_> {
             dns_failure.as_ref().map(|cause| format!("{}; using the address of the container {name}", cause.text));
         match (self.containers.find(name)?, dns_failure) {
             (Some(Source::Container(server, _)), _) => Ok(Server::At(server.addresses, note)),
-            // The container uses the host's network namespace.
+            // The server is a container that uses the host's network namespace, so it has the host's addresses.
             (Some(_), _) => Ok(Server::At(self.host_addresses_for(source), note)),
             (None, Some(cause)) => Ok(Server::Unresolved(cause)),
             (None, None) if name.contains('/') => {

@@ -1,7 +1,11 @@
-//! Explains what cnm's rules for Kubernetes NetworkPolicies have decided about a packet.
+//! Explains to the user of `cnm trace` whether Kubernetes NetworkPolicies have allowed or refused the traced packet.
 //!
-//! A `Hop` is a sighting of the traced packet in a netfilter hook, with the rules that have matched there. As in
-//! Kubernetes, a pod is isolated if a policy selects it: the pod then gets only the connections that a policy allows.
+//! cnm enforces the policies with nftables rules. A `Hop` is one point on the packet's path through the netfilter
+//! hooks, with the rules that the packet has matched there. If such a rule is in a pod's policy chain, it yields a
+//! `Decision`: which policies isolate the pod, and which policy rule, if any, has allowed the packet.
+//!
+//! As in Kubernetes, a pod is *isolated* if a policy selects it. It then gets only the connections that a policy
+//! allows.
 
 use cni::Error;
 use model::pod_policy::Direction;
@@ -27,7 +31,8 @@ pub(crate) fn describe_permits(hop: &Hop<'_>) -> Result<Vec<String>, Error> {
     Ok(decisions(hop)?.iter().filter_map(describe).collect())
 }
 
-/// Returns the cause if a pod's policies have refused the packet in this hop.
+/// Returns an explanation for the user if a pod's NetworkPolicies have dropped the traced packet at `hop`, a point on
+/// the packet's path.
 pub(super) fn explain_network_policy_drop(hop: &Hop<'_>) -> Result<Option<Cause>, Error> {
     let Some(decision) = decisions(hop)?.pop().filter(|decision| decision.allowed_by.is_none()) else {
         return Ok(None);

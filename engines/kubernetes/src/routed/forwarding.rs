@@ -1,7 +1,8 @@
-//! Finds a firewall on this node that drops the packets of all pods.
+//! Detects whether a firewall on this node drops the packets of all pods.
 //!
-//! The node's own pings do not pass its forward hook, so this check pings from inside a few pods. If none of these pods
-//! gets a reply, the check runs `cnm trace`, which follows a test packet and names the rule that drops it.
+//! Pods' packets pass netfilter's forward hook, but the node's own pings do not. So this check pings from inside a few
+//! pods. If none of these pods gets a reply, the check runs `cnm trace`, which follows a test packet and names the rule
+//! that drops it.
 
 use std::iter::once;
 use std::net::IpAddr;
@@ -16,7 +17,8 @@ use system::{log, programs};
 
 use super::ping::{NO_PADDING, ping_all};
 
-/// How many pods must ping without a reply before `cnm trace` examines the node's firewall.
+/// The maximum number of pods that send a ping in one check. If none of them gets a reply, `cnm trace` examines the
+/// node's firewall.
 const SAMPLE_SIZE: usize = 4;
 /// The pause between two runs of `cnm trace` while the pods' pings keep failing. Each run adds and deletes nftables
 /// tables, so it should be rare.
@@ -42,8 +44,8 @@ pub(crate) struct Forwarding {
 impl Forwarding {
     /// Pings from a few `pods`, and sets `self.problem` if this node's firewall drops the pings.
     ///
-    /// If `other_node` is given, the pods ping that address, which must be known to answer this node's own pings.
-    /// Otherwise, each pod pings the next pod in the list.
+    /// `other_node` is the address of another node that has answered this node's own pings. If it is given, the pods
+    /// ping that address. Otherwise, each pod pings the next pod in the list.
     pub(crate) fn check(&mut self, pods: &[&PodAddress], other_node: Option<IpAddr>) {
         // A single pod has no destination to ping if no other node is reachable.
         let attempts = if pods.len() == 1 && other_node.is_none() { 0 } else { pods.len().min(SAMPLE_SIZE) };
@@ -91,7 +93,7 @@ struct TraceReport {
     cause: Option<DropCause>,
 }
 
-/// Why `cnm trace` has lost its test packet.
+/// The reason why the test packet of `cnm trace` was dropped.
 #[derive(Deserialize)]
 struct DropCause {
     text: String,

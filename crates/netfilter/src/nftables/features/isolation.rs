@@ -1,10 +1,11 @@
-//! The network options `internal` and `icc` ([`Intent::Isolate`](model::Intent)), which restrict forwarding.
+//! The nftables rules for the network options `internal` and `icc` ([`Intent::Isolate`](model::Intent)).
 //!
 //! As in Docker, `"internal": true` blocks traffic between the network and the outside, and `"icc": false` blocks
 //! traffic between the network's containers.
 //!
-//! The base chain `isolate-forward` looks a packet's interfaces up in two maps, which jump to the bridge's chain, such
-//! as `isolate-internal-cni0`. Each combination of the options has a template for that chain (`ChainKind`).
+//! Each bridge with such a restriction has its own chain, such as `isolate-internal-cni0`. The chain is built from one
+//! of three templates (`ChainKind`), depending on the options. Two verdict maps lead to these chains: the base chain
+//! `isolate-forward` looks up a packet's input interface in one map, and its output interface in the other.
 
 use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, map};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
@@ -14,15 +15,18 @@ static CHAINS_BY_INPUT: Set = map("isolate_from", &[DataType::Ifname]);
 /// A verdict map from a packet's output bridge to the chain with that bridge's isolation rules.
 static CHAINS_BY_OUTPUT: Set = map("isolate_to", &[DataType::Ifname]);
 
+/// The maps and the base chain that all isolated bridges share.
 pub(crate) static BASE: Base = Base {
     table: INET,
     sets: &[&CHAIN_OWNERS, &CHAINS_BY_INPUT, &CHAINS_BY_OUTPUT],
     empty_chains: &[],
     chains: || {
         let rules = vec![
+            // If the packet comes from an isolated bridge, jump to that bridge's chain.
             Rule::default()
                 .lookup(&[Selector::IIFNAME], &CHAINS_BY_INPUT)
                 .comment("from a network with internal or without icc"),
+            // If the packet goes to an isolated bridge, jump to that bridge's chain.
             Rule::default()
                 .lookup(&[Selector::OIFNAME], &CHAINS_BY_OUTPUT)
                 .comment("to a network with internal or without icc"),
@@ -31,25 +35,30 @@ pub(crate) static BASE: Base = Base {
     },
 };
 
-/// Drops packets between the bridge and other interfaces.
+/// The chain for a network with `"internal": true`. It drops packets between the network's bridge and other interfaces.
 pub(crate) static INTERNAL: ChainKind = kind("isolate-internal", |chain| {
     vec![
+        // Let a packet pass if it stays on the bridge, going from one container to another.
         within_bridge(chain).verdict(Verdict::Return).comment("inside of the network"),
+        // Any other packet in this chain enters or leaves the network, so drop it.
         Rule::default().verdict(Verdict::Drop).comment("internal: no packets from and to others"),
     ]
 });
-/// Drops packets between containers on the same bridge (`"icc": false`).
+/// The chain for a network with `"icc": false`. It drops packets between containers on the network's bridge.
 pub(crate) static WITHOUT_ICC: ChainKind = kind("isolate-icc", |chain| {
     vec![within_bridge(chain).verdict(Verdict::Drop).comment("icc is false: containers do not reach each other")]
 });
-/// Drops all forwarded packets from and to the bridge.
+/// The chain for a network with both `"internal": true` and `"icc": false`. It drops all forwarded packets from and to
+/// the network's bridge.
 pub(crate) static INTERNAL_WITHOUT_ICC: ChainKind =
     kind("isolate-all", |_| vec![Rule::default().verdict(Verdict::Drop).comment("internal, and icc is false")]);
 
+/// Returns a rule that matches the packets which both enter and leave by the chain's bridge.
 fn within_bridge(chain: &SharedChain) -> Rule {
     Rule::default().iifname(&chain.device).oifname(&chain.device)
 }
 
+/// Returns the template for a bridge's isolation chain. The chain's name is `prefix` followed by the bridge's name.
 const fn kind(prefix: &'static str, rules: fn(&SharedChain) -> Vec<Rule>) -> ChainKind {
     ChainKind {
         prefix,

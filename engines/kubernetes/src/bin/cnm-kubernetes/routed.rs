@@ -1,5 +1,8 @@
-//! The reconciliation loop for the routed modes (`vxlan`, `direct` and `wireguard`). One iteration is called a round.
-//! Pods still start and stay reachable while the loop is not running.
+//! The reconciliation loop of `cnm-kubernetes` in the routed modes (`vxlan`, `direct` and `wireguard`).
+//!
+//! The loop watches the Node objects, and applies most changes at once. Every two seconds, it also runs a *round*,
+//! which reconciles this node's pod network and reports the node's problems. A separate thread enforces the
+//! NetworkPolicies. Pods still start and stay reachable while the loop is not running.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -56,8 +59,8 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
             error = repairer.failure() => return Err(error),
             Some(event) = events.next() => {
                 last_contact = Instant::now();
-                // `handle` applies most Node events directly. For the other events, bring the next round forward.
                 let lists_all_nodes = matches!(event, Ok(NodeEvent::All(_)));
+                // `handle` applies most Node events to the kernel at once. If it cannot, start the next round early.
                 if node.handle(event) == Update::NeedsFullSync {
                     next_round = next_round.min(Instant::now() + SETTLING_TIME);
                 }
@@ -70,7 +73,8 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
         }
 
         policies.configure(node_state(&node));
-        // Exit if the mounted `/var/lib/kubelet/cnm` was deleted on the node: only a restart renews the mount.
+        // `/var/lib/kubelet/cnm` is bind-mounted from the node into this container. Exit if the directory was deleted
+        // on the node, because only a restart of the container renews the mount.
         network_file::check_stamp_directory()?;
         let api_answers = async || api::is_reachable(client, &settings.node).await;
         if last_contact.elapsed() > MAX_API_SILENCE {
@@ -128,6 +132,7 @@ impl Reporter {
                 log::warn(problem);
             }
         }
+        // The node counts as connected if it has no problem that is more severe than a warning.
         let is_connected = problems.iter().all(Problem::is_warning);
         if is_connected && !self.was_connected {
             log::info("this node is connected");
