@@ -1,7 +1,9 @@
 //! Chooses between cnm's plugins and other projects' plugins of the same names.
 //!
-//! Normally, the first binary with the plugin's name in `CNI_PATH` is executed. But cnm's plugins take precedence for
-//! an overlay, and for a network with a [key that only cnm has](own_keys).
+//! Normally, the first binary with the plugin's name in `CNI_PATH` is executed. It *shadows* the binaries of the same
+//! name in later directories. But two kinds of networks need cnm's plugins: overlays, and networks with a
+//! [configuration key that only cnm supports](own_keys). For these networks, `CNI_PATH` is reordered so that cnm's
+//! plugins are not shadowed.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -40,9 +42,9 @@ impl fmt::Display for IgnoredKeys {
 impl Runtime {
     /// Returns this `Runtime` with the `CNI_PATH` in which to look up a network's plugins.
     ///
-    /// If the network needs cnm's plugins, their directory is moved forward in `CNI_PATH`, so that other projects'
-    /// plugins of the same names do not shadow them. The main plugin inherits this order, and uses it to find its IPAM
-    /// plugin.
+    /// An overlay, or a network with a key that only cnm supports, needs cnm's plugins. For such a network, cnm's
+    /// plugin directory is moved before the directories that have other projects' plugins of the same names. The main
+    /// plugin inherits this `CNI_PATH`, and uses it to find its IPAM plugin.
     pub fn for_network(&self, network: &NetworkConfig) -> Cow<'_, Self> {
         let Some(path) = self.reorder_path(network) else { return Cow::Borrowed(self) };
         let mut runtime = self.clone();
@@ -52,9 +54,9 @@ impl Runtime {
 
     /// Returns this `Runtime` with the `CNI_PATH` in which to look up the plugins for an attachment's DEL.
     ///
-    /// This is normally [`Runtime::for_network`], which may move cnm's plugins forward in `CNI_PATH`. But if another
-    /// project's plugin has connected the container, `CNI_PATH` keeps its order, so that the plugins that created the
-    /// container's rules also delete them.
+    /// The result is normally the same as from [`Runtime::for_network`], which may reorder `CNI_PATH` to prefer cnm's
+    /// plugins. But if another project's plugin has connected the container, `CNI_PATH` keeps its order. The plugins
+    /// that created the container's rules then also delete them.
     pub(crate) fn for_detaching(&self, network: &NetworkConfig, attachment: &Attachment) -> Cow<'_, Self> {
         let runtime = self.for_network(network);
         let main_plugin = network.main_plugin();
@@ -66,9 +68,13 @@ impl Runtime {
         runtime
     }
 
-    /// Returns `CNI_PATH` with cnm's plugin directory moved before the first directory that shadows a needed plugin.
-    /// Returns `None` if the network does not need cnm's plugins, or if they are missing or not shadowed.
+    /// Reorders `CNI_PATH` for a network that needs cnm's plugins, so that no other project's plugin of the same name
+    /// is found first. Only cnm's directory moves, and no further than necessary.
+    ///
+    /// Returns `None` if the network does not need cnm's plugins, if they are not installed, or if they already come
+    /// first.
     fn reorder_path(&self, network: &NetworkConfig) -> Option<String> {
+        // Collect the names of the plugins that must be cnm's.
         let mut plugin_names: BTreeSet<&str> =
             own_keys::used_by_network(network).iter().map(|key| key.plugin).collect();
         if network.main_plugin().kind() == PluginKind::Overlay {
@@ -83,7 +89,7 @@ impl Runtime {
             plugin_names.iter().all(|name| self.is_own_plugin_binary(&Path::new(directory).join(name)))
         })?;
 
-        // Another project's IPAM plugin must not shadow cnm's either.
+        // cnm's directory must also come before any other directory that has the network's IPAM plugin.
         if let Some(ipam) = network.ipam()
             && let Some(name) = ipam.name()
         {

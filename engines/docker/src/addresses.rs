@@ -60,13 +60,14 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
             return Err(Error::config(format!("gateway {requested}: an overlay has no common gateway"))
                 .with_details("leave out --gateway: each host is the gateway of its containers"));
         }
-        // Docker before version 28 always requests a gateway address, but does not use it.
+        // Docker before version 28 always requests a gateway address, but does not use it. So return the subnet's first
+        // address without reserving it.
         let gateway = first_address(subnet).unwrap_or(subnet.network());
         return Ok(json!({"Address": with_prefix(gateway, subnet)}));
     }
 
-    // Find the network that `CreateNetwork` has saved. There is none if the user has combined cnm's IPAM driver with
-    // another network driver, such as Docker's `bridge`.
+    // Find the network by its subnet, among the networks that `CreateNetwork` has saved. The search fails if the user
+    // has combined cnm's IPAM driver with another network driver, such as Docker's `bridge`.
     let Some(network) = find_by_subnet(subnet)? else {
         let Some(requested) = requested else {
             return Err(Error::config(format!("the IPAM driver {DRIVER} works only with the network driver {DRIVER}"))
@@ -92,26 +93,27 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     if let Err(error) = disconnect_ended(runtime, &network) {
         eprintln!("cannot disconnect deleted containers from network {}: {error}", network.name);
     }
-    // Docker's request does not name the container. Try to identify the container, to give it its earlier address.
+    // Try to find out which container the address is for, so that the container gets its earlier address back. Before
+    // Docker 29, the request does not name the container.
     let requester = requester::identify(&network, request)?;
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;
-    // Release the requested address, because a lost `ReleaseAddress` call leaves it reserved under a placeholder
-    // container id. This is safe even if another starting container has reserved the address: `Join` refuses the second
-    // of the two containers.
+    // If a `ReleaseAddress` call was lost, the requested address is still reserved under a placeholder (a made-up
+    // container id). Release that reservation. It could also belong to another container that is just starting, but
+    // releasing it is still safe: `Join` refuses whichever of the two containers comes second.
     if let Some(address) = requested {
         release_placeholder(runtime, &network, address)?;
     }
 
     let add_request = placeholder_request(runtime, &network, requested)?;
-    // Take the `ipam` section from the plugin `vxlan-overlay`, which limits the address ranges to this host's share of
-    // the overlay's subnet.
+    // Let the code of the plugin `vxlan-overlay` rewrite the configuration's `ipam` section. It narrows the address
+    // ranges to this host's share of the overlay's subnet.
     let overlay: Overlay = plugin::read_driver(&add_request)?;
     let ipam =
         overlay.ipam_conf().cloned().unwrap_or(add_request.ipam()?.map_or(Json::Null, |ipam| ipam.value().clone()));
     // Reserve an address only in the requested subnet: Docker makes one call for IPv4 and another for IPv6.
     let ipam = IpamConf::new(Node::root(&ipam)).with_only_subnet(subnet)?;
-    // The request may fit several containers. Choose one under the lock, so that concurrent requests choose different
-    // containers.
+    // `identify` may have found several containers that could be the requester. Choose one of them while holding the
+    // lock, so that concurrent requests choose different containers.
     let (identity, request_kind) = requester.choose(&network.name, subnet)?;
     let result = host_local::add_for(&add_request.with_ipam(ipam), &identity, request_kind)?;
     let address = result.ips.first().map(|ip| ip.address.addr());
@@ -149,9 +151,9 @@ fn disconnect_stale_endpoint(runtime: &Runtime, network: &NetworkConfig, address
 
 /// `ReleaseAddress`: frees an address that `host-local` has reserved under a placeholder container id.
 pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Value, Error> {
-    // Skip a network whose name the driver has not saved yet. Such a network has had no container, because a
-    // container's start saves the name. So Docker can only be releasing the gateway's address, which was never
-    // reserved.
+    // Skip the network if its name is still unknown. The driver fetches the name from Docker's API at the latest when
+    // the first container starts, so such a network has never had a container. Docker can then only be releasing the
+    // gateway's address, which was never reserved.
     if let Some(network) = find_by_subnet(request.subnet).unwrap_or_default().filter(|network| network.name.is_some())
         && let Some(address) = request.address
     {
@@ -162,7 +164,8 @@ pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     Ok(json!({}))
 }
 
-/// Releases an address if it is reserved under a placeholder container id.
+/// Releases an address if `host-local` has reserved it under a placeholder: the made-up container id that holds an
+/// address while the address has no endpoint.
 ///
 /// A caller that reserves the address again must hold the network's lock during both steps, so that no other container
 /// takes the address in between.
@@ -175,8 +178,8 @@ pub(crate) fn release_placeholder(runtime: &Runtime, network: &NetworkConfig, ad
     }
 }
 
-/// Reserves an address under a placeholder container id until Docker calls `ReleaseAddress`. The caller must hold the
-/// network's lock.
+/// Reserves an address under a made-up container id (a placeholder), so that the address stays taken until Docker calls
+/// `ReleaseAddress`. The caller must hold the network's lock.
 ///
 /// # Errors
 /// If another container has the address.
@@ -190,7 +193,8 @@ pub(crate) fn reserve_placeholder(runtime: &Runtime, network: &NetworkConfig, ad
     HostLocal.add(&request.with_ipam(Json::parse(ipam.to_string().as_bytes())?)).map(drop)
 }
 
-/// Builds an ADD request for `host-local` with a new, random placeholder as the container id.
+/// Builds an ADD request for `host-local` to reserve an address that has no endpoint. The request's container id is a
+/// new, random placeholder.
 fn placeholder_request(
     runtime: &Runtime,
     network: &NetworkConfig,

@@ -68,8 +68,8 @@ fn serve() -> Result<(), Error> {
             )));
     }
 
-    // Block termination signals. Ctrl-C or `systemctl stop` then kills only the CNI plugin that runs as a child
-    // process, and the driver survives to roll back.
+    // Block termination signals, so that Ctrl-C or `systemctl stop` cannot end the driver in the middle of a change.
+    // The signal still kills a CNI plugin that runs as a child process, and the driver then rolls the change back.
     system::process::block_termination_signals().map_err(failed)?;
     let (call, request) = http::read_request(&connection).map_err(failed)?;
     let response = handle_call(&runtime, &call, &request).map_err(|error| add_cluster_advice(&call, error));
@@ -118,7 +118,8 @@ fn handle_call(runtime: &Runtime, call: &str, request: &Value) -> Result<Value, 
             clean_up::clean_up(runtime);
             Ok(json!({"Implements": ["NetworkDriver", "IpamDriver"]}))
         }
-        // The scope `local` needs no Swarm. `GwAllocChecker` makes Docker send the call `GwAllocCheck`.
+        // Declare the scope `local`, because a driver with the scope `global` would need Swarm. `GwAllocChecker` makes
+        // Docker send the call `GwAllocCheck`, which asks whether a network needs a gateway address.
         "NetworkDriver.GetCapabilities" => Ok(json!({"Scope": "local", "GwAllocChecker": true})),
         // Tell Docker not to reserve a gateway address, because each host has its own gateway.
         "NetworkDriver.GwAllocCheck" => Ok(json!({"SkipIPv4": true, "SkipIPv6": true})),

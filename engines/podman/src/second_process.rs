@@ -1,7 +1,12 @@
-//! Runs `setup` in a child process, so that either process can clean up if the other is killed.
+//! Splits the network driver's command `setup` into two processes, so that a half-finished connection is undone even if
+//! one process is killed.
 //!
-//! podman does not call `teardown` after a killed `setup`. If the parent is killed, the child fails to write its
-//! response, and disconnects the container. If the child or netavark is killed, the parent disconnects the container.
+//! podman runs netavark, which calls this driver with `setup` to connect a container, and with `teardown` to disconnect
+//! it. But podman does not call `teardown` after a killed `setup`. So the driver (the parent) starts a second copy of
+//! itself (the child), which does the work:
+//!
+//! - If the parent is killed, the child fails to write its response, and disconnects the container.
+//! - If the child or netavark is killed, the parent disconnects the container.
 
 use std::io::{self, Write};
 

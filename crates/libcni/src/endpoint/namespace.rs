@@ -1,4 +1,5 @@
-//! Reads a snapshot of a network namespace's links and addresses.
+//! Reads a snapshot of the links and addresses in a network namespace. The module `endpoint` searches such snapshots
+//! for a container's interface. *Sandbox* is the term for a container's network namespace.
 
 use ipnet::IpNet;
 use linux::{Linux, Sandbox};
@@ -18,20 +19,23 @@ pub(super) struct NetnsSnapshot {
 }
 
 impl NetnsSnapshot {
+    /// Reads the network namespace at `path`. `None` if it cannot be opened or read.
     pub(super) fn read(path: &str) -> Option<Self> {
         Self::read_sandbox(path, &mut Linux::open(Some(Sandbox::open(path).ok()?)).ok()?).ok()
     }
 
-    /// Reads the sandbox that `kernel` has opened. `path` is that sandbox's path.
+    /// Reads a container's network namespace through `kernel`, which must have been opened for the namespace at `path`.
     pub(super) fn read_sandbox(path: &str, kernel: &mut Linux) -> Result<Self, KernelError> {
-        // The bridge index 0 selects all links.
+        // The second argument would limit the list to the ports of one bridge. With 0, all links are listed.
         let links = kernel.links(Netns::Sandbox, 0)?;
         let addresses = kernel.all_addresses(Netns::Sandbox)?;
         Ok(Self { path: path.to_owned(), id: kernel.sandbox_id()?, links, addresses })
     }
 
-    /// Returns an [`Endpoint`] in this namespace, with `link` as the container's interface. Sets `is_in_use` even
-    /// without a link, so that `cnm prune` does not release the container's addresses.
+    /// Returns an [`Endpoint`] in this namespace, with `link` as the container's interface.
+    ///
+    /// The endpoint counts as in use even if `link` is `None`. This keeps `cnm prune` from releasing the addresses of a
+    /// container whose namespace still exists.
     pub(super) fn endpoint(&self, link_state: LinkState, link: Option<&Link>) -> Endpoint {
         Endpoint {
             netns_state: NetnsState::Exists,

@@ -1,7 +1,13 @@
-//! A cache of the links of the host and of the other network namespaces, kept up to date by the kernel's notifications.
+//! Caches the lists of links of the host and of the other network namespaces.
 //!
-//! Only processes that handle many networks enable this cache: listing the links of 1,000 containers takes 60 ms each
-//! time. The kernel sends a notification before it acknowledges a change, so the lists are as current as a dump.
+//! Without the cache, listing the links of 1,000 containers takes 60 ms each time. Only processes that handle many
+//! networks enable the cache.
+//!
+//! Before each use, the cache reads the kernel's pending netlink notifications, and invalidates the entries that have
+//! changed. The kernel sends the notification before it acknowledges a change, so the cache never misses a completed
+//! change. The one exception is described at `may_change_unnoticed`.
+//!
+//! Other namespaces are identified by their netns ID (nsid), as in `ip netns list-id`.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -31,6 +37,7 @@ pub(super) struct LinkCache {
     host: Option<BTreeMap<u32, Link>>,
     /// The indexes of host links that have to be looked up again.
     changed: BTreeSet<u32>,
+    /// The IDs of the other network namespaces. `None` if they must be listed again.
     netns_ids: Option<Vec<i32>>,
     /// The links of other network namespaces, by their ids.
     other_netns_links: HashMap<i32, Vec<LinkInOtherNetns>>,
@@ -151,7 +158,8 @@ impl LinkCache {
         let mut buffers = [IoSliceMut::new(&mut bytes)];
         let socket = self.notifications.socket().as_raw_fd();
         let received = recvmsg::<()>(socket, &mut buffers, Some(&mut control), MsgFlags::MSG_DONTWAIT)?;
-        // The control message `NETLINK_LISTEN_ALL_NSID` has the ID of the namespace in which the change happened.
+        // If the change happened in another namespace, the control message `NETLINK_LISTEN_ALL_NSID` contains that
+        // namespace's ID. Discard the cached links of that namespace.
         for message in received.cmsgs()? {
             if let ControlMessageOwned::Unknown(message) = message {
                 self.other_netns_links.remove(&read_u32(&message.data_bytes).cast_signed());
@@ -166,8 +174,8 @@ impl LinkCache {
             let link_index = read_u32(&payload[4..]);
             self.changed.insert(link_index);
         } else {
-            // A netns ID was assigned or freed; it is the first attribute (`NETNSA_NSID`). Drop its cached links,
-            // because the kernel reuses IDs.
+            // This notification reports that a netns ID was assigned or freed. The ID is in the first attribute
+            // (`NETNSA_NSID`). Discard the links cached under this ID, because the kernel reuses IDs.
             self.other_netns_links.remove(&read_u32(&payload[8..]).cast_signed());
             self.netns_ids = None;
         }

@@ -1,5 +1,7 @@
-//! Encodes changes of queueing disciplines, classes and filters. Settings without a comment have the same values as in
-//! the reference plugins.
+//! Encodes the netlink messages that change a link's traffic control (`tc`): its queueing disciplines (qdiscs), classes
+//! and filters.
+//!
+//! Where no comment explains a value, cnm uses the same value as the CNI reference plugins.
 
 use ipnet::IpNet;
 use model::{HtbClass, PacketAddress, QdiscChange, SubnetFilter, TokenBucket, UNLIMITED_RATE};
@@ -13,8 +15,8 @@ use super::message::{
 };
 
 const CREATE: u16 = flags::ACK | flags::CREATE | flags::EXCL;
-/// The value for `linklayer` in `struct tc_ratespec`. If that field were not set, the kernel would need a table of
-/// transmission times.
+/// The value for the field `linklayer` of `struct tc_ratespec`. If the link layer is given, the kernel computes the
+/// packets' transmission times itself. Otherwise, the message would have to include a table of these times.
 const TC_LINKLAYER_ETHERNET: u8 = 1;
 const TC_U32_TERMINAL: u8 = 1;
 const TC_ACT_STOLEN: u32 = 4;
@@ -49,7 +51,8 @@ pub(crate) fn encode(batch: &mut Batch, link: u32, change: &QdiscChange) {
     }
 }
 
-/// Deletes a queueing discipline. The kernel refuses that if the link has a qdisc with another handle or kind.
+/// Deletes the qdisc that is attached at `parent`. The kernel returns an error instead if that qdisc does not have the
+/// given `handle` and `kind`.
 fn delete_qdisc(batch: &mut Batch, link: u32, handle: u32, parent: u32, kind: &str) {
     batch.message(RTM_DELQDISC, flags::ACK, &header(link, handle, parent, 0));
     batch.text(TCA_KIND, kind);
@@ -85,7 +88,8 @@ fn create_tbf(batch: &mut Batch, link: u32, bucket: &TokenBucket) {
     });
 }
 
-/// Makes a hierarchical token bucket the root queueing discipline of a link.
+/// Makes a hierarchical token bucket (HTB) the root queueing discipline of a link. `default` is the minor number of the
+/// class for the packets that no filter matches.
 fn create_htb(batch: &mut Batch, link: u32, default: u16) {
     batch.message(RTM_NEWQDISC, CREATE, &header(link, ROOT_HANDLE, TC_H_ROOT, 0));
     batch.text(TCA_KIND, "htb");
@@ -120,9 +124,10 @@ fn filter_info(priority: u16, protocol: u16) -> u32 {
 /// Encodes `struct tc_u32_sel` with its keys.
 fn encode_selector(keys: &[U32Key]) -> Vec<u8> {
     let mut bytes = vec![0; U32_SELECTOR];
-    // Byte 0 is `flags`, and byte 2 is `nkeys`. Each key ends with `offmask`, which stays 0.
+    // In `struct tc_u32_sel`, byte 0 is `flags`, and byte 2 is `nkeys`.
     bytes[0] = TC_U32_TERMINAL;
     bytes[2] = u8::try_from(keys.len()).unwrap_or(u8::MAX);
+    // `struct tc_u32_key`: mask, val, off, offmask.
     for U32Key { mask, value, offset } in keys {
         bytes.extend_from_slice(&mask.to_be_bytes());
         bytes.extend_from_slice(&value.to_be_bytes());
@@ -155,6 +160,7 @@ fn classify(batch: &mut Batch, link: u32, filter: &SubnetFilter) {
         IpNet::V4(net) => (net.netmask().octets().to_vec(), net.network().octets().to_vec()),
         IpNet::V6(net) => (net.netmask().octets().to_vec(), net.network().octets().to_vec()),
     };
+    // A u32 key compares 32 bits of the packet, so an IPv6 subnet needs up to four keys.
     let word = |bytes: &[u8]| u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
     let mut offset = address_offset(filter);
     let mut keys = Vec::with_capacity(4);
@@ -177,7 +183,10 @@ pub(crate) fn redirect_to_ingress(batch: &mut Batch, link: u32, priority: u16, t
     redirect(batch, link, priority, TCA_INGRESS_REDIR, to);
 }
 
-/// Creates a filter that redirects all packets which a link receives to the link `to`. `direction` is `TCA_*_REDIR`.
+/// Creates a filter that redirects all of `link`'s incoming packets to the link `to`.
+///
+/// With the `direction` `TCA_EGRESS_REDIR`, the target link transmits the packets. With `TCA_INGRESS_REDIR`, the target
+/// link receives them.
 fn redirect(batch: &mut Batch, link: u32, priority: u16, direction: u32, to: u32) {
     batch.message(RTM_NEWTFILTER, CREATE, &header(link, 0, INGRESS_HANDLE, filter_info(priority, ETH_P_ALL)));
     batch.text(TCA_KIND, "u32");

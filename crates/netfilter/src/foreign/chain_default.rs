@@ -1,19 +1,20 @@
 //! Finds the position in another program's forward chain at which cnm inserts the rules that accept the containers'
 //! packets.
 //!
-//! That position is the start of the chain's *default*: what happens to the packets that no explicit rule matches. The
-//! default is the first rule that drops or rejects every packet, or else the chain's policy. It includes the logging
-//! rules right before that point.
+//! That position is the start of the chain's *default*, which handles the packets that no earlier rule has decided on.
+//! The default is the first rule that *refuses* (drops or rejects) every packet, or else the chain's policy. The
+//! logging rules right before that point belong to the default, too. The rules before the default are the *explicit*
+//! rules.
 //!
-//! cnm's accept rules override only the default. The explicit rules before it, such as bans, still decide first. For
-//! example, in a chain with the three rules `ip saddr 192.0.2.1 drop`, `log` and `reject`, cnm's rules go before `log`.
+//! cnm's accept rules override only the default. The explicit rules, such as bans, still decide first. For example, in
+//! a chain with the three rules `ip saddr 192.0.2.1 drop`, `log` and `reject`, cnm's rules go before `log`.
 
 use model::{Family, KernelError};
 
 /// What a rule does to packets, in just enough detail to find its chain's catch-all drop rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// The rule accepts packets. The order among accept rules does not matter.
+    /// The rule accepts packets. It makes no difference whether cnm's accept rules come before or after such a rule.
     Accept,
     /// The rule drops or rejects every packet.
     RefuseAll,
@@ -34,7 +35,8 @@ impl Effect {
         *self == Self::RefuseAll || (*self == Self::RejectIpv4 && family == Family::V4)
     }
 
-    /// Whether the rule can be part of a chain's default, like a `log` right before the final `drop`.
+    /// Whether this kind of rule typically leads up to a chain's final `drop` or its policy: the rule only logs, or
+    /// rejects all packets of one protocol.
     const fn may_be_default(&self) -> bool {
         matches!(self, Self::RejectIpv4 | Self::RejectSome | Self::Log)
     }
@@ -62,8 +64,11 @@ pub(crate) struct ChainDefault {
 }
 
 impl ChainDefault {
-    /// Finds out where a chain's explicit rules end, and whether the remaining packets of `family` are refused.
-    /// `effects` describes the chain's rules, and `list_effects` reads the chains to which they jump.
+    /// Finds the position for cnm's accept rules in a chain, and determines whether the chain refuses packets of
+    /// `family` by default.
+    ///
+    /// `effects` has one entry for each of the chain's rules. `list_effects` is called for each chain to which a rule
+    /// jumps.
     pub(crate) fn find(
         family: Family,
         has_policy_drop: bool,
@@ -83,6 +88,7 @@ impl ChainDefault {
             reachable.push(effect);
         }
 
+        // The `log` and `reject` rules at the end of `reachable` belong to the default, so `start` is before them.
         let start = reachable.iter().rposition(|effect| !effect.may_be_default()).map_or(0, |last| last + 1);
         let last_explicit =
             reachable[..start].iter().rposition(|effect| !matches!(effect, Effect::Accept | Effect::Log));
@@ -98,10 +104,11 @@ impl ChainDefault {
     }
 }
 
-/// Classifies an unconditional jump to `chain`, whose rules have the given `effects`.
+/// Returns the overall effect of a rule that jumps to `chain` unconditionally. `effects` describes the rules in
+/// `chain`.
 ///
-/// A jump to an empty chain normally counts as `Effect::Other`, so that cnm puts its accept rules after the jump. A
-/// tool like fail2ban may add bans to that chain later.
+/// A jump to an empty chain is `Effect::Other`, so cnm puts its accept rules after the jump. The reason is that a tool
+/// like fail2ban may add bans to that chain later. The chains in `UFW_DEFAULT` are an exception.
 fn effect_of_chain(family: Family, chain: &str, effects: &[Effect]) -> Effect {
     let is_ufw_default =
         chain.split_once('-').is_some_and(|(ufw, rest)| matches!(ufw, "ufw" | "ufw6") && UFW_DEFAULT.contains(&rest));
@@ -110,6 +117,7 @@ fn effect_of_chain(family: Family, chain: &str, effects: &[Effect]) -> Effect {
         // Each rule in the target chain either logs, or rejects one protocol. Such rules typically precede a final
         // `drop`. Return `Log`, so that cnm's accept rules can go before the jump.
         None if !effects.is_empty() => Effect::Log,
+        // The target chain implements ufw's default policy, so cnm's accept rules go before this jump, too.
         _ if is_ufw_default => Effect::Log,
         _ => Effect::Other,
     }

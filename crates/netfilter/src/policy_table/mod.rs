@@ -6,6 +6,9 @@
 //! - A `Condition` is one test in a filter, such as "the client is one of these pods". It becomes numbered sets, like
 //!   `peers4_3`.
 //!
+//! The table's base chains are the same for all policies. They use verdict maps, keyed by the pod's interface, to send
+//! each packet to the chain of the pod's filter.
+//!
 //! The pods must be filtered at every moment, so a filter's chain is never edited. It is replaced in three steps:
 //!
 //! 1. The new chains and sets are created. No packet reaches them yet.
@@ -41,6 +44,7 @@ const MAX_CREATION_STEPS: usize = 4096;
 #[derive(Debug)]
 pub struct PolicyTable {
     nft: Nft,
+    /// The chains that do not depend on the policies: the base chains, and the chain that drops refused packets.
     fixed_chains: [Chain; 4],
     /// The sets and chains that this process has written. `None` if the table's content is unknown; the next
     /// [`PolicyTable::apply`] then rewrites the whole table.
@@ -50,11 +54,11 @@ pub struct PolicyTable {
 /// The nftables table, sets and chains that this process has created to enforce NetworkPolicies.
 #[derive(Debug, Default)]
 struct WrittenObjects {
-    /// The kernel's reply to a look-up of the table. It contains the table's handle, which changes if the table is
-    /// restored from a saved ruleset.
+    /// The kernel's description of the table, including the table's handle. If a later query returns a different
+    /// handle, another program has replaced the table, for example by restoring a saved ruleset.
     table: Option<Reply>,
     sets: BTreeMap<Condition, ConditionSets>,
-    /// The number in the name of each filter's chain, such as 7 for `ingress_7`.
+    /// Maps each `Filter` to the number in the name of its nftables chain, such as 7 for `ingress_7`.
     chains: BTreeMap<Arc<Filter>, u32>,
 }
 
@@ -99,6 +103,7 @@ impl PolicyTable {
         Ok(self.nft.ask(&[Request::Table(TABLE)])?.replies.remove(0))
     }
 
+    /// Writes the parts that do not depend on the policies: the table itself, `LINK_SETS` and the fixed chains.
     fn write_fixed_parts(&mut self) -> Result<(), KernelError> {
         let existing = self.nft.chains(Some(TABLE))?;
         let mut steps = vec![Step::AddTable(TABLE, "the NetworkPolicies of Kubernetes; made by cnm")];
@@ -114,8 +119,8 @@ impl PolicyTable {
         self.commit(&steps)
     }
 
-    /// Switches each pod to the chain that `ruleset` requires for it, then deletes the unused chains and sets. The
-    /// caller's `steps` are committed in the same transaction as the switch.
+    /// Creates the missing chains for the filters in `ruleset`, switches the pods to these chains, and then deletes the
+    /// unused chains and sets. The caller's `steps` are committed in the same transaction as the switch.
     fn replace_filters(
         &mut self,
         written: &mut WrittenObjects,
@@ -139,8 +144,10 @@ impl PolicyTable {
         self.commit(&deletions)
     }
 
-    /// Creates the missing sets and chains of `ruleset`. Each name ends with a number that is not in `taken_numbers`.
-    /// Afterwards, `written` lists exactly the objects of `ruleset`.
+    /// Creates the sets and chains that `ruleset` needs and that are not in `written` yet. Afterwards, `written` lists
+    /// exactly the objects of `ruleset`.
+    ///
+    /// The new objects get numbered names, like `ingress_7`. The numbers in `taken_numbers` are skipped.
     fn create_sets_and_chains(
         &mut self,
         written: &mut WrittenObjects,
@@ -149,7 +156,8 @@ impl PolicyTable {
     ) -> Result<(), KernelError> {
         let mut free_numbers = (1..).filter(|number| !taken_numbers.contains(number));
         let mut conditions = sets::conditions(ruleset);
-        // Keep the sets that are still needed. Only the conditions without sets remain in `conditions`.
+        // Keep only the sets that `ruleset` still needs. `remove` also takes each kept set's condition out of
+        // `conditions`, so only the conditions that need new sets remain there.
         written.sets.retain(|condition, _| conditions.remove(condition));
         written.chains.retain(|filter, _| ruleset.filters.contains_key(filter));
 
@@ -172,8 +180,9 @@ impl PolicyTable {
         self.commit(&steps)
     }
 
-    /// Returns the changes to `LINK_SETS`, the sets and verdict maps whose keys are the pods' interfaces (links). The
-    /// maps send each pod's packets to the chain of its filter.
+    /// Returns the steps that bring the elements of `LINK_SETS` in line with `ruleset`. These sets and verdict maps
+    /// have the pods' interfaces (links) as keys. The maps send a pod's packets to the chain that enforces the pod's
+    /// policies.
     fn plan_links(&mut self, written: &WrittenObjects, ruleset: &Ruleset) -> Result<Vec<Step>, KernelError> {
         let key = |element: &Element| (element.set.name, element.key.clone());
         let mut missing = BTreeMap::new();
@@ -215,6 +224,7 @@ impl PolicyTable {
     /// mismatch, the next [`PolicyTable::apply`] rewrites the whole table.
     pub fn check_thoroughly(&mut self, ruleset: &Ruleset) -> Result<(), KernelError> {
         let Some(written) = self.written.take() else { return Ok(()) };
+        // On a mismatch, return early. That leaves `self.written` at `None`, which requests the rewrite.
         for (filter, number) in &written.chains {
             if !has_rules(&mut self.nft, &filter::chain(filter, *number, &written.sets))? {
                 return Ok(());

@@ -1,9 +1,12 @@
-//! Asks `overlay-agent` how the other hosts define an overlay, so that the same command creates the same network on
-//! each host.
+//! Exchanges the definitions of overlays with the cluster, so that the same command creates the same network on each
+//! host.
 //!
-//! An overlay's definition consists of the settings that all hosts must share, like its subnets, VNI and options. The
-//! agents distribute the definitions to every host. Each host also claims (reserves) host subnets: the ranges of the
-//! overlay's subnets from which it assigns addresses.
+//! An overlay's *definition* consists of the settings that all hosts must share, like its subnets, VNI and options.
+//! This module sends its requests to *the agent*, the daemon `overlay-agent` on this host. The agents distribute the
+//! definitions to every host.
+//!
+//! Each host also *claims* (reserves) *host subnets*: the ranges of the overlay's subnets from which it assigns
+//! addresses.
 
 use std::fs;
 use std::net::IpAddr;
@@ -29,7 +32,8 @@ use crate::store;
 /// The two names of the driver option that sets the MTU.
 pub const MTU_OPTION_NAMES: [&str; 2] = ["mtu", "com.docker.network.driver.mtu"];
 
-/// The agent's response to `Find`, `Define` and `Forget`.
+/// The response of `overlay-agent` to a request about one overlay: `Request::Find`, `Request::Define` or
+/// `Request::Forget`.
 #[derive(Deserialize)]
 struct NetworkResponse {
     network: Option<OverlayDefinition>,
@@ -44,8 +48,8 @@ struct NetworksResponse {
     networks: Vec<OverlayDefinition>,
 }
 
-/// Completes a new overlay: copies each setting that the user has omitted from the cluster's overlay of the same name.
-/// Does nothing if there is no such overlay, or the agent is not running.
+/// Fills in the settings that the user has omitted for a new overlay. The values come from the cluster's overlay of the
+/// same name. Does nothing if there is no such overlay, or if `overlay-agent` is not running.
 pub fn inherit_options(new: &mut NewNetwork) {
     if new.driver != Driver::Overlay || new.options.get("controlPlane").is_some_and(|name| name == "evpn") {
         return;
@@ -116,7 +120,7 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
 /// Fills in each missing `hostPrefix` (the prefix length of one host's address range), so that an omitted value
 /// compares equal to the default.
 ///
-/// Changes only an overlay that `network create` has created with cnm 0.3.0 or later.
+/// A definition is returned unchanged if it comes from a hand-written configuration file, or from a cnm before 0.3.0.
 fn with_default_host_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
     if !network.is_from_command() {
         return network;
@@ -127,8 +131,8 @@ fn with_default_host_prefixes(mut network: OverlayDefinition) -> OverlayDefiniti
     network
 }
 
-/// Releases this host's host subnets in a removed overlay, and reports the removal to the cluster. Returns whether
-/// other hosts may still have the overlay.
+/// Reports to the cluster that this host has removed an overlay, and releases the address ranges that this host had
+/// reserved in it. Returns whether other hosts may still have the overlay.
 pub(crate) fn forget(runtime: &Runtime, name: &str) -> bool {
     agent_files::delete_claim(name);
     let response = agent::ask::<NetworkResponse>(&Request::Forget { name: name.to_owned() });
@@ -140,14 +144,14 @@ pub(crate) fn forget(runtime: &Runtime, name: &str) -> bool {
     response.map_or(true, |response| response.network.is_some())
 }
 
-/// Whether this host has claimed host subnets in an overlay. The claim can outlive the network's
-/// configuration file.
+/// Whether this host has reserved (claimed) address ranges for its containers in the overlay `name`. The reservation
+/// can outlive the network's configuration file.
 pub fn is_claimed(name: &str) -> bool {
     agent_files::claimed_networks().any(|claimed| claimed == name)
 }
 
-/// Whether the agent has saved the options of one of this host's networks. Before 0.3.0, cnm did not send the options
-/// to the agent.
+/// Whether the state files of `overlay-agent` contain the driver options of this host's overlay `name`. The options are
+/// missing if the overlay was created while the agent was not running, or by a cnm before 0.3.0.
 pub(crate) fn has_agent_saved_options(name: &str) -> bool {
     agent_files::has_claim_with_options(name)
 }
@@ -170,13 +174,15 @@ pub(crate) fn to_new_network(network: &OverlayDefinition) -> NewNetwork {
     new
 }
 
-/// Copies each setting that the user has not chosen in `new` from the existing overlay `network`.
+/// Fills in the settings that the user has omitted in `new`. The values come from `network`, the definition of an
+/// existing overlay.
 pub(crate) fn copy_missing_settings(new: &mut NewNetwork, network: OverlayDefinition) {
     new.internal |= network.is_internal() == Some(true);
     let custom_host_prefix =
         network.host_prefixes.iter().find(|(subnet, prefix)| default_host_prefix(**subnet) != **prefix);
     let mut options = network.options;
     if let Some(Creator::Cnm(flags)) = network.creator {
+        // COMPAT(0.2.0): versions before 0.3.0 omit `options`, so take the options from the recorded flags.
         options.get_or_insert_with(|| cluster_options(&flags.options));
         new.dns &= !flags.disable_dns;
         if new.dns_servers.is_empty() {
@@ -205,6 +211,7 @@ pub(crate) fn copy_missing_settings(new: &mut NewNetwork, network: OverlayDefini
         set_missing_option(new, &name, value);
     }
 
+    // Copy `hostPrefix` only if all subnets that the user has given are subnets of the existing overlay.
     if let Some((_, prefix)) = custom_host_prefix
         && new.subnets.iter().all(|new| network.subnets.contains(&new.subnet))
     {
@@ -226,8 +233,8 @@ fn set_missing_option(new: &mut NewNetwork, name: &str, value: String) {
 
 /// Advertises a new overlay's settings to the cluster.
 ///
-/// If the cluster has an overlay of this name with other settings, the new settings get the next version number. Other
-/// hosts can then tell which settings are newer.
+/// The settings carry a version number, by which other hosts tell which settings are newer. If the cluster already has
+/// an overlay of this name with different settings, the number is increased by one.
 pub fn define(network: &NetworkConfig) {
     let Some(new) = definition(network) else { return };
     let version = find(&new.name).map_or(1, |current| {
@@ -240,7 +247,8 @@ pub fn define(network: &NetworkConfig) {
     );
 }
 
-/// Advertises a network that this host had before its agent was started.
+/// Sends the cluster the settings of an overlay that this host already has, for example one that was created before
+/// `overlay-agent` was started. The modification time of the network's file serves as the creation time.
 pub(crate) fn define_existing(network: &NetworkConfig) {
     if let Some(overlay) = definition(network) {
         let written = fs::metadata(&network.file).and_then(|file| file.modified());
@@ -260,8 +268,10 @@ fn send_definition(network: &NetworkConfig, overlay: OverlayDefinition) {
     }));
 }
 
-/// Returns the program and the flags that created a network. `None` if another host could not recreate the network from
-/// those flags.
+/// Returns which program created a network: podman, Docker or cnm. For cnm, the result includes the flags of
+/// `cnm network create`, with which other hosts can create the same network.
+///
+/// Returns `None` if the program is unknown, or if cnm's flags would not reproduce the network on another host.
 fn creator(network: &NetworkConfig, overlay: &OverlayDefinition) -> Option<Creator> {
     match network.metadata.origin {
         Origin::Podman => return Some(Creator::Podman),

@@ -17,8 +17,8 @@ use crate::privileges::require_root;
 
 /// Checks that a network and this host are ready for new containers.
 ///
-/// Returns whether every plugin was called with STATUS. For a plugin that was not, this function has only checked that
-/// the plugin exists and supports the network's CNI version.
+/// Returns `true` if every plugin was called with STATUS, and `false` if a plugin had to be skipped. A skipped plugin
+/// is only known to exist and to support the network's CNI version.
 ///
 /// # Errors
 /// The first problem that the checks find.
@@ -60,14 +60,14 @@ pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Resul
     Ok(all_called)
 }
 
-/// Builds a plugin's request for GC or STATUS, which exist only since CNI 1.1.0.
+/// Builds the request with which a plugin is called for GC or STATUS. Returns `None` if the plugin must be skipped.
 ///
-/// If the network has a lower `cniVersion`, the result depends on the plugin:
-/// - If the plugin is cnm's, and its IPAM plugin (if any) supports 1.1.0, the request gets the version 1.1.0.
-/// - Otherwise the result is `None`.
+/// Both commands exist only since CNI 1.1.0. For a network with a lower `cniVersion`, the request is raised to 1.1.0 if
+/// the plugin is cnm's, and its IPAM plugin (if any) supports 1.1.0. All other plugins of such a network are skipped.
 ///
 /// # Errors
-/// If a plugin does not exist, or does not support the version of the network.
+/// If the network's `cniVersion` is below 1.1.0, and the plugin or its IPAM plugin is missing or does not support that
+/// version.
 pub(crate) fn gc_or_status_request(
     runtime: &Runtime,
     network: &NetworkConfig,
@@ -81,6 +81,8 @@ pub(crate) fn gc_or_status_request(
     }
     let version = network.known_version()?;
     if version < Version::V1_1_0 {
+        // Ask the plugin and its IPAM plugin for their versions, even if the plugin is not cnm's and will be skipped.
+        // This detects a plugin that is missing or does not support the network's `cniVersion`.
         let ipam = plugin.ipam().and_then(|ipam| Some(ipam.name()?.to_owned()));
         for name in [Some(plugin.name.clone()), ipam].into_iter().flatten() {
             let plugin = Plugin { name, ..plugin.clone() };

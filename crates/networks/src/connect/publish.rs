@@ -1,4 +1,5 @@
-//! The option `--publish` of `cnm connect`, with the syntax of `docker run`.
+//! Parses the option `--publish` of `cnm connect`, which has the same syntax as in `docker run`. Chooses a free host
+//! port where the user has given none, and adds the ports to the `portMappings` that the plugin `portmap` receives.
 
 use std::collections::HashSet;
 use std::net::IpAddr;

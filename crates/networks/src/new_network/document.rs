@@ -19,7 +19,8 @@ use crate::text::readable::Readable;
 const GATEWAY_PRIORITY: &str = "gateway_priority";
 /// The key in a conflist's `args` object that records the sysctls from one container's `--driver-opt`.
 ///
-/// The configuration of `tuning` has these sysctls, too, but there they cannot be told from the network's sysctls.
+/// The sysctls are applied by the plugin `tuning`, but its configuration mixes them with the network's sysctls. This
+/// key shows which of them belong to the container.
 const ENDPOINT_SYSCTLS: &str = "endpoint_sysctls";
 
 /// The editable JSON of a `.conflist`. Code outside the module `new_network` edits it only through methods.
@@ -142,11 +143,11 @@ impl Conflist {
         self.json["loadOnlyInlinedPlugins"] = json!(true);
     }
 
-    /// Keeps `portmap` in a Docker network's list only if it has `ingress`, which publishes ports on all hosts. Docker
-    /// publishes ordinary ports itself.
+    /// Removes the plugin `portmap` from a Docker network, because Docker publishes ordinary ports itself. The plugin
+    /// stays if its key `ingress` is set, which makes it publish the ports on all hosts.
     ///
-    /// A remaining `portmap` moves to the end of the list, so that `dnsname` registers the container's names even if
-    /// `portmap` fails.
+    /// If `portmap` stays, it is moved to the end of the list, so that `dnsname` registers the container's names even
+    /// if `portmap` fails.
     pub(crate) fn publish_only_ingress_ports(&mut self) {
         if let Some(plugins) = self.json["plugins"].as_array_mut() {
             plugins.retain(|plugin| kind_of(plugin) != PluginKind::Portmap || plugin["ingress"] == true);
@@ -178,7 +179,8 @@ impl Conflist {
         self.json["args"][GATEWAY_PRIORITY] = json!(priority);
     }
 
-    /// Adds one container's sysctls to the plugin `tuning`, which is appended if the list lacks it.
+    /// Adds one container's sysctls to the configuration of the plugin `tuning`. Appends that plugin to the conflist if
+    /// it is missing.
     pub(crate) fn add_endpoint_sysctls(&mut self, sysctls: &Map<String, Value>) {
         if sysctls.is_empty() {
             return;
@@ -212,6 +214,7 @@ impl Conflist {
 
 /// Returns the kind of the plugin or IPAM plugin that an object configures.
 pub(super) fn kind_of(plugin: &Value) -> PluginKind {
+    // The key `type` is case-insensitive. If it occurs in several spellings, take the last one.
     let member = plugin.as_object().into_iter().flatten().rfind(|(key, _)| same_key(key, "type"));
     member.and_then(|(_, name)| name.as_str()).map_or(PluginKind::Other, PluginKind::from_name)
 }

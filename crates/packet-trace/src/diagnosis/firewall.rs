@@ -1,8 +1,9 @@
 //! Explains why a traced packet was lost inside a netfilter hook. Names the dropping rule and the program that manages
 //! it, and advises how to allow the packet.
 //!
-//! The trace sees the packet at the beginning and end of a hook. A `Hop` holds one such sighting, and the rules that
-//! the packet matched next.
+//! The trace records the packet at checkpoints: the beginning and the end of each hook. A `Hop` consists of one
+//! checkpoint and the rules that matched the packet before the next checkpoint. So if a rule has dropped the packet, it
+//! is the last rule of the last hop.
 
 use cni::Error;
 use model::{is_endpoint_group, is_shared_group};
@@ -129,8 +130,9 @@ fn find_managing_program(hop: &Hop<'_>, rule: &MatchedRule) -> Option<&'static s
     if ADMINISTRATOR_CHAINS.contains(&rule.chain.as_str()) {
         return None;
     }
-    // A `rule` without a handle is a chain's default policy. An active ufw sets these policies, and a jump to a chain
-    // `ufw-user-…` in the same table shows that ufw is active.
+    // If `rule` has no handle, it stands for a base chain's policy. The chain's name, like `FORWARD`, does not show who
+    // set the policy. Attribute it to ufw if the packet has jumped to a chain `ufw-user-…` in the same table: ufw is
+    // then active, and an active ufw sets these policies.
     let leads_to_ufw = |other: &MatchedRule| matches!(&other.action, Action::Jump(chain) if is_ufw_user_chain(chain));
     if rule.handle.is_none() && hop.rules.iter().any(|other| other.table() == rule.table() && leads_to_ufw(other)) {
         return Some("ufw");
@@ -144,12 +146,13 @@ fn is_ufw_user_chain(chain: &str) -> bool {
     chain.starts_with("ufw-user-") || chain.starts_with("ufw6-user-")
 }
 
+/// Returns advice on how to let the packet through ufw, or `None` if no `ufw` command would help.
 fn advise_for_ufw(hop: &Hop<'_>, rule: &MatchedRule, protocol: Protocol) -> Option<String> {
     if is_ufw_user_chain(&rule.chain) {
         return Some("find the rule with `ufw status numbered`, and remove it with `ufw delete NUMBER`".into());
     }
-    // `ufw allow` cannot help if the packet was dropped before the user's rules, as by /etc/ufw/before.rules. It also
-    // does not support ICMP.
+    // Do not suggest `ufw allow` if the packet was dropped before it reached the user's rules, for example by a rule in
+    // /etc/ufw/before.rules. Do not suggest it for ICMP either, which `ufw allow` does not support.
     let has_passed_user_rules =
         hop.rules.iter().any(|other| matches!(&other.action, Action::Jump(chain) if is_ufw_user_chain(chain)));
     if !has_passed_user_rules || protocol == Protocol::Icmp {
@@ -159,7 +162,8 @@ fn advise_for_ufw(hop: &Hop<'_>, rule: &MatchedRule, protocol: Protocol) -> Opti
     let headers = hop.checkpoint.headers;
     let port = format!("to any port {} proto {protocol}", headers.destination.port());
     let input = hop.namespace.links.get(&hop.checkpoint.input);
-    // cnm marks its links by their link group: shared links like bridges, and the links of single containers.
+    // The packet comes from a container if it has arrived on one of cnm's links: a shared link like a bridge, or a
+    // container's own link. The link group (`ip link set … group`) identifies both kinds.
     let is_from_container = input.is_some_and(|link| is_shared_group(link.group) || is_endpoint_group(link.group));
     // If the client is a container or another host of the cluster, advise a ufw rule for only its address.
     let from =

@@ -1,13 +1,14 @@
-//! One iteration ("round") of a routed node's reconciliation loop: correct the routes, write the CNI configuration,
-//! ping other nodes, and update this node's annotation.
+//! One iteration ("round") of the reconciliation loop in cnm's Kubernetes daemon: correct the routes, write the CNI
+//! configuration, ping the other nodes, and update cnm's annotation on this Node.
 //!
 //! The terms in this file:
-//! - A routed node has the mode `vxlan`, `direct` or `wireguard`.
-//! - The advertisement is the content of the annotation: the node's mode, and the data that other nodes need to reach
+//! - A *routed node* runs in the mode `vxlan`, `direct` or `wireguard`. It has a route to each other node's podCIDR,
+//!   and `Router` maintains these routes.
+//! - The *advertisement* is the content of the annotation: the node's mode, and the data that other nodes need to reach
 //!   the node.
-//! - The wiring is the state that `Router` has configured in the kernel. It is `None` while a full comparison of the
-//!   routes with the kernel is pending.
-//! - A critical problem makes cnm's pod unready.
+//! - The *wiring* describes what `Router` has configured in the kernel. `Router::wiring` returns `None` until
+//!   `Router::synchronize` has succeeded with the current nodes and settings.
+//! - A *critical* problem makes cnm's pod unready.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -34,8 +35,8 @@ use crate::{files, network_file};
 
 /// How often the pods are checked for a wrong MTU or a deleted sandbox.
 const PODS_INTERVAL: Duration = Duration::from_secs(10);
-/// After checking all routes in the kernel, the daemon waits this many times as long as the check took. So the checks
-/// take 0.5 % of the time.
+/// The interval between two checks of all routes in the kernel, as a multiple of the time that the last check took.
+/// With 200, the daemon spends 0.5 % of its time on these checks.
 const ROUTES_PAUSE_FACTOR: u32 = 200;
 /// The longest pause between two checks of all of the kernel's routes to other nodes.
 const MAX_ROUTES_PAUSE: Duration = Duration::from_secs(60);
@@ -64,19 +65,22 @@ pub struct RoutedNode {
     has_network: bool,
     /// The error from watching the Kubernetes nodes. The next successful event clears it.
     api_error: Option<String>,
+    /// The periodic check and correction of all routes in the kernel.
     route_comparison: PeriodicStep,
     pods: Pods,
+    /// The periodic check of the pods, the plugin binaries and the firewall.
     pod_visit: PeriodicStep,
+    /// The pings to the other nodes.
     probes: Probes,
-    /// The checks that this node's firewall forwards pods' packets, for IPv4 and IPv6.
+    /// One check for IPv4 and one for IPv6. Each tests whether this node's firewall forwards the pods' packets.
     forwarding: [Forwarding; 2],
 }
 
 impl RoutedNode {
     /// Creates the daemon's state. Nothing in the kernel changes before the first `run_round`.
     pub fn new(settings: Settings) -> anyhow::Result<Self> {
-        // Mark the saved list of namespaces with NetworkPolicies as outdated. The policies may have changed while no
-        // daemon was running.
+        // The daemon keeps a list on disk that tells the CNI plugin which Kubernetes namespaces have NetworkPolicies.
+        // Mark that list as outdated, because the policies may have changed while no daemon was running.
         policies::mark_outdated().context("cannot change the list of namespaces with NetworkPolicies")?;
         Ok(Self {
             router: Router::new(settings.routed(), Nodes::new())?,
@@ -114,8 +118,9 @@ impl RoutedNode {
         }
     }
 
-    /// Clears the error of the Node watch if `is_api_reachable`, a test request to the API, succeeds. The watch itself
-    /// does not show that the API is back, because it delivers no event until a node changes.
+    /// Finds out whether the Kubernetes API is back after the Node watch has failed, and if so, clears the error.
+    /// `is_api_reachable` must send a test request to the API. The watch itself does not show the recovery, because it
+    /// delivers no event until a node changes.
     pub async fn recheck_api(&mut self, is_api_reachable: impl AsyncFnOnce() -> bool) {
         if self.has_nodes && self.api_error.is_some() && is_api_reachable().await {
             self.api_error = None;
@@ -180,14 +185,16 @@ impl RoutedNode {
 
         let start = Instant::now();
         if self.router.wiring().is_none() || start >= self.route_comparison.due {
-            // Tell the router which podCIDRs are already in use. For a podCIDR inside a larger LAN, `synchronize` warns
-            // if the podCIDR is in use, and fails if it is new.
+            // COMPAT(0.3.0): that release accepted a podCIDR that lies inside the larger subnet of the node's LAN.
+            // `synchronize` refuses such a podCIDR, unless the node already has it; then a warning is enough. So pass
+            // `Router` the podCIDRs from the installed CNI configuration.
             let installed = files::read_installed_conflist().unwrap_or_default();
             self.router.set_installed_pod_cidrs(valid_subnets(&installed).unwrap_or_default());
             let outcome = self.router.synchronize();
             if outcome.as_ref().is_err_and(anyhow::Error::is::<PodCidrOverlap>) {
-                // The podCIDR overlaps the nodes' own network, so delete any installed CNI configuration. With it, the
-                // next ADD would give this node the podCIDR's first address, which may belong to the LAN's gateway.
+                // The podCIDR overlaps the LAN that connects the nodes, so delete any installed CNI configuration.
+                // Otherwise the next ADD would give this node the podCIDR's first address, which may belong to the
+                // LAN's gateway.
                 network_file::remove()?;
             }
             let problems = outcome?;
@@ -278,8 +285,9 @@ impl RoutedNode {
     }
 }
 
-/// Whether this node enforces NetworkPolicies by default. True if cnm's CNI configuration is not installed yet, or if
-/// the node has enforced policies so far.
+/// Decides whether this node enforces NetworkPolicies if neither `NETWORK_POLICY` nor a Node annotation settles it. The
+/// result is true on a new node, which has no CNI configuration from cnm yet, and on a node that has enforced policies
+/// before.
 fn is_new_or_enforcing() -> bool {
     files::read_installed_conflist().is_none() || policies::has_namespace_list()
 }

@@ -1,8 +1,12 @@
 //! The nftables rules for `ipMasq`: source NAT for packets that leave a container subnet
 //! ([`Intent::Masquerade`](model::Intent)).
 //!
-//! The base chain `ipmasq-postrouting` looks a packet's input interface and source address up in a map. The map leads
-//! to the subnet's chain, such as `ipmasq-cni0-10.1.2.0/24`. A `ChainKind` is the template for such chains.
+//! Each subnet has its own chain, such as `ipmasq-cni0-10.1.2.0/24`, which does the NAT. The base chain
+//! `ipmasq-postrouting` sends a packet to its subnet's chain through a verdict map, whose key is the input interface
+//! and the source address.
+//!
+//! The `ChainKind` values in this file are templates for the subnets' chains. Each defines a chain's name prefix, its
+//! rules, and the map and set elements that are created with the chain.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -20,6 +24,7 @@ const MULTICAST6: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xff00, 0, 
 static SUBNETS4: Set = Set { intervals: true, ..map("ipmasq4", &[DataType::Ifname, DataType::Ipv4]) };
 static SUBNETS6: Set = Set { intervals: true, ..map("ipmasq6", &[DataType::Ifname, DataType::Ipv6]) };
 
+/// The base chain and the maps, which all masqueraded subnets share.
 pub(crate) static BASE: Base = Base {
     table: INET,
     sets: &[&CHAIN_OWNERS, &SUBNETS4, &SUBNETS6],
@@ -30,6 +35,7 @@ pub(crate) static BASE: Base = Base {
         let lookup = |family: Family| {
             let set = if family.is_v6() { &SUBNETS6 } else { &SUBNETS4 };
             let rule = Rule::default().family(family).lookup(&[Selector::IIFNAME, Selector::saddr(family)], set);
+            // If the packet comes from a masqueraded subnet, the map sends it to that subnet's chain.
             rule.comment("from a subnet with ipMasq")
         };
         let rules = vec![multicast(MULTICAST4), multicast(MULTICAST6), lookup(Family::V4), lookup(Family::V6)];
@@ -43,6 +49,7 @@ pub(crate) static SUBNET: ChainKind = ChainKind {
     scope: Scope::Subnet,
     base: &BASE,
     rules: |chain| {
+        // Replace the container's source address with the address of the host's outgoing interface.
         subnet_rules(chain, Rule::default().then([Expression::Masquerade]).comment("others see the host's address"))
     },
     elements,
@@ -58,6 +65,7 @@ pub(crate) static TO_ADDRESS: ChainKind = ChainKind {
         let address = chain.arguments.first().and_then(|text| text.replace('_', ":").parse::<IpAddr>().ok());
         let Some(address) = address else { return Vec::new() };
         let snat = [Expression::Immediate(octets(address)), Expression::Snat { family: Family::of(address) }];
+        // Replace the container's source address with the configured address.
         subnet_rules(chain, Rule::default().then(snat).comment("others see this address"))
     },
     ..SUBNET
@@ -65,8 +73,8 @@ pub(crate) static TO_ADDRESS: ChainKind = ChainKind {
 
 /// An empty chain for a subnet that iptables masquerades instead of nftables.
 ///
-/// Installing the chain also adds the subnet to a set, which is the chain's only purpose. For subnets in this set,
-/// [`forward_filter`] drops invalid packets and clamps the MSS.
+/// The chain exists only because of the set element that is created and deleted with it. That element makes
+/// [`forward_filter`] drop the subnet's invalid packets and clamp its TCP MSS.
 pub(crate) static BESIDE_IPTABLES: ChainKind = ChainKind {
     prefix: "nftmasq",
     base: &forward_filter::BASE,
@@ -90,6 +98,7 @@ pub(crate) fn chain(device: &str, address: IpNet, outbound: Option<IpAddr>) -> S
 
 /// Returns the rules of a subnet's chain, which apply the rule `source_nat` to packets that leave the subnet.
 fn subnet_rules(chain: &SharedChain, source_nat: Rule) -> Vec<Rule> {
+    // Skip NAT for packets that stay inside the subnet, so that a container sees its peer's real address.
     let inside = chain.subnet.map(|subnet| {
         Rule::default().daddr(subnet).verdict(Verdict::Return).comment("containers see each other's addresses")
     });
@@ -101,6 +110,7 @@ pub(crate) fn is_masquerading_chain(chain: &SharedChain) -> bool {
     std::ptr::eq(chain.kind.base, &BASE)
 }
 
+/// Returns the map element that sends a subnet's packets to its chain, and the subnet's [`filter_element`].
 fn elements(chain: &SharedChain) -> Vec<Element> {
     let jump = chain.subnet.map(|subnet| {
         let set = if subnet.addr().is_ipv6() { &SUBNETS6 } else { &SUBNETS4 };

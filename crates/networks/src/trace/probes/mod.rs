@@ -31,7 +31,7 @@ pub(crate) enum ProbedPorts {
     All,
 }
 
-/// What the probes have shown.
+/// The results of the test packets (probes) that check whether connections pass the host's routes and firewalls.
 #[derive(Debug, Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Probes {
@@ -44,7 +44,7 @@ pub struct Probes {
     /// The networks whose containers cannot open a connection to the outside.
     #[serde(skip)]
     pub(crate) cut_off: Vec<CutOff>,
-    /// Each warning with the name of its network.
+    /// Warnings about the firewall for networks that could not be probed, each with the network's name.
     #[serde(skip)]
     pub(crate) warnings: Vec<(String, Error)>,
 }
@@ -60,7 +60,7 @@ pub struct ProbedConnection {
     pub to: SocketAddr,
     /// `tcp` or `udp`.
     pub protocol: String,
-    /// `open`, `closed` or `unknown`.
+    /// `open` if the test packet has passed, `closed` if it was dropped, and `unknown` if the test was inconclusive.
     pub state: &'static str,
     /// Why the connection is not open.
     pub cause: Option<Cause>,
@@ -87,6 +87,7 @@ pub(crate) fn run(networks: &[NetworkConfig], attachments: &[Attachment], ports:
     results
 }
 
+/// The state of one run of the probes. The modules `outbound` and `ports` add the methods that send them.
 struct Prober<'a> {
     host: &'a Namespace,
     /// Sends and traces the test packets. Tracing adds temporary nftables chains, so this is `None` until the first

@@ -19,14 +19,15 @@ use crate::trace::routed::{RoutedAddress, routed_addresses};
 
 /// The destination port of the test packets. A firewall that limits outgoing connections most likely allows HTTPS.
 const HTTPS_PORT: u16 = 443;
-/// How many containers are tested at most before their network is reported as unable to reach the outside. One is not
-/// enough, because a firewall rule may block just that container.
+/// The maximum number of containers that are tested per network and address family. One container is not enough to
+/// conclude that the network cannot reach the outside, because a firewall rule may block just that container.
 const CONTAINERS_PER_NETWORK: usize = 3;
 
 /// A container, and one of its addresses.
 type Client<'a> = (&'a Attachment, RoutedAddress<'a>);
 
 impl Prober<'_> {
+    /// Tests for each address family whether a network's containers can reach the outside, and records the results.
     pub(super) fn probe_network(&mut self, network: &NetworkConfig) -> Result<(), Error> {
         let name = &network.name;
         let mut clients = Vec::new();
@@ -40,7 +41,8 @@ impl Prober<'_> {
             self.probe_family(network, &Vec::from_iter(of_family.take(CONTAINERS_PER_NETWORK)))?;
         }
 
-        // If the host routes this network but no probe was sent, say why. Judge the firewall by its rules instead.
+        // The host routes this network, but no probe could be sent. Record the reason. As a substitute for the probe,
+        // read the firewall's rules, and warn if they drop forwarded packets by default.
         if self.results.outbound.len() == probed_before && forwarding_device(network).is_some() {
             let reason = if clients.is_empty() { "it has no running container" } else { "the host has no uplink" };
             self.results.not_probed.push(format!("network {name}: {reason}"));
@@ -71,8 +73,11 @@ impl Prober<'_> {
 
         if let Some(ProbedConnection { from, to, cause: Some(cause), .. }) = &first_dropped {
             let cut_off = cut_off::explain(network, first_client.address.trunc(), cause, *from, *to)?;
-            // If the container or the host has no default route, the network may be isolated on purpose. In that case,
-            // report only a drop by a chain's policy or catch-all rule.
+            // All probes were dropped. If both the container and the host have a default route, that is a problem.
+            // Otherwise the network may be isolated on purpose, so the drop is reported only if a chain's policy or
+            // catch-all rule caused it.
+            //
+            // The probe's destination is one of the `INTERNET` addresses only if the host has a default route.
             let host_has_default_route = INTERNET.contains(&to.ip());
             let expects_internet = first_client.has_default_route && host_has_default_route;
             // A drop by a Kubernetes NetworkPolicy is intended.
