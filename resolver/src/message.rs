@@ -164,8 +164,8 @@ impl Query {
         Some(Self { message: message.to_vec(), transport, name, kind, class, question_end, edns })
     }
 
-    /// Whether this is a standard query for the class IN. Other messages, such as dynamic updates, are always
-    /// forwarded.
+    /// Whether this is a standard query for the class IN. The resolver answers only such queries itself. It leaves
+    /// other messages, such as dynamic updates, to the upstream servers.
     pub(crate) fn is_standard(&self) -> bool {
         read_u16(&self.message, FLAGS).is_some_and(|flags| flags & OPCODE == 0) && matches!(self.class, IN | ANY)
     }
@@ -268,8 +268,8 @@ fn read_u16(message: &[u8], offset: usize) -> Option<u16> {
     Some(u16::from_be_bytes([*message.get(offset)?, *message.get(offset + 1)?]))
 }
 
-/// Returns the name in the question section, and the offset after it. As the first name of the message, it is never
-/// compressed.
+/// Returns the name in the question section, and the offset after it. Compression pointers need no handling: this is
+/// the first name in the message, so there is no earlier name to point to.
 fn read_name(message: &[u8]) -> Option<(String, usize)> {
     let mut name = String::with_capacity(64);
     let mut offset = HEADER_LENGTH;

@@ -1,14 +1,19 @@
-//! Redirects a sandbox's DNS queries to the resolver's sockets in that sandbox.
+//! Opens the resolver's sockets in a sandbox (a container's network namespace), and redirects the sandbox's DNS queries
+//! to them.
 //!
-//! The sockets avoid port 53, so that the container can run its own DNS server. For example, a UDP query to
-//! 127.0.0.11:53 is redirected to 127.0.0.11:253. Queries to the sandbox's gateways are redirected too.
+//! The resolver normally does not bind port 53, so that the container can run its own DNS server on that port. Instead,
+//! nftables rules in the sandbox redirect the queries to another port, for example from 127.0.0.11:53 to
+//! 127.0.0.11:253. They also redirect queries that are sent to a gateway, the host's address in one of the container's
+//! networks.
 //!
 //! There are two methods:
-//! - Stateless nftables rules are preferred. They rewrite each query and response. Each redirected address needs its
-//!   own socket, because the rules restore a response's source address from the socket's port.
+//! - Stateless rules are preferred. They rewrite the destination of each query, and the source of each response. A
+//!   response must seem to come from the address that the client has queried. So each redirected address gets a socket
+//!   with its own port, and the response's source port tells the rules which address to restore.
 //! - NAT is the fallback. It needs conntrack, which slows all connections of the sandbox.
 //!
-//! A "foreign resolver" is another DNS server that already uses 127.0.0.11 in the sandbox, such as Docker's.
+//! A *foreign resolver* is another DNS server that already uses 127.0.0.11 in the sandbox, such as Docker's. In such a
+//! sandbox, cnm's resolver is reached at the alternative address 169.254.53.53.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -48,10 +53,13 @@ pub(crate) struct Redirection {
 /// The addresses of the sockets that are already open in a sandbox.
 pub(crate) type OpenSockets = BTreeSet<SocketAddr>;
 
-/// The result of [`Redirection::install`]: the sandbox's sockets, and whether queries are redirected to them.
+/// The result of [`Redirection::install`]: the resolver's sockets in a sandbox, and whether queries are redirected to
+/// them.
 pub(crate) struct Installed {
-    /// The addresses of all sockets that the sandbox needs. Empty if another DNS server uses 127.0.0.11, and the kernel
-    /// cannot redirect queries.
+    /// The addresses of all sockets that the resolver needs in the sandbox, including those that were already open.
+    ///
+    /// Empty if the resolver cannot serve the sandbox. That happens when the kernel cannot redirect queries while
+    /// another DNS server occupies 127.0.0.11.
     pub(crate) needed_addresses: BTreeSet<SocketAddr>,
     /// The newly opened sockets, by address.
     pub(crate) new_sockets: BTreeMap<SocketAddr, Sockets>,
@@ -71,8 +79,8 @@ impl Redirection {
         self.gateways.iter().copied().chain([self.resolver()]).collect()
     }
 
-    /// Maps each DNS server address to the socket that receives its queries. Returns `None` if `method` needs more
-    /// ports than [`LISTEN_PORTS`] has.
+    /// Maps each address that the sandbox may query (the resolver's address and the gateways) to the address of the
+    /// socket that receives these queries. Returns `None` if `method` needs more ports than [`LISTEN_PORTS`] has.
     fn targets(&self, method: DnsMethod) -> Option<DnsTargets> {
         let mut v4_ports = LISTEN_PORTS.rev();
         let mut v6_ports = LISTEN_PORTS.rev();
@@ -89,9 +97,11 @@ impl Redirection {
         std::iter::once(self.resolver()).chain(gateways).map(target).collect()
     }
 
-    /// Opens the missing sockets in the sandbox at `path`, and installs the redirection rules. Also adds a route to
-    /// `ALTERNATIVE_ADDRESS` if the sandbox uses that address. `previous` is the redirection to replace, with the
-    /// sockets that are already open.
+    /// Opens the resolver's sockets in the sandbox at `path`, and installs the rules that redirect DNS queries to them.
+    /// If the sandbox reaches the resolver at 169.254.53.53, also adds a route to that address.
+    ///
+    /// `previous` is the sandbox's current redirection, if it has one, with the addresses of its open sockets. These
+    /// sockets are not opened again. `inherited` has the sockets of the resolver that ran before an upgrade.
     pub(crate) fn install(
         &self,
         path: &str,
@@ -120,7 +130,8 @@ impl Redirection {
         }
         let installed = installed.map_err(|error| format!("cannot listen on {RESOLVER_ADDRESS} in {path}: {error}"))?;
 
-        // Keep the route to `ALTERNATIVE_ADDRESS` only while queries to that address are redirected.
+        // The route to 169.254.53.53 (`ALTERNATIVE_ADDRESS`) was added above, or for the `previous` redirection. Delete
+        // it unless queries to that address are redirected.
         let had_route =
             self.has_foreign_resolver || previous.is_some_and(|(previous, _)| previous.has_foreign_resolver);
         let needs_route = self.has_foreign_resolver && installed.is_redirected;
@@ -130,8 +141,11 @@ impl Redirection {
         Ok(installed)
     }
 
-    /// Opens the sockets and installs the rules in the calling thread's network namespace. Tries the `preferred`
-    /// method, then NAT, then binding port 53 without rules.
+    /// Opens the resolver's sockets in the calling thread's network namespace, and installs the rules that redirect DNS
+    /// queries to them.
+    ///
+    /// If the `preferred` kind of rules cannot be installed, falls back to NAT rules. If NAT fails too, the resolver
+    /// listens on port 53 itself, where possible.
     fn install_in_current_netns(
         &self,
         existing_sockets: &OpenSockets,
@@ -153,7 +167,8 @@ impl Redirection {
             // Do not switch a sandbox from NAT to stateless rules: conntrack already has NAT entries for its queries.
             let method = if previous_method == Some(DnsMethod::Nat) { DnsMethod::Nat } else { preferred };
             let targets = self.set_rules(&mut rules, method, &mut bind);
-            // Replacing earlier rules deletes them, which makes closing the netfilter socket slow.
+            // If the sandbox already had rules, `set_rules` has deleted them. After a deletion, closing the netfilter
+            // socket blocks for 10 to 20 ms.
             if previous_method.is_some() {
                 close_in_background(rules);
             }
@@ -162,7 +177,8 @@ impl Redirection {
 
         let needed_addresses = match &redirected {
             Ok(targets) => targets.values().copied().collect(),
-            // Redirection has worked in this sandbox before, so treat the error as temporary.
+            // The socket at `main_address` was already open, so redirection has worked in this sandbox before. The
+            // error is probably temporary: return it instead of falling back to port 53.
             Err(error) if existing_sockets.contains(&main_address) => return Err(io::Error::other(error.to_string())),
             // Open no socket. The redirection rules have failed, and listening on 127.0.0.11:53 is no alternative,
             // because another DNS server, such as Docker's, uses that address.
@@ -276,8 +292,8 @@ const fn bring_up_loopback() -> Change {
     Change::Up(LinkName::Index(LOOPBACK), true)
 }
 
-/// Applies changes in a sandbox. The outer error means that the sandbox cannot be opened; the inner error is the first
-/// change that the kernel has refused.
+/// Applies changes to the links and routes of the sandbox at `path`. The outer `Result` fails if the sandbox cannot be
+/// opened. The inner `Result` has the kernel's error for the first change that it has refused.
 fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, String> {
     let mut kernel = Linux::open(Some(open_sandbox(path)?)).map_err(|error| error.to_string())?;
     Ok(kernel.apply(Netns::Sandbox, changes).into_iter().collect())
@@ -287,10 +303,12 @@ fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, Stri
 ///
 /// True if all of these conditions hold:
 /// - An unconnected UDP socket is bound to 127.0.0.11, on a port outside of this resolver's `LISTEN_PORTS`.
-/// - This resolver has not `inherited` a socket on 127.0.0.11:53 from before an upgrade.
-/// - cnm's rules do not redirect 127.0.0.11 yet. Once they do, an unknown socket on that address is a DNS client's.
+/// - cnm's resolver did not listen on 127.0.0.11:53 before an upgrade. If it did, its socket is in `inherited`.
+/// - cnm's rules do not redirect 127.0.0.11 yet. If they do, an unknown socket on that address belongs to a DNS client,
+///   not to a server.
 pub(crate) fn detect_foreign_resolver(inherited: &InheritedSockets) -> bool {
-    // The second and third columns of `/proc/net/udp` are the local and the remote `ADDRESS:PORT`, in hexadecimal.
+    // Search `/proc/net/udp` for an unconnected socket on 127.0.0.11. The second and third columns are the local and
+    // the remote `ADDRESS:PORT`, in hexadecimal. An unconnected socket has only zeros in the remote column.
     let address = format!("{:08X}:", u32::from_ne_bytes(RESOLVER_ADDRESS.octets()));
     let is_foreign_port = |port: &str| u16::from_str_radix(port, 16).is_ok_and(|port| !LISTEN_PORTS.contains(&port));
     let sockets = fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default();

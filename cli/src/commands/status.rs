@@ -31,8 +31,8 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
 
     tables.push(probes_text(&report.probes, style));
     tables.retain(|table| !table.is_empty());
-    // Show which published ports are open in other firewalls, such as ufw, whose policy or catch-all rule drops
-    // forwarded packets.
+    // Another firewall, such as ufw, may drop forwarded packets by default. Show which published ports it lets through,
+    // and which it blocks.
     if !report.default_drop_chains.is_empty() {
         tables.push(default_drop::describe(&report.default_drop_chains));
     }
@@ -54,9 +54,12 @@ fn network_row(network: &NetworkStatus) -> [String; 4] {
     [network.name.clone(), network.driver.clone(), network.containers.to_string(), state.to_owned()]
 }
 
-/// Executes `cnm status NETWORK`, which checks one network. In the JSON, `asked` says whether the plugins have run
-/// CNI's STATUS. `unchecked` counts the skipped containers, for example containers that another project's plugin has
-/// connected.
+/// Executes `cnm status NETWORK`, which checks one network.
+///
+/// Two keys of the JSON output need an explanation:
+/// - `asked`: whether cnm has called the network's plugins with the CNI command STATUS.
+/// - `unchecked`: the number of containers that were not checked, for example because another project's plugin has
+///   connected them.
 pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Result<Output, Error> {
     if is_root() {
         docker_driver::catch_up(runtime, Containers::New);
@@ -70,8 +73,11 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     } else {
         format!("containers can be connected to {}, but it has problems", network.name)
     };
-    // If the plugins' STATUS was not called, "ready" only means that the plugins exist. Add a note that says so. Omit
-    // the note for a network that is known only from a container's saved result: cnm may not have found its plugins.
+    // If cnm has not called the plugins with the CNI command STATUS, "ready" only means that the plugins exist. Add a
+    // note that says so.
+    //
+    // Omit the note if cnm has found no configuration file, and knows the network only from a container's saved ADD
+    // result. In that case, cnm may not have found the plugins either.
     if !has_status && !network.is_from_cached_result {
         text += &format!(
             " (the plugins exist and support CNI {}; as root, plugins that support CNI 1.1.0 also check the host)",

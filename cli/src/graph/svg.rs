@@ -65,6 +65,7 @@ impl Picture {
                 containers.entry(container.name.clone()).or_default().push((network, container));
             }
         }
+        // A network is cut off if the host that runs `cnm graph` cannot reach `host` through that network.
         let is_cut_off = |network: &GraphNetwork| host.broken_paths.iter().any(|path| path.network == network.name);
         for (name, interfaces) in containers {
             let mut lines = vec![("name", fit(&name, MAX_LINE_LENGTH))];
@@ -77,8 +78,8 @@ impl Picture {
             }
         }
 
-        // Draw one summary box for the containers that are not shown individually. If a network has no containers, draw
-        // an edge from the host to the network.
+        // If some of a network's containers are omitted from the picture, draw one box that counts them. If a network
+        // has no containers on this host, show the host's membership by a direct edge from the host to the network.
         for network in &host.networks {
             let Some(&to) = networks.get(network.name.as_str()) else { continue };
             let class = if is_cut_off(network) { "broken" } else { "member" };

@@ -1,4 +1,8 @@
-//! Routes (`RTM_NEWROUTE`, `RTM_DELROUTE`, `RTM_GETROUTE`; `linux/rtnetlink.h`).
+//! Adds, deletes, lists and looks up routes through rtnetlink (`RTM_NEWROUTE`, `RTM_DELROUTE` and `RTM_GETROUTE` in
+//! `linux/rtnetlink.h`).
+//!
+//! A route names its output link by interface index. An `unreachable` route has no output link, so the index 0 stands
+//! for such a route.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -55,7 +59,8 @@ pub(crate) fn delete(batch: &mut Batch, route: &Route) {
     route_message(batch, RTM_DELROUTE, 0, route);
 }
 
-/// Begins a message with the attributes that identify a route.
+/// Appends a netlink message of the type `kind` to `batch`, with the attributes that identify `route`. The caller may
+/// append more attributes.
 fn route_message(batch: &mut Batch, kind: u16, flags: u16, route: &Route) {
     let dst = route.dst.trunc();
     // The header has 8 bits for the table. The attribute RTA_TABLE carries larger table numbers.
@@ -93,7 +98,8 @@ fn route_message(batch: &mut Batch, kind: u16, flags: u16, route: &Route) {
     }
 }
 
-/// Returns the route type for an output link: `unreachable` for the index 0, otherwise `unicast`.
+/// Returns the type of a route whose output link has the interface index `link`. The type is `unicast`, unless `link`
+/// is 0 (no link), which stands for an `unreachable` route.
 const fn type_of(link: u32) -> u8 {
     if link == 0 { RTN_UNREACHABLE } else { RTN_UNICAST }
 }
@@ -125,14 +131,15 @@ pub fn is_own_address(address: IpAddr) -> Result<bool, KernelError> {
     Ok(reply.is_ok_and(|route| route.is_some_and(|route| route.local)))
 }
 
-/// Returns "the host" or "the host's router" if the host or its default gateway has `address`, for an error message. A
-/// container on the host's LAN must not get such an address.
+/// Checks whether the host or its default gateway uses `address`, in which case a container on the host's LAN must not
+/// get that address. Returns who uses the address, as words for an error message: "the host" or "the host's router".
 pub fn find_lan_user(address: IpAddr) -> Result<Option<&'static str>, KernelError> {
     let failed = |error: std::io::Error| KernelError::io(format!("look up the route to {address}"), &error);
     let outside = outside_address(Family::of(address));
     let mut socket = Netlink::open(netlink::ROUTE).map_err(failed)?;
     let mut batch = socket.batch();
-    // The first lookup shows whether the host has the address. The second finds the default gateway.
+    // Look up two routes. The route to `address` is local if the host has that address. The route to `outside` is the
+    // default route, which names the default gateway.
     for to in [address, outside] {
         request_lookup(&mut batch, to);
         batch.add_flags(flags::ACK);
@@ -153,7 +160,8 @@ fn request_lookup(batch: &mut Batch, to: IpAddr) {
     let mut header = [0; HEADER];
     header[offset::FAMILY] = family(to);
     header[offset::DST_LEN] = if to.is_ipv4() { 32 } else { 128 };
-    // Ask for the matching table entry. Without this flag, the reply for a local address always names `lo`.
+    // Ask for the matching entry of the routing table. For one of the host's own addresses, this entry names the link
+    // that has the address. Without the flag, the kernel would report the link `lo` for all such addresses.
     header[offset::FLAGS..].copy_from_slice(&RTM_F_FIB_MATCH.to_ne_bytes());
     batch.message(RTM_GETROUTE, 0, &header);
     batch.ip(RTA_DST, to);
@@ -173,8 +181,8 @@ fn parse_lookup(message: &Message<'_>) -> Option<RouteLookup> {
     })
 }
 
-/// Returns the IPv4 and IPv6 routes through a link, from all tables except `local`. For the index 0, returns the
-/// `unreachable` routes.
+/// Returns the IPv4 and IPv6 routes through the link with the interface index `link`, from all tables except `local`.
+/// If `link` is 0 (no link), returns the `unreachable` routes instead.
 pub(crate) fn list(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec<Route>, KernelError> {
     let request = |batch: &mut Batch| {
         let mut header = [0; HEADER];
@@ -205,8 +213,8 @@ fn parse_default(message: &Message<'_>) -> Vec<DefaultRoute> {
     next_hops.map(|NextHop { link, gateway, .. }| DefaultRoute { link, gateway, family, priority }).collect()
 }
 
-/// Parses a route. Returns one value for each next hop that leaves by the link `index`, or one for an unreachable route
-/// if `index` is 0.
+/// Parses one message of a route dump. Returns a `Route` for each next hop whose output link has the interface index
+/// `index`. If `index` is 0 (no link), returns the route only if its type is `unreachable`.
 fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
     let Some((header, attributes)) = message.parts(RTM_NEWROUTE, HEADER) else { return Vec::new() };
     let family = header[offset::FAMILY];
@@ -221,8 +229,8 @@ fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
     }
 
     let metrics = Attributes::inside(attributes.find(RTA_METRICS).unwrap_or_default());
-    // The index 0 asks for `unreachable` routes. Ignore their next hops, because for IPv6 the kernel reports `lo`
-    // instead of no link.
+    // If `index` is 0, this is an `unreachable` route, which has no output link. For IPv6, the kernel nevertheless
+    // reports `lo` as the link. So use an empty next hop instead of the reported one.
     let next_hops = if index == 0 { vec![NextHop::default()] } else { next_hops(header, attributes) };
     next_hops
         .into_iter()

@@ -8,7 +8,8 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use wireguard::PublicKey;
 
-/// The annotation with which an operator sets the address at which the other nodes reach a node's tunnel.
+/// An optional annotation on a Node. An operator sets it to choose the address to which the other nodes send their
+/// tunnel packets.
 pub const TUNNEL_ADDRESS_ANNOTATION: &str = "cnm.dev/tunnel-address";
 
 /// How the packets of pods get to other nodes.
@@ -33,14 +34,15 @@ impl fmt::Display for Mode {
     }
 }
 
-/// The content of the annotation `cnm.dev/pod-network`, in which cnm tells the other nodes how to reach a node. Older
-/// versions of cnm parse it too, so never remove or rename a field.
+/// The content of the annotation `cnm.dev/pod-network`, in which a node advertises how the other nodes can reach it.
+/// Older versions of cnm parse it too, so never remove or rename a field.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Advertisement {
     /// How this node exchanges pod traffic with other nodes, for example through VXLAN.
     pub mode: Mode,
-    /// In the mode `direct`: the node's addresses, with the prefix lengths of their link.
+    /// In the mode `direct`: the node's addresses with their prefix lengths, like `192.0.2.7/24`. Two nodes are on the
+    /// same link if each node's address is in the other node's subnet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<IpNet>,
     /// In the mode `wireguard`: the public key of the node's device.
@@ -94,7 +96,8 @@ impl Node {
         (!is_unusable).then_some(address)
     }
 
-    /// Returns the node's annotated address, followed by the addresses that kubelet reports.
+    /// Returns the address in the annotation [`TUNNEL_ADDRESS_ANNOTATION`], if it is usable, followed by the addresses
+    /// that kubelet reports.
     pub(crate) fn all_addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.annotated_address().into_iter().chain(self.addresses.iter().copied())
     }

@@ -11,7 +11,8 @@ use system::file::{Access, Durability};
 
 /// The configuration of `overlay-agent`.
 pub const AGENT_CONFIG: &str = "/run/pod/overlay-agent.toml";
-/// The next configuration of `overlay-agent`, while it is checked.
+/// A new configuration for `overlay-agent`. `overlay-agent --check` validates it here before it is written to
+/// `AGENT_CONFIG`.
 pub const UNCHECKED_AGENT_CONFIG: &str = "/run/pod/unchecked.toml";
 /// A copy of the last valid cluster key, from which the Kubernetes Secret is restored if it becomes empty.
 pub const KEY: &str = "/run/pod/key";
@@ -62,7 +63,7 @@ pub fn read(path: &str) -> Option<String> {
     fs::read_to_string(path).ok()
 }
 
-/// Replaces a file, unless it has this content.
+/// Replaces the file at `path` atomically. Does nothing if the file already contains `content`.
 pub fn write(path: &str, content: &str, access: Access) -> anyhow::Result<()> {
     if read(path).as_deref() == Some(content) {
         return Ok(());

@@ -1,11 +1,14 @@
-//! Finds a container's network namespace and link (together, its endpoint) from the CNI result that its runtime has
-//! saved. Commands like `cnm repair` and `cnm prune` do this before they call a plugin.
+//! Finds a container's *endpoint* in the kernel: its network namespace and its link. Commands like `cnm repair` and
+//! `cnm prune` need the endpoint before they call a plugin.
 //!
-//! The saved path of a network namespace is only a hint: `/proc/PID/ns/net` belongs to another process after a reboot,
-//! and Apptainer's path exists only in Apptainer's mount namespace. So this module searches for the endpoint's link.
+//! The search starts from an [`Attachment`], which holds what the runtime has saved about a container's ADD, including
+//! the CNI result and the path of the network namespace.
+//!
+//! That path is only a hint. For example, `/proc/PID/ns/net` belongs to another process after a reboot, and the path
+//! that Apptainer saves exists only in Apptainer's mount namespace. So this module searches for the container's link.
 //! The link shows whether the container exists, where its namespace is, and whether cnm has connected it.
 //!
-//! A link that cnm has created carries a mark: a name or alias that identifies the attachment. It is not an fwmark.
+//! cnm gives its links a name or alias that identifies the attachment. A link with such a name or alias is *marked*.
 
 mod expected_link;
 mod namespace;
@@ -28,7 +31,7 @@ use namespace::NetnsSnapshot;
 /// Whether the network namespace of an attachment exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NetnsState {
-    /// A path leads to the namespace.
+    /// The namespace exists and has a path, such as `/run/netns/NAME` or `/proc/PID/ns/net`.
     Exists,
     /// The namespace has neither a path nor a process. An open file descriptor may still keep it alive.
     Deleted,
@@ -91,8 +94,9 @@ impl Locator {
         self.locate(attachment).netns_state
     }
 
-    /// Returns a copy of an attachment whose namespace path is safe for DEL. An outdated path is corrected or cleared,
-    /// so that DEL cannot delete another container's links.
+    /// Returns a copy of `attachment` that is safe to pass to DEL. If the saved namespace path is outdated, the copy
+    /// has a corrected or empty path. With the outdated path, DEL could enter another container's namespace and delete
+    /// the links there.
     pub fn resolve(&self, attachment: &Attachment) -> Attachment {
         Attachment { netns: self.locate(attachment).netns, ..attachment.clone() }
     }
@@ -123,8 +127,8 @@ impl Locator {
             is_in_use: netns_state != NetnsState::Deleted,
         };
 
-        // Stop here if the container is still starting, ADD has not saved a result yet, or the namespace is unreadable.
-        // The link is then reported as `Foreign`, like another project's link, so that callers leave it alone.
+        // Do not search for the link if the container is still starting, if ADD has not saved a result yet, or if the
+        // namespace is unreadable. `unexamined` has the link state `Foreign`, which makes callers leave the link alone.
         let is_unreadable = matches!(at_saved_path, Err(SandboxError::Unreadable(_)));
         if netns_state == NetnsState::Unknown || attachment.result.is_none() || is_unreadable {
             return unexamined;
@@ -132,8 +136,10 @@ impl Locator {
         self.examine(attachment, at_saved_path.ok(), unexamined.clone()).unwrap_or(unexamined)
     }
 
-    /// Searches for an attachment's link, first on the host and then in the containers' namespaces, and updates
-    /// `endpoint`. `at_saved_path` is the namespace to which the path `attachment.netns` leads now.
+    /// Searches for an attachment's link, first on the host and then in the containers' namespaces. Returns `endpoint`,
+    /// updated with the findings.
+    ///
+    /// `at_saved_path` is the namespace to which the saved path `attachment.netns` currently leads, if any.
     fn examine(
         &self,
         attachment: &Attachment,
@@ -151,8 +157,8 @@ impl Locator {
 
         let at_saved_path =
             kernel.has_sandbox().then(|| NetnsSnapshot::read_sandbox(&attachment.netns, kernel)).transpose()?;
-        // A link like a macvlan has no peer on the host. Search the sandboxes for a link whose name or alias identifies
-        // the attachment.
+        // Unlike a veth pair, a link such as a macvlan has no end on the host. So search the containers' namespaces for
+        // a link whose name or alias identifies the attachment. Begin with the namespace at the saved path.
         if !expected_link.had_veth {
             let in_saved_netns = at_saved_path.as_ref().and_then(|namespace| expected_link.find_marked(namespace));
             if let Some(marked) =
@@ -161,8 +167,8 @@ impl Locator {
                 return Ok(marked);
             }
         }
-        // No link has a name or alias that identifies the attachment. So search `attachment.netns` for a link that
-        // resembles ADD's saved result, for example by its MAC and IP addresses.
+        // No link has a name or alias that identifies the attachment. The link may exist nevertheless, so search the
+        // namespace at the saved path for a link that matches ADD's result, for example in its MAC and IP addresses.
         if let Some(namespace) = &at_saved_path
             && let Some(unmarked) = expected_link.find_unmarked(kernel, namespace)?
         {
@@ -179,7 +185,9 @@ impl Locator {
         Ok(expected_link.record_missing_link(at_saved_path.as_ref(), endpoint))
     }
 
-    /// Updates `endpoint` from the host's end of its veth pair, whose peer identifies the container's namespace.
+    /// Examines a container that is connected by a veth pair, and returns `endpoint` updated with the findings.
+    ///
+    /// `veth` is the host's end of the pair. The namespace that contains the other end is the container's namespace.
     fn examine_veth(
         &self,
         kernel: &mut Linux,
@@ -199,9 +207,9 @@ impl Locator {
                 endpoint.netns_state = NetnsState::Exists;
                 endpoint.netns = path.to_owned();
             } else if !kernel.has_sandbox() || is_path_of_process(&attachment.netns) {
-                // The namespace of the veth's peer has no process, and the path `attachment.netns` is deleted or
-                // belongs to a reused PID. Only an open file descriptor or another bind mount can still keep that
-                // namespace alive.
+                // Treat the container's namespace as deleted: no process runs in it, and its saved path is gone or
+                // belongs to a reused PID. An open file descriptor or another bind mount may still keep the namespace
+                // alive, though. In that case, its addresses are still in use.
                 endpoint.forget_netns();
                 endpoint.is_in_use = nsid.is_none_or(|nsid| self.is_live(kernel, nsid));
             } else if endpoint.link_state == LinkState::Marked {
@@ -212,8 +220,10 @@ impl Locator {
         Ok(Endpoint { link: Some((Netns::Host, veth)), ..endpoint })
     }
 
-    /// Whether the namespace with this nsid is still alive. A namespace that the kernel is deleting lists no links.
-    /// Returns true if the links cannot be listed.
+    /// Whether the network namespace with the nsid `id` is alive, rather than being deleted by the kernel.
+    ///
+    /// The test is whether the kernel reports any link in the namespace: it reports none for a namespace that it is
+    /// deleting. Returns true if the links cannot be listed.
     fn is_live(&self, kernel: &mut Linux, id: i32) -> bool {
         let list = || {
             let mut ids = HashSet::new();
@@ -228,7 +238,7 @@ impl Locator {
         self.live_nsids.get_or_init(list).as_ref().is_none_or(|ids| ids.contains(&id))
     }
 
-    /// Returns `/proc/PID/ns/net` of a process in the namespace with this nsid.
+    /// Finds a process in the network namespace with the nsid `id`, and returns the path `/proc/PID/ns/net`.
     fn find_path_by_nsid(&self, id: Option<i32>) -> Option<&str> {
         let listed = self.namespaces().iter().find(|namespace| id.is_some() && namespace.id == id)?;
         // Read the namespace again: the process may have exited since the list was cached.
@@ -275,7 +285,8 @@ impl Endpoint {
         link.filter(|link| link.parent == veth.index)
     }
 
-    /// Records that the container's namespace is deleted. Clears the path if it leads to another namespace by now.
+    /// Records that the container's namespace is deleted. If `self.netns` still leads to a namespace, that must be a
+    /// different namespace, so the path is cleared.
     fn forget_netns(&mut self) {
         self.netns_state = NetnsState::Deleted;
         self.is_in_use = false;
@@ -306,8 +317,10 @@ pub fn recorded_veths(attachment: &Attachment) -> impl Iterator<Item = &str> {
     on_host.map(|interface| interface.name).filter(|name| name.starts_with("veth"))
 }
 
-/// Decides whether a veth on the host belongs to this attachment, to another project's plugin, or is being removed or
-/// replaced.
+/// Classifies the host's end of an attachment's veth pair:
+/// - `Foreign` if neither its name nor its alias identifies the attachment, as with another project's plugin.
+/// - `Leaving` if DEL has begun to delete it, or if a later ADD has recreated it.
+/// - `Marked` otherwise.
 fn state_of_veth(veth: &Link, attachment: &Attachment) -> LinkState {
     let owner = attachment.owner();
     if veth.name != owner.host_link() && OwnerTag::read(&veth.alias) != Some(owner.tag()) {
@@ -333,10 +346,13 @@ pub fn is_path_of_process(path: &str) -> bool {
     path.starts_with("/proc/")
 }
 
-/// Whether a container may still be starting: its attachment has no namespace path, or Docker's deadline for the start
-/// has not passed.
+/// Whether a container may still be starting, so that its network namespace may not exist yet.
+///
+/// This is the case if the attachment has no namespace path. It is also the case until the deadline that cnm's Docker
+/// driver saves in the attachment (`STARTING_UNTIL`) while Docker starts the container.
 fn is_starting(attachment: &Attachment) -> bool {
-    // Ignore a deadline more than `START_TIMEOUT` ahead: it was saved before the clock jumped back, as after a reboot.
+    // The Docker driver sets the deadline for a container's start at most `START_TIMEOUT` ahead. Ignore a more distant
+    // deadline: it means that the clock has jumped back, as it can after a reboot.
     let plausible_deadlines = unix_time() + 1..=unix_time() + START_TIMEOUT.as_secs();
     let deadline = attachment.capabilities.get(STARTING_UNTIL).and_then(Value::as_u64);
     attachment.netns.is_empty() || deadline.is_some_and(|deadline| plausible_deadlines.contains(&deadline))

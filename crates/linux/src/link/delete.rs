@@ -1,7 +1,8 @@
 //! Deletes a link without waiting until the kernel has freed it.
 //!
 //! The kernel first removes the link from its list of links (*unlists* it). It then blocks the sender of the request
-//! for about 20 ms (RCU grace periods), until the link's memory can be freed. DEL needs only the first step.
+//! for about 20 ms (RCU grace periods), until the link's memory can be freed. DEL needs only the first step. So a child
+//! process sends the request and is blocked, while the caller continues as soon as the link is unlisted.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -22,12 +23,14 @@ pub(crate) fn delete_link(socket: &mut Netlink, index: u32) -> io::Result<Result
     if let Some(reply) = delete_in_child(socket, index)? {
         return Ok(reply);
     }
+    // No child process could send the request, so send it from this process, and accept the delay.
     let mut batch = socket.batch();
     message::delete(&mut batch, index);
     Ok(socket.exchange(&batch, |_| {})?.pop().unwrap_or(Ok(())))
 }
 
-/// Lets a child process send the deletion, and returns the kernel's reply. `None` if no child could send the request.
+/// Forks a child process that sends the request to delete the link `index`, and returns the kernel's reply. Returns
+/// `None` if the child could not be started, or has exited without sending the request.
 fn delete_in_child(socket: &mut Netlink, index: u32) -> io::Result<Option<Result<(), Refusal>>> {
     let mut batch = socket.batch_for_other_process();
     let sequence = message::delete(&mut batch, index);
@@ -46,7 +49,8 @@ fn delete_in_child(socket: &mut Netlink, index: u32) -> io::Result<Option<Result
         while reply.is_none() {
             let has_received = socket.receive_now(|message| {
                 if message.sequence == sequence {
-                    // Any reply other than an ACK or an error is the deleted link's echo, which means success.
+                    // Because of `NLM_F_ECHO`, the kernel replies with a notification about the deleted link. So a
+                    // reply that is neither an ACK nor an error is this notification, and means success.
                     reply = Some(acknowledgement(&message).unwrap_or(Ok(())));
                 }
                 reply.is_none()

@@ -1,8 +1,8 @@
 //! Makes a packet arrive at any link, as if another machine had sent it. The crate `packet-trace` sends its probe
 //! packets this way.
 //!
-//! The packet is written to a temporary link, whose `tc` filter redirects it to the receiving link. The receiving link
-//! is not changed.
+//! An [`Injector`] creates a temporary link, a tap or a veth, and writes the packet to it. A tc filter on the temporary
+//! link then redirects the packet to the ingress of the target link. So the target link needs no configuration.
 
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
@@ -25,7 +25,7 @@ use crate::tc;
 /// The beginning of the temporary link's name. A random number follows.
 const NAME_PREFIX: &str = "cnm-trace";
 const OPERATION: &str = "inject a probe packet";
-/// The source of frames whose real sender is unknown: a locally administered address.
+/// The source MAC address of an injected frame if the caller names no sender. It is a locally administered address.
 const ANY_MAC: Mac = Mac([2, 0, 0, 0, 0, 1]);
 
 /// A temporary link for injecting packets. The kernel deletes it even if the process is killed.
@@ -35,15 +35,15 @@ pub struct Injector {
     /// Frames that are written to this file arrive at the temporary link.
     file: File,
     index: u32,
-    /// The index of the link at which injected frames currently arrive, by a tc redirect filter.
+    /// The index of the link to which the tc filter currently redirects injected frames. 0 before the first frame.
     target: u32,
     /// The priority of the newest tc redirect filter. Each new filter gets a lower number, to override the older ones.
     priority: u16,
 }
 
 impl Injector {
-    /// Creates the temporary link for injecting packets, in the calling thread's network namespace. It is a tap, or a
-    /// veth where `/dev/net/tun` is not available, as in a pod.
+    /// Creates the temporary link for injecting packets, in the calling thread's network namespace. The link is
+    /// normally a tap. If `/dev/net/tun` is not available, as in a pod, a veth is used instead.
     pub fn open() -> Result<Self, KernelError> {
         let mut sockets = Sockets::open(None)?;
         let name = format!("{NAME_PREFIX}{:06x}", RandomState::new().hash_one(()) & 0xff_ffff);
@@ -58,10 +58,12 @@ impl Injector {
         Ok(Self { sockets, file, index, target: 0, priority: u16::MAX })
     }
 
-    /// Wraps an IP packet in an Ethernet frame that is addressed to this host, and makes it arrive at `link`.
+    /// Wraps an IP packet in an Ethernet frame that is addressed to this host, and makes it arrive at `link`. `sender`
+    /// is the frame's source MAC address; `None` selects a placeholder.
     pub fn inject(&mut self, link: &Link, sender: Option<Mac>, packet: &[u8]) -> Result<(), KernelError> {
-        // Address the frame to the injector's own tap or veth, not to `link`: the kernel checks the destination MAC
-        // before tc redirects the frame. Read that MAC each time, because udev may change it.
+        // The frame first arrives at the injector's temporary link. The kernel decides there whether the frame is for
+        // this host, before tc redirects it to `link`. So the destination must be the temporary link's MAC address.
+        // Read that address each time, because udev may change it.
         let own_link = get(&mut self.sockets, Netns::Host, &LinkName::Index(self.index))?;
         let own_mac = own_link.and_then(|link| link.mac).unwrap_or(ANY_MAC);
         self.inject_frame(link, &Self::frame(sender.unwrap_or(ANY_MAC), own_mac, packet))
@@ -88,8 +90,8 @@ impl Injector {
 
 impl Drop for Injector {
     fn drop(&mut self) {
-        // Delete the link explicitly, so that it is gone at once. Ignore errors: closing `self.file` deletes the link,
-        // too, although a veth then disappears with a delay.
+        // Closing `self.file` would delete the temporary link too, but the kernel takes a while if the link is a veth.
+        // So delete the link explicitly. Ignore errors, because the file is closed afterwards anyway.
         let _ = send(&mut self.sockets, |batch| {
             super::message::delete(batch, self.index);
         });

@@ -1,8 +1,10 @@
 //! Defines [`HostFirewall`], and its methods that install and compare nftables rules.
 //!
 //! - An *intent* is a plugin's request, such as "masquerade this subnet".
-//! - *Accept rules* are rules that cnm adds to other programs' firewalls, so that they forward containers' packets.
-//! - A *shared chain* has cnm's rules for one bridge or subnet. It exists while a network or container owns it.
+//! - *Accept rules* are rules that cnm adds to other programs' firewalls, to let containers' packets through.
+//! - A *shared chain* has cnm's rules for one bridge or subnet. Its *owners* are the networks and endpoints that need
+//!   it. The chain is deleted with its last owner.
+//! - A *layout* is a version of the chains and sets in cnm's nftables tables.
 //! - The argument `owner` identifies the container and network for which the plugin runs.
 //!
 //! `install` (for ADD) and `compare` (for CHECK) are in the parent module. A repair calls `compare` and then `install`
@@ -26,36 +28,40 @@ use crate::nftables::{RequiredObjects, modules, ruleset, upgrade};
 use crate::upgrade::accepts::upgrade_accepts;
 use crate::wire::{Nft, Reply, cache};
 
-/// Installs, checks and deletes cnm's firewall rules on the host. The first use binds it to the calling
-/// thread's network namespace.
+/// Installs, checks and deletes cnm's firewall rules on the host.
+///
+/// A `HostFirewall` opens its netlink socket on first use, in the calling thread's network namespace. The socket stays
+/// in that namespace.
 #[derive(Debug)]
 pub struct HostFirewall {
-    /// The names of the overlays that are known to use `overlay-agent`, because `restore_vxlan_filter` has seen the
-    /// agent's rules against unknown VXLAN senders.
+    /// The names of the overlays in which `restore_vxlan_filter` has found an intact VXLAN filter: the rules that drop
+    /// VXLAN packets from unknown senders. The filter shows that the overlay uses `overlay-agent`.
     ///
-    /// If another program deletes an overlay's rules, this list shows that they should be restored.
+    /// If another program deletes the filter later, this list shows that the overlay needs the filter back.
     pub(super) agent_overlays: Vec<String>,
     /// The socket for nf_tables, opened on first use.
     nft: Option<Result<Nft, KernelError>>,
-    /// The kernel's replies to [`upgrade::REQUESTS`], which show whether cnm's tables have the current layout. Empty
-    /// after [`HostFirewall::upgrade`] has used them.
+    /// COMPAT(0.2.0): the kernel's replies to [`upgrade::REQUESTS`], which show whether cnm's tables still have an
+    /// earlier release's chains and sets. Empty after [`HostFirewall::upgrade`] has used the replies.
     layout_replies: Vec<Reply>,
     /// The result of checking that the kernel has the modules for cnm's rules. `None` until the first check.
     has_modules: Option<Result<(), KernelError>>,
     /// Whether `compare` has found a subnet missing from its firewalld zone. If so, `add_to_zones` adds the subnets
     /// even if cnm has recorded them as added.
     pub(crate) is_missing_from_zone: bool,
-    /// The subnets and interfaces that the last `install` needs in firewalld's zones. `add_to_zones` adds them after
-    /// the host lock is released, because firewalld can be slow.
+    /// The subnets and interfaces that must be added to firewalld's zones. `install` only collects them here, because
+    /// firewalld can be slow. `add_to_zones` adds them later, after the host lock is released.
     pub(crate) planned_members: Vec<ZoneMembers>,
-    /// Whether `compare` has found missing or changed firewall rules. The following `install` then also runs the slow
-    /// checks that a normal ADD skips.
+    /// Whether `compare` has found missing or changed firewall rules. If so, a later `install` takes two slow steps
+    /// that ADD normally skips: it repairs cnm's rules in other programs' nftables tables, and it searches for chains
+    /// from the network's earlier configuration.
     pub(crate) has_differences: bool,
     /// Whether `install` has found rules that `nft -f` may have restored from a saved ruleset. Such rules can belong to
     /// deleted containers.
     pub(crate) has_found_restored_rules: bool,
-    /// Whether `install` has registered a network or endpoint as a new owner of a shared chain. This can mean that the
-    /// network's configuration has changed, so `install` then searches for stale chains.
+    /// Whether `install` has found that a network or endpoint needs a per-bridge or per-subnet chain that it did not
+    /// use before. The network's configuration may have changed, so `install` then searches for chains that are left
+    /// from the earlier configuration.
     pub(crate) has_new_owners: bool,
     /// Whether `install` has found that the network's existing rules were created with another value of
     /// `acceptPublishedPorts`.
@@ -121,8 +127,8 @@ impl HostFirewall {
             let (mut nft, view) = Nft::open(&requests)?;
             nft.has_cache = cache::is_enabled();
             *layout_replies = view.replies;
-            // The replies to `modules::REQUESTS` say whether cnm's NAT chains exist. An existing chain proves that the
-            // kernel has the required modules, so `check_backend` can skip its slow test.
+            // The last replies say whether cnm's NAT chains exist. If one exists, the kernel evidently has the modules
+            // that cnm's rules need. `check_backend` can then skip its test for these modules, which takes about 10 ms.
             let nat_chains = layout_replies.split_off(upgrade::REQUESTS.len());
             *has_modules = nat_chains.iter().any(Reply::exists).then_some(Ok(()));
             Ok(nft)
@@ -130,8 +136,8 @@ impl HostFirewall {
         nft.get_or_insert_with(open).as_mut().map_err(|error| error.clone())
     }
 
-    /// Upgrades cnm's tables if their layout is outdated. Every verb except CHECK calls this before it reads the
-    /// tables.
+    /// COMPAT(0.2.0): converts cnm's nftables tables to the current chains and sets, if they were created by 0.2.0 or
+    /// an earlier release. ADD, DEL and GC call this before they read the tables; CHECK does not.
     pub fn upgrade(&mut self) -> Result<(), KernelError> {
         // Opening the socket fills `self.layout_replies`.
         self.nft()?;
@@ -139,8 +145,9 @@ impl HostFirewall {
         let Some(nft) = self.nft()? else { return Ok(()) };
         for table in upgrade::outdated_tables(&layout_replies) {
             if table == INET {
-                // Upgrade cnm's accept rules in other programs' firewalls first. If `table` came first and the process
-                // were killed in between, later calls would see a current `table`, and never upgrade the accept rules.
+                // Upgrade cnm's accept rules in other programs' firewalls before cnm's own table, because only an
+                // outdated table triggers this step. In the opposite order, a process that is killed between the two
+                // steps would leave the accept rules outdated forever.
                 //
                 // Ignore errors, which would otherwise fail every DEL. CHECK reports rules that stay outdated.
                 let _ = upgrade_accepts(nft);
@@ -166,8 +173,8 @@ impl HostFirewall {
         self.has_modules.clone().unwrap_or(Ok(()))
     }
 
-    /// Creates the chains and set elements that a plugin's requests (`intents`) need in cnm's tables, and the accept
-    /// rules in other programs' firewalls.
+    /// Installs the rules for a plugin's requests (`intents`). Creates the required chains and set elements in cnm's
+    /// nftables tables. Also adds rules to other programs' firewalls, to let the containers' packets through.
     pub(crate) fn install_nftables(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         let mut required = RequiredObjects::for_intents(owner, intents);
         // On a kernel without nf_tables, omit the optional rule that drops router advertisements instead of failing.
@@ -178,8 +185,8 @@ impl HostFirewall {
             return Ok(());
         }
 
-        // Accept rules depend on the host's settings file. If the file is invalid, install only the other rules;
-        // `install` reports the error afterwards.
+        // The file `cnm-firewall.json` configures the accept rules that cnm adds to other programs' firewalls. If the
+        // file is invalid, skip these rules, but install all others. The caller `install` reports the invalid file.
         if has_accept_rules(intents) && FirewallSettings::read().is_err() {
             required.remove_accepts();
         }
@@ -193,11 +200,13 @@ impl HostFirewall {
         let accepts = required.accepts();
         let mut requests = iptables_accept::requests(&accepts);
         if !accepts.is_empty() {
-            // Ask whether firewalld's table exists. This request must be the last, because `plan_zone` gets the last
-            // reply.
+            // Also ask the kernel whether firewalld's table exists. Keep this request at the end of the list: the code
+            // below passes the last reply to `plan_zone`.
             requests.push(FIREWALLD_REQUEST);
         }
 
+        // `install_with` sends `requests` and calls this closure with the replies. The closure returns the changes that
+        // create the accept rules in iptables. It also saves the replies for the steps after the installation.
         let mut last_replies = Vec::new();
         let mut plan_iptables_accepts = |nft: &mut Nft, replies: &[Reply]| {
             last_replies = replies.to_vec();
@@ -217,9 +226,10 @@ impl HostFirewall {
         self.has_changed_accept_setting |= is_firewall_plugin && has_other_accept_setting(&accepts, &last_replies);
         self.restore_in_other_tables(&accepts)?;
 
-        // Decide whether the subnet may still lack its accept rules in iptables-legacy. That is the case if its
-        // nftables chains were just created. It is also the case if `nft -f` has restored these chains
-        // (`had_loaded_owners`), because `nft` does not restore iptables-legacy.
+        // Tell `create_in_legacy` whether the subnet is new: iptables-legacy may still lack cnm's accept rules for a
+        // new subnet. The subnet is new if its nftables chains were just created. It also counts as new if `nft -f` has
+        // restored the chains from a saved ruleset (`had_loaded_owners`), because `nft` does not restore
+        // iptables-legacy.
         let is_new = findings.has_new_chains || findings.had_loaded_owners;
         let state = if is_new { iptables_accept::SubnetState::New } else { iptables_accept::SubnetState::Known };
         iptables_accept::create_in_legacy(self.required_nft()?, &accepts, admin_chain, state)?;
@@ -229,8 +239,8 @@ impl HostFirewall {
         Ok(())
     }
 
-    /// Returns the conflicts that would make [`HostFirewall::install_nftables`] fail, for example another network's
-    /// chain that masquerades an overlapping subnet on the same bridge.
+    /// Returns the conflicts with existing rules that would make [`HostFirewall::install_nftables`] fail. For example,
+    /// another network may already masquerade an overlapping subnet on the same bridge.
     pub(super) fn find_nftables_conflicts(
         &mut self,
         owner: &Owner,
@@ -245,8 +255,9 @@ impl HostFirewall {
         }
 
         self.required_nft()?;
-        // Skip a table with an earlier release's layout. Its sets have other keys, so it would have to be upgraded
-        // first, but this function must change nothing.
+        // COMPAT(0.2.0): report no conflicts if cnm's table is still from that release or an earlier one. The keys of
+        // its sets may have another format, so the search would have to upgrade the table, but this function must
+        // change nothing.
         if upgrade::outdated_tables(&self.layout_replies).any(|table| table == INET) {
             return Ok(Vec::new());
         }
@@ -268,10 +279,11 @@ impl HostFirewall {
         self.remember_findings(findings);
     }
 
-    /// Remembers whether `ruleset::install` has seen signs of stale chains, for a later cleanup:
+    /// Remembers the findings of `ruleset::install` that call for a later search for stale chains:
     ///
-    /// - A network or endpoint has started to use another chain, so its configuration may have changed.
-    /// - `nft -f` has restored a saved ruleset, which may have chains of deleted containers.
+    /// - A network or endpoint needs a chain that it did not use before. If its configuration has changed, the chains
+    ///   of the earlier configuration are stale.
+    /// - `nft -f` has restored a saved ruleset, which may contain the chains of deleted containers.
     pub(crate) const fn remember_findings(&mut self, findings: InstallFindings) {
         self.has_new_owners |= findings.has_new_owners;
         self.has_found_restored_rules |= findings.had_loaded_owners;

@@ -1,7 +1,8 @@
 //! Writes the configuration file of `overlay-agent`, and reads the agent's state files.
 //!
-//! A seed is a host that the agent contacts first, to learn the other hosts. A claim is this host's reservation of a
-//! host subnet, the range of an overlay's subnet from which this host assigns addresses.
+//! - A *seed* is a host that the agent contacts first, to learn the other hosts.
+//! - A *host subnet* is a range of an overlay's subnet from which one host assigns addresses to its containers.
+//! - A *claim* is this host's reservation of host subnets in one overlay. The agent saves each claim in a state file.
 
 use std::fs;
 use std::net::IpAddr;
@@ -38,14 +39,14 @@ pub(super) fn write_configuration(token: &Token) -> Result<(), Error> {
 
 /// Writes the agent's configuration for `cnm cluster init`.
 ///
-/// The file begins with a comment that names `init`. This keeps a later `cnm cluster join` from mistaking the file for
-/// the leftover of a failed join, which it would overwrite (see [`seeds_if_unedited`]).
+/// The file begins with a "Written by" comment, which `cnm cluster join` does not write (see [`seeds_if_unedited`]).
+/// Without this comment, a later `join` could mistake the file for the result of a failed join, and overwrite it.
 pub(super) fn write_first_configuration(token: &Token) -> Result<(), Error> {
     write_config_file(&format!("# Written by `cnm cluster init`.\n\n{}", format_configuration(token)))
 }
 
-/// Adds the missing addresses to `seeds`, the hosts that the agent contacts first. The rest of the configuration file
-/// is unchanged.
+/// Adds addresses to the list `seeds` in the agent's configuration file, unless they are already listed. Seeds are the
+/// hosts that the agent contacts first. The rest of the file is unchanged.
 pub(super) fn add_seeds(seeds: &[IpAddr]) -> Result<(), Error> {
     let text = system::text::read(CONFIG_FILE).map_err(|error| Error::io("read", CONFIG_FILE, error))?;
     let new = with_seeds(&text, seeds).ok_or_else(|| Error::config(format!("cannot parse {CONFIG_FILE}")))?;
@@ -66,7 +67,7 @@ pub(super) fn remembers_hosts() -> bool {
     read_state_files().any(|(path, hosts)| path.ends_with("hosts.json") && hosts != json!([]))
 }
 
-/// Returns the names of the overlays in which the agent has reserved address ranges (host subnets) for this host.
+/// Returns the names of the overlays in which the agent has reserved host subnets for this host's containers.
 pub(super) fn claimed_networks() -> impl Iterator<Item = String> {
     claims().map(|(_, claimed)| claimed.name)
 }
@@ -76,19 +77,19 @@ pub(super) fn has_claim_with_options(network: &str) -> bool {
     claims().any(|(_, claimed)| claimed.name == network && claimed.options.is_some())
 }
 
-/// Deletes the state file that records this host's reserved address ranges in an overlay. The agent notices the
-/// deletion, and releases the ranges.
+/// Deletes the agent's state file that records the host subnets that this host has reserved in the overlay `network`.
+/// The agent notices the deletion, and releases the host subnets.
 pub(super) fn delete_claim(network: &str) {
-    // Ignore errors: if the file stays, the reservation of this host's address ranges expires later.
+    // Ignore errors. If the state file cannot be deleted, the host subnets stay reserved until the reservation expires.
     for (path, _) in claims().filter(|(_, claimed)| claimed.name == network) {
         let _ = fs::remove_file(path);
     }
 }
 
-/// Returns each overlay in which this host has reserved address ranges, with the path of its state file.
+/// Returns each overlay in which this host has reserved host subnets, with the path of the overlay's state file.
 fn claims() -> impl Iterator<Item = (PathBuf, ClaimedNetwork)> {
     read_state_files().filter_map(|(path, saved)| {
-        // State files about other things, like `hosts.json`, have no such object.
+        // Only an overlay's state file has this JSON path. Skip the other files, such as `hosts.json`.
         let network = saved.pointer("/own/claim/network")?;
         Some((path, ClaimedNetwork::deserialize(network).ok()?))
     })
@@ -120,8 +121,8 @@ fn format_configuration(Token { port, seeds, keys }: &Token) -> String {
 
 /// Returns the configuration `text` with the missing `seeds` added, or `None` if the text cannot be parsed.
 ///
-/// New seeds go to the end of the list, because the first seed must stay the same: the agent takes its own address from
-/// its route to that seed.
+/// New seeds go to the end of the list, so that the first seed stays the same. The first seed determines the address
+/// that the agent advertises by default: the source address of the route to that seed.
 fn with_seeds(text: &str, seeds: &[IpAddr]) -> Option<String> {
     let Some(old_seeds) = toml::from_str::<SeedsInFile>(text).ok()?.seeds else {
         return Some(format!("seeds = {}\n{text}", json!(seeds)));

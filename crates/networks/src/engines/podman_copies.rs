@@ -1,5 +1,7 @@
-//! Keeps a copy of the configuration of each podman overlay. podman does not notify its drivers when it removes a
-//! network, so `repair::follow_podman` detects removals by comparing podman's networks with the copies.
+//! Keeps a copy of the configuration of each overlay network that was created with podman.
+//!
+//! podman does not notify a network's driver when the user removes the network. So `repair::follow_podman` compares
+//! podman's current networks with the copies: if a copy has no network, that network was removed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,18 +28,18 @@ pub fn has_copy(network: &str) -> bool {
     path(network).exists()
 }
 
-/// Returns podman's overlays that use `overlay-agent`.
+/// Returns the overlay networks that were created with podman and that use the daemon `overlay-agent`.
 pub fn overlays(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = multi_engine::descriptions(runtime)?;
     networks.retain(|network| network.metadata.origin == Origin::Podman && definitions::is_agent_overlay(network));
     Ok(networks)
 }
 
-/// Returns the saved copies whose network was removed, or was recreated with other settings. `overlays` lists podman's
-/// current overlays.
+/// Compares podman's current `overlays` with the copies of their configurations that cnm has saved earlier. Returns the
+/// copies of the networks that were since removed, or recreated with other settings.
 pub(crate) fn outdated(runtime: &Runtime, overlays: &[NetworkConfig]) -> Vec<NetworkConfig> {
-    // The saved configurations belong to root's podman networks. Rootless podman does not see these networks, so they
-    // would all seem to be removed.
+    // The copies in `DIRECTORY` describe the networks of rootful podman. Rootless podman does not see these networks,
+    // so they would all seem to be removed.
     if is_rootless_podman() {
         return Vec::new();
     }

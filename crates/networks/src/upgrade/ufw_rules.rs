@@ -95,7 +95,8 @@ impl AllowRule {
         if link.is_some_and(|link| !is_shared_group(link.group) && !is_endpoint_group(link.group)) {
             return Ok(None);
         }
-        // A rule without a destination matches every subnet, so any address can serve as a placeholder.
+        // A rule without a destination matches every subnet, so it does not matter which subnet is returned. Use
+        // 0.0.0.0/32 as a placeholder.
         let addresses = self.destination.unwrap_or(IpAddr::from(Ipv4Addr::UNSPECIFIED).into());
         Ok(Some(ContainerSubnet { device: self.out_interface.clone().unwrap_or_default(), addresses }))
     }

@@ -1,8 +1,14 @@
 //! Deletes a network's or an endpoint's chains and set elements from cnm's nftables tables, for DEL and GC.
 //!
 //! A *shared chain* has the rules for one interface or subnet. Its *owners* are the networks and endpoints that need
-//! it, and the map `CHAIN_OWNERS` (`chain_users` in the kernel) lists them. The chain is deleted with its last owner.
-//! So are its *accept rules*: cnm's rules for the chain's subnet in other programs' firewalls.
+//! it, and the map `CHAIN_OWNERS` (`chain_users` in the kernel) lists them. When the last owner is removed, the chain
+//! is deleted together with its *accept rules*: cnm's rules for the chain's subnet in other programs' firewalls.
+//!
+//! A set element's comment begins with an [`OwnerTag`], which identifies the element's network or endpoint.
+//!
+//! A [`Step`] is one change in an nf_tables transaction. The functions that delete chains read the ruleset's
+//! *generation* (its version counter) before they plan the steps. If another program changes the ruleset meanwhile,
+//! `Nft::transact` notices the new generation, and has the steps planned again.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -16,20 +22,24 @@ use crate::nftables::features::spoof_check::port_element;
 use crate::nftables::required::{ENDPOINT_SETS, KINDS, RequiredObjects, endpoint_elements};
 use crate::wire::{Element, MAX_STEPS, Nft, Reply, Request, Set, Step};
 
-/// Selects set elements by their owner: the network or endpoint whose hashes (`OwnerTag`) begin the element's comment.
+/// A predicate that selects set elements by the network or endpoint to which they belong. Its argument is the
+/// `OwnerTag` from an element's comment, which identifies that network or endpoint.
 pub(crate) type OwnerFilter<'a> = &'a dyn Fn(&OwnerTag) -> bool;
 
-/// Deletes the set elements that restrict a container to its MAC address (`macspoofchk`).
+/// Deletes the set elements that restrict a container to its MAC address (the option `macspoofchk`).
 ///
 /// `known` describes the rules that ADD has installed, if the caller knows them. The elements can then usually be
-/// looked up by key, without a dump of the sets.
+/// looked up by key, instead of listing all elements of the sets.
 pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Intent]>) -> Result<(), KernelError> {
     let tag = owner.tag();
     let is_endpoint_tag = |other: &OwnerTag| *other == tag;
     if let Some(intents) = known {
-        // Try to find the elements by key. This misses an element if ADD has used another MAC address, for example. So
-        // also look up `port`, whose key is only the veth's name. If the look-ups find only some of the elements,
-        // `delete_elements` searches the whole sets.
+        // Look up the expected `elements` by key. Their keys can be wrong, for example if ADD has used another MAC
+        // address. So also look up the element `port`, which enables the MAC check for the container's veth. Its key is
+        // only the veth's name, so it does not depend on the MAC address. There are three outcomes:
+        // - No element exists: there is nothing to delete.
+        // - All elements exist: delete them by key.
+        // - Only some exist: `delete_elements` below searches the whole sets.
         let port = port_element(owner, &owner.host_link());
         let elements = endpoint_elements(owner, intents);
         let requests: Vec<Request<'_>> = std::iter::once(&port).chain(&elements).map(Request::Element).collect();
@@ -45,12 +55,15 @@ pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Inte
     delete_elements(nft, &ENDPOINT_SETS, &is_endpoint_tag)
 }
 
-/// A callback that returns the steps which delete subnets' accept rules from iptables, and which mark the subnets for
+/// A callback that plans the removal of subnets from iptables and firewalld. It returns steps for an nf_tables
+/// transaction. These steps delete cnm's accept rules for the subnets from iptables, and mark the subnets for later
 /// removal from their firewalld zone.
 pub(crate) type DeleteAccepts<'a> = &'a dyn Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError>;
 
-/// For GC: deletes the `macspoofchk` set elements of `network`'s endpoints, except for the endpoints in `valid`. Also
-/// deletes cnm's interface and subnet chains that no network uses.
+/// Cleans up for the CNI command GC:
+/// - Deletes the set elements that restrict `network`'s containers to their MAC addresses (the option `macspoofchk`),
+///   except for the endpoints in `valid`.
+/// - Deletes cnm's per-interface and per-subnet chains that no network uses.
 pub(crate) fn remove_invalid(
     nft: &mut Nft,
     network: &str,
@@ -59,7 +72,8 @@ pub(crate) fn remove_invalid(
 ) -> Result<(), KernelError> {
     let network = OwnerTag::network_hash(network);
     delete_elements(nft, &ENDPOINT_SETS, &|tag| tag.network == network && !valid.contains(tag))?;
-    // A process that runs GC for many networks can skip this search while the ruleset is unchanged.
+    // The search for unused chains covers all networks. So a process that runs GC for many networks needs to repeat it
+    // only if the ruleset has changed.
     nft.once_per_generation("delete unused chains", |nft| delete_unused_chains(nft, delete_accepts))
 }
 
@@ -80,7 +94,7 @@ fn delete_unused_chains(nft: &mut Nft, delete_accepts: DeleteAccepts<'_>) -> Res
     Ok(())
 }
 
-/// Deletes the selected elements of the given sets.
+/// Deletes the elements of `sets` that belong to a network or endpoint for which `select` returns true.
 pub(crate) fn delete_elements(
     nft: &mut Nft,
     sets: &[&'static Set],
@@ -102,7 +116,8 @@ fn delete_existing(nft: &mut Nft, elements: &[Element], select: OwnerFilter<'_>)
         let requests: Vec<Request<'_>> = chunk.iter().map(Request::Element).collect();
         nft.transact(|nft| {
             let existing = nft.ask(&requests)?.replies.into_iter().filter_map(Reply::element);
-            // Send no generation id: the deletion stays correct even if other parts of the ruleset change meanwhile.
+            // `None` commits the transaction even if another program has changed the ruleset since the look-up. The
+            // deletion does not depend on other parts of the ruleset.
             Ok((
                 None,
                 existing.filter(|element| has_selected_owner(element, select)).map(Step::DeleteElement).collect(),
@@ -122,8 +137,10 @@ pub(crate) fn delete_owners(
     delete_owner_elements(nft, &|chain_owner| has_selected_owner(chain_owner, select), delete_accepts)
 }
 
-/// Like [`delete_owners`], but `select` sees the whole element of [`CHAIN_OWNERS`], not only the `OwnerTag` in its
-/// comment.
+/// Deletes the elements of the map [`CHAIN_OWNERS`] for which `select` returns true, and deletes each chain that loses
+/// its last owner. Each element records that one network or endpoint needs one chain.
+///
+/// [`delete_owners`] selects only by owner. Here `select` gets the whole element, so it can also select by chain.
 pub(crate) fn delete_owner_elements(
     nft: &mut Nft,
     select: &dyn Fn(&Element) -> bool,
@@ -149,11 +166,12 @@ pub(crate) fn delete_owner_elements(
 
 /// Returns the shared chains among `names` that no network or endpoint in `owners` needs.
 ///
-/// The kernel's use count of a chain is no help here, because it also counts the rules in the chain. Their number is
-/// unknown: the administrator may have added or deleted some.
+/// The kernel's use count of a chain cannot show whether the chain is needed. The count includes the chain's own rules,
+/// and cnm does not know how many there are, because the administrator may have added or deleted some.
 fn unused_chains<'a>(names: impl Iterator<Item = &'a str>, owners: &[Element]) -> Vec<SharedChain> {
     let used: HashSet<&str> = owners.iter().filter_map(Element::target).collect();
-    // `names` repeats a chain that loses several owners at once. Deleting the chain twice would fail the transaction.
+    // Remove duplicates: a chain occurs several times in `names` if several of its owners are removed at once. Deleting
+    // the chain twice would fail the transaction.
     let unused: BTreeSet<&str> = names.filter(|name| !used.contains(name)).collect();
     unused.into_iter().filter_map(|name| SharedChain::parse(name, &KINDS)).collect()
 }
@@ -169,13 +187,16 @@ fn plan_deletion(
     mut chains: Vec<SharedChain>,
     delete_accepts: DeleteAccepts<'_>,
 ) -> Result<Vec<Step>, KernelError> {
-    // A transaction must fit into the socket's buffer. `delete_unused_chains` calls again for the remaining chains.
+    // A transaction must fit into the socket's buffer, so limit the number of chains. The loop in
+    // `delete_unused_chains` deletes the remaining chains in further transactions.
     chains.truncate(MAX_STEPS);
-    // Derive from the chains which accept rules cnm has added to other programs' firewalls.
+    // A chain with a name like `accept-cni0-10.1.2.0/24` records that cnm has added accept rules for this interface and
+    // subnet to other programs' firewalls. These rules must be deleted with the chain.
     let accepts = records::accepts(&chains);
     let snapshot = look_up(nft, &RequiredObjects { chains, ..RequiredObjects::default() }, &[])?;
 
     let mut steps: Vec<Step> = owners.into_iter().map(Step::DeleteElement).collect();
+    // `snapshot.elements` has the map elements that jump to the chains. Delete those that exist in the kernel.
     for (wanted, existing) in snapshot.elements {
         if existing.is_some_and(|existing| has_same_range_and_verdict(&existing, &wanted))
             && !steps.contains(&Step::DeleteElement(wanted.clone()))

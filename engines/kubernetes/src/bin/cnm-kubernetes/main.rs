@@ -51,8 +51,8 @@ async fn execute(arguments: &[&str]) -> anyhow::Result<()> {
         ["run"] => run(&settings()?).await,
         ["ready"] => files::check_ready(),
         ["alive"] => files::check_alive(),
-        // COMPAT(0.2.0): that release's DaemonSet has two containers, which call the subcommands `agent` and `network`.
-        // `agent` has a second use: in the mode `overlay`, `run` starts `cnm-kubernetes agent` as a child process.
+        // COMPAT(0.2.0): that release's DaemonSet has two containers, which run the subcommands `agent` and `network`.
+        // The current release needs `agent` too: in the mode `overlay`, the daemon starts it as a child process.
         ["agent"] => overlay::agent::run(&settings()?).await,
         ["network"] => {
             prepare()?;
@@ -84,8 +84,9 @@ fn prepare() -> anyhow::Result<()> {
     files::report_readiness(Some("the node has no pod network yet; if this lasts, see the log of cnm's pod"))?;
     make_network_sysctls_writable()
         .context("cannot make /proc/sys/net writable (the container needs the securityContext of cnm's manifest)")?;
-    // Make the pods' network namespaces visible. The manifest mounts either their directory itself, or the node's
-    // /proc/1 at /node-init. The second case needs a symbolic link, which may exist from before a container restart.
+    // Make the pods' network namespaces available in /run/netns. If the manifest mounts the node's directory of
+    // namespaces, there is nothing to do. Otherwise it mounts the node's /proc/1 at /node-init, and /run/netns must be
+    // a symlink to /node-init/root/run/netns. The symlink may already exist if the container was restarted.
     if Path::new("/node-init").exists() && fs::symlink_metadata(named_netns::DIRECTORY).is_err() {
         symlink(named_netns::DIRECTORY_OF_NODE, named_netns::DIRECTORY)
             .context("cannot create the symlink to the pods' network namespaces")?;

@@ -1,8 +1,14 @@
-//! Runs the mode `overlay`, the pod network of clusters that were installed with cnm 0.2.0.
+//! Decides whether this node uses the mode `overlay`, and runs that mode.
 //!
-//! Two processes separate the privileges. The child process `cnm-kubernetes agent` watches the Kubernetes API, runs
-//! the daemon `overlay-agent`, and writes the CNI configuration to a file. The parent process (the module `network`)
-//! installs that configuration, and is the only one that may enter network namespaces.
+//! In the mode `overlay`, all pods share one VXLAN network. It is the pod network of clusters that were installed with
+//! cnm 0.2.0. The other modes (`vxlan`, `direct` and `wireguard`) are called *routed*, because each node has routes to
+//! the other nodes' pods. The variable `MODE` in cnm's manifest selects a mode. If it is unset, a cluster keeps its
+//! current kind of pod network.
+//!
+//! The mode `overlay` runs as two processes with different privileges:
+//! - The child process `cnm-kubernetes agent` (module `agent`) watches the Kubernetes API, runs the daemon
+//!   `overlay-agent`, and writes the CNI configuration to a file. It may not enter network namespaces.
+//! - The parent process (module `network`) installs that configuration on the node. It may enter network namespaces.
 
 pub(crate) mod agent;
 pub(crate) mod network;
@@ -46,8 +52,10 @@ pub(crate) async fn choose_pod_network(settings: &Settings, client: &Client) -> 
     Ok(find_overlay_settings(settings, client).await?.map_or(PodNetwork::Routed, PodNetwork::Overlay))
 }
 
-/// Returns the overlay's settings, or `None` if this node does not use the mode `overlay`. The
-/// Kubernetes API is asked only if the manifest and the installed CNI configuration leave the answer open.
+/// Returns the overlay's settings, or `None` if this node does not use the mode `overlay`.
+///
+/// Looks at cnm's manifest (`settings`) and the node's installed CNI configuration first. Asks the Kubernetes API only
+/// if these two do not determine the mode and its settings.
 async fn find_overlay_settings(settings: &Settings, client: &Client) -> anyhow::Result<Option<OverlaySettings>> {
     if !matches!(settings.mode, None | Some(Mode::Overlay)) {
         return Ok(None);
@@ -79,9 +87,10 @@ async fn find_overlay_settings(settings: &Settings, client: &Client) -> anyhow::
     }
 }
 
-/// Takes the overlay's settings from the nodes' annotations. Returns `None` if the cluster uses a routed mode.
+/// Reads the overlay's settings from the nodes' annotations. Returns `None` if the cluster uses another mode (`vxlan`,
+/// `direct` or `wireguard`).
 async fn ask_cluster(settings: &Settings, client: &Client) -> anyhow::Result<Option<OverlaySettings>> {
-    // Only the mode `overlay` writes a cluster key to cnm's Secret, so a cluster without a key is routed.
+    // Only the mode `overlay` writes a cluster key to cnm's Secret. If there is no key, the cluster uses another mode.
     if settings.mode.is_none() && !objects::has_key(client).await? {
         return Ok(None);
     }
@@ -91,8 +100,8 @@ async fn ask_cluster(settings: &Settings, client: &Client) -> anyhow::Result<Opt
     settings_from_nodes(settings, &nodes)
 }
 
-/// Runs the mode `overlay` until SIGTERM. Starts `cnm-kubernetes agent` as a child process, and does the work of
-/// `cnm-kubernetes network` in this process.
+/// Runs the mode `overlay` until SIGTERM. Starts the child process `cnm-kubernetes agent`, which generates the CNI
+/// configuration. This process installs that configuration on the node, and runs `cnm repair --watch`.
 pub(crate) async fn run(settings: &Settings, overlay: OverlaySettings, client: Client) -> anyhow::Result<()> {
     log::info("this cluster keeps the overlay of cnm 0.2.0 until MODE in cnm's manifest selects another mode");
     if !settings.unmasqueraded.is_empty() {
@@ -112,7 +121,8 @@ pub(crate) async fn run(settings: &Settings, overlay: OverlaySettings, client: C
     network::run(Some(agent)).await
 }
 
-/// Warns in the log and in `cnm status` while the cluster has NetworkPolicies, which this mode does not enforce.
+/// Warns in the log and in `cnm status` while the cluster has NetworkPolicies, because the mode `overlay` does not
+/// enforce them.
 async fn report_policies(thread: PolicyThread) {
     thread.configure(NodeState { enforcement: Enforcement::Unsupported, ..NodeState::default() });
     let mut previous = Vec::new();
