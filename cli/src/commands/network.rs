@@ -40,10 +40,10 @@ pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<O
     for argument in progress::count("network", &arguments.networks) {
         let network = match store::network_among(runtime, &networks, argument) {
             // `cnm ls` also lists overlays that exist only on other hosts, so a script may pass such an overlay to
-            // `rm`.
+            // `rm`. Do not fail with "not found". Release whatever this host still has of the overlay.
             Err(_) if let Some(name) = overlay_without_file(runtime, argument) => {
                 match remove_without_file(runtime, &name) {
-                    // The removal has affected only this host.
+                    // Other hosts may still have the overlay, so do not list it as removed.
                     Ok(OverlayRemoval::OnlyThisHost) => {
                         eprintln!("note: {argument} exists only on other hosts; remove it there")
                     }
@@ -87,10 +87,7 @@ fn remove_one(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) ->
     remove_network(runtime, network, if_in_use).map(drop)
 }
 
-/// `cnm ls`.
-///
-/// # Errors
-/// If configurations or results cannot be read, or the format is invalid.
+/// `cnm ls`: prints the networks that match `--filter`, sorted by name.
 pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -> Result<Output, Error> {
     let format = list_format(arguments).map(Format::parse).transpose()?;
     // List the networks of this host, the networks that are known only from their containers' saved results, and the
@@ -101,8 +98,9 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
     networks.extend(remote_overlays::list(runtime, &networks));
     let count_endpoints =
         |network: &NetworkConfig| endpoints_of(&attachments, network).map(|endpoints| endpoints.len());
-    // A table's headings are the field names of an example network. Choose the example before filtering, which may
-    // leave no network. The unfiltered list is never empty, because it has the built-in networks.
+    // With `--format table…`, the headings are derived from the field names of an arbitrary network, the `example`.
+    // Choose it before filtering, because the filter may leave no network. The unfiltered list always has the built-in
+    // networks.
     let example = networks.first().map(|network| inspect::summary(network, None, Length::Full)).unwrap_or_default();
     networks.retain(|network| {
         let usage = match count_endpoints(network) {
@@ -169,8 +167,8 @@ pub(crate) fn exists(runtime: &Runtime, argument: &str) -> Result<Output, Error>
     }
 }
 
-/// Returns the JSON that `ls --json` prints for a network. `default` is true for the built-in `bridge`, `host` and
-/// `none`.
+/// Returns the JSON that `ls --json` prints for a network. Its key `default` is true for the built-in networks
+/// `bridge`, `host` and `none`.
 fn summary_json(network: &NetworkConfig, endpoints: Option<usize>) -> Value {
     let metadata = &network.metadata;
     json!({
@@ -193,9 +191,6 @@ fn count_text(count: Option<usize>) -> String {
 
 /// `cnm inspect NETWORK…`: prints Docker's JSON, or text with `--pretty`. If some networks are missing, the others are
 /// still printed.
-///
-/// # Errors
-/// If the format is invalid, or results cannot be read.
 pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: Style) -> Result<Output, Error> {
     let format = arguments.format.as_deref().filter(|format| !format.is_empty());
     let is_json = format == Some("json");
@@ -248,7 +243,8 @@ fn endpoints_of<'a>(attachments: &'a Option<Vec<Attachment>>, network: &NetworkC
 fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&Attachment>>, style: Style) -> String {
     let plugins: Vec<&str> = network.plugins.iter().map(|plugin| plugin.name.as_str()).collect();
     let version = if network.version.is_empty() { "0.1.0" } else { &network.version };
-    // `is_built_in` tests for a missing file, so it is also true for an overlay that exists only on other hosts.
+    // An overlay that exists only on other hosts has no configuration file here, just like a built-in network. So
+    // `is_built_in` is true for both.
     let file = match network.is_built_in() {
         true if is_remote_overlay(network) => "(on other hosts)".into(),
         true => "(built in)".into(),

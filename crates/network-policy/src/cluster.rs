@@ -208,8 +208,8 @@ impl Cluster {
         self.sandboxes = sandboxes;
     }
 
-    /// Replaces the addresses of all nodes. Each key is the first address of a node's `podCIDR` (its gateway address),
-    /// and the value has the addresses that the node's kubelet reports.
+    /// Replaces the map from each node's gateway address to the node's host addresses. The gateway address is the first
+    /// address of the node's `podCIDR`. The host addresses are the ones that its kubelet reports.
     pub fn set_gateways(&mut self, gateways: BTreeMap<IpAddr, Vec<IpAddr>>) {
         let all = self.gateways.keys().chain(gateways.keys());
         self.changed_addresses.extend(all.filter(|gateway| self.gateways.get(gateway) != gateways.get(gateway)));
@@ -238,6 +238,7 @@ impl Cluster {
         pods.max_by_key(|pod| (!pod.is_terminating, pod.created_at, &pod.id.uid))
     }
 
+    /// Returns the pod `id`, if the API has reported it and has assigned it to this node.
     pub(crate) fn find_pod(&self, id: &PodId) -> Option<&Pod> {
         let pod = self.namespaces.get(&id.name.namespace)?.pods.get(&id.name.name)?;
         // Old runtimes do not pass the pod's UID. The name alone must then identify the pod.

@@ -1,18 +1,20 @@
 //! Parses and edits the JSON of a CNI configuration list (conflist) and of its saved results, so that other modules
 //! need not know the keys. The main plugin is the first in the list.
 //!
-//! Other programs edit these files, so the JSON may be partial or invalid. Unlike [`libcni::views`], this module needs
-//! no parsed network, and its keys are case-sensitive.
+//! Other programs edit these files, so a file may be incomplete or invalid. This module works on the raw JSON, whereas
+//! [`libcni::views`] needs a successfully parsed network. Another difference is that this module treats keys as
+//! case-sensitive.
 
 use ipnet::IpNet;
 use libcni::plugin_kind::PluginKind;
 use pod_routes::{NETWORK, OverlaySettings};
 use serde_json::{Map, Value};
 
-/// The keys that are deleted from the installed CNI configuration if the newly generated one lacks them. Each entry is
-/// the JSON pointer of an object, and a key in that object.
+/// The keys that [`merge`] deletes from the installed CNI configuration when cnm's newly generated configuration does
+/// not have them. Other additional keys are kept. Each entry is the JSON pointer of an object, and a key in that
+/// object.
 ///
-/// COMPAT(0.3.0): that release wrote `cniVersions`. With it, Multus returns a result that containerd 1.6 refuses.
+/// COMPAT(0.3.0): that release wrote `cniVersions`. With that key, Multus returns a result that containerd 1.6 refuses.
 const OPTIONAL_KEYS: [(&str, &str); 2] = [("", "cniVersions"), ("/plugins/0", "mtu")];
 
 /// Returns the network's name.
@@ -50,7 +52,8 @@ pub(crate) fn set_plugin_mtu(plugin: &mut Value, mtu: u32) {
     plugin["mtu"] = mtu.into();
 }
 
-/// Replaces the MTU of the first `interface_count` interfaces in a CNI result. An interface without an MTU gets none.
+/// Replaces the MTU of the first `interface_count` interfaces in a CNI result. An interface that has no key `mtu` is
+/// left unchanged.
 pub(crate) fn replace_result_mtus(result: &mut Map<String, Value>, interface_count: usize, mtu: u32) {
     let Some(Value::Array(interfaces)) = result.get_mut("interfaces") else { return };
     for saved_mtu in interfaces.iter_mut().take(interface_count).filter_map(|interface| interface.get_mut("mtu")) {
@@ -103,7 +106,8 @@ pub(crate) fn has_same_link_settings(old: &Value, new: &Value) -> bool {
     ["/plugins/0/mtu", "/plugins/0/encrypted"].into_iter().all(|pointer| old.pointer(pointer) == new.pointer(pointer))
 }
 
-/// Finds a copy of cnm's configuration anywhere in another configuration.
+/// Searches a JSON value, at any depth, for an embedded copy of cnm's pod network configuration. For example, Multus
+/// keeps such a copy in its own configuration file.
 pub(crate) fn find_copy(value: &Value) -> Option<&Value> {
     match value {
         Value::Object(_) if value["name"] == NETWORK && value["plugins"].is_array() => Some(value),
@@ -113,8 +117,11 @@ pub(crate) fn find_copy(value: &Value) -> Option<&Value> {
     }
 }
 
-/// Returns the `installed` configuration with the `wanted` values. Additional keys and plugins keep their places. A
-/// configuration that is broken, or that has another main plugin, is replaced.
+/// Updates a CNI configuration: returns a copy of `installed` in which each key of `wanted` has the value from
+/// `wanted`.
+///
+/// Keys and plugins that only `installed` has stay where they are, except for [`OPTIONAL_KEYS`]. If `installed` is
+/// broken or has a different main plugin, the result is just `wanted`.
 pub(crate) fn merge(installed: &Value, wanted: &Value) -> Value {
     let mut plugins = installed["plugins"].as_array().cloned().unwrap_or_default();
     let has_same_main_plugin = installed["plugins"][0]["type"] == wanted["plugins"][0]["type"];
@@ -122,6 +129,7 @@ pub(crate) fn merge(installed: &Value, wanted: &Value) -> Value {
         return wanted.clone();
     }
 
+    // Pair the plugins by `type`. Insert a missing plugin after the plugin that precedes it in `wanted`.
     let mut next_position = 0;
     for plugin in wanted["plugins"].as_array().into_iter().flatten() {
         if let Some(position) = plugins.iter().position(|other| other["type"] == plugin["type"]) {

@@ -1,16 +1,17 @@
-//! Finds the link that an ADD has created inside a container's network namespace. This is needed if no veth on the host
-//! leads to the container, as with macvlan.
+//! Finds the link that an earlier ADD has created inside a container's network namespace. This is needed if no veth on
+//! the host leads to the container, as with macvlan.
 //!
-//! The caller tries these steps in order:
+//! The search starts from the saved attachment: ADD's configuration, its result, and its `CNI_NETNS`
+//! (`attachment.netns`, the *saved path*). The caller tries these steps in order:
 //!
 //! 1. `find_marked` looks for cnm's mark: a link alias that identifies the attachment.
-//! 2. `find_unmarked` looks in ADD's `CNI_NETNS` for a link with the interface name, the MAC address and the IP
-//!    addresses in ADD's saved result.
+//! 2. `find_unmarked` compares the links at the saved path with the saved interface name, MAC address and IP addresses.
 //! 3. `find_relocated` searches the other namespaces.
 //! 4. `record_missing_link` handles the case that no link was found.
 //!
-//! In the returned [`Endpoint`], `netns` is the path that DEL will get. [`LinkState::Foreign`] means that the link is
-//! not known to be cnm's.
+//! Each step returns an [`Endpoint`]. Its field `netns` is the `CNI_NETNS` for a later DEL. The field is left empty if
+//! DEL could otherwise delete another container's link. [`LinkState::Foreign`] means that the link is not known to be
+//! cnm's.
 
 use linux::Linux;
 use model::{Kernel, KernelError, Link, LinkKind, LinkName, Mac, Netns, OwnerTag};
@@ -25,12 +26,13 @@ pub(super) struct ExpectedLink<'a> {
     attachment: &'a Attachment,
     /// The MAC address of the container's interface, according to the saved result.
     mac: Option<Mac>,
-    /// The network has a plugin that always creates a link, such as `bridge`.
+    /// Whether the network has a plugin that always creates a link, such as `bridge`.
     needs_link: bool,
     /// Whether the container is known to have no link: the main plugin never creates one (`host`, `none`), and no other
     /// plugin of the network is known to create one.
     pub(super) needs_no_link: bool,
-    /// Whether ADD's saved result lists a host-side veth that cnm or the reference plugins have created.
+    /// Whether the container was connected by a veth pair of cnm or the reference plugins, according to ADD's saved
+    /// result.
     pub(super) had_veth: bool,
 }
 
@@ -45,6 +47,7 @@ impl<'a> ExpectedLink<'a> {
             mac,
             needs_link,
             needs_no_link: !needs_link && kinds.first().is_some_and(|kind| kind.never_creates_link()),
+            // If no plugin is known to create a link, count a veth only if it has the name that cnm would give it.
             had_veth: recorded_veths(attachment).any(|name| needs_link || name == attachment.owner().host_link()),
         }
     }
@@ -83,9 +86,9 @@ impl<'a> ExpectedLink<'a> {
             if is_certain {
                 return Ok(Some(at_saved_path.endpoint(LinkState::Foreign, Some(link))));
             }
-            // The link matches ADD's saved result only in part, so it may belong to another container. DEL gets the
-            // namespace's path only if both conditions hold:
-            // - The path is outside `/proc`. A PID in the path could have been reused.
+            // The link matches ADD's saved result only in part, so it may belong to another container. Keep the
+            // namespace's path, which lets DEL delete the link, only if both conditions hold:
+            // - The path is not like `/proc/PID/ns/net`, where another process may have reused the PID.
             // - A saved IP address or the saved MAC address identifies the link.
             let netns =
                 if is_named_netns && has_identifying_address { at_saved_path.path.clone() } else { String::new() };
@@ -97,9 +100,9 @@ impl<'a> ExpectedLink<'a> {
     /// Whether the alias of `link`, or of its veth peer on the host, proves that the link belongs to another
     /// attachment. `id` is the nsid of the link's sandbox.
     ///
-    /// The alias counts as proof only if the network has a plugin that always creates a link, or if ADD's result lists
-    /// cnm's veth. Otherwise the runtime may have called a meta plugin like Multus. Multus passes a different network
-    /// name to cnm, so even the alias of the attachment's own link would not match.
+    /// A meta plugin like Multus passes a different network name to cnm, so even the attachment's own link gets an
+    /// alias that does not match. A mismatch is therefore proof only if such a meta plugin is ruled out: the network
+    /// itself has a plugin like `bridge` (`needs_link`), or ADD's result lists the attachment's veth (`had_veth`).
     fn has_other_owner(&self, kernel: &mut Linux, link: &Link, id: Option<i32>) -> Result<bool, KernelError> {
         let host_end =
             if link.kind == LinkKind::Veth { kernel.link(Netns::Host, &LinkName::Index(link.parent))? } else { None };
@@ -115,12 +118,14 @@ impl<'a> ExpectedLink<'a> {
     /// mount namespace.
     pub(super) fn find_relocated(&self, namespace: &NetnsSnapshot) -> Option<Endpoint> {
         let path = &self.attachment.netns;
-        // A path outside of `/proc` and `/run` is taken to exist only in the runtime's mount namespace.
+        // Some runtimes, like Apptainer, save a namespace path that exists only in their own mount namespace. Assume
+        // this for every path outside of `/proc` and `/run`.
         let is_private_mount = !is_path_of_process(path) && !path.contains("/run/");
         let is_candidate = |link: &&Link| match OwnerTag::read(&link.alias) {
             Some(_) if self.has_mark(link) => true,
-            // The alias names another attachment. That rules the link out only if the network has a plugin that always
-            // creates a link. Otherwise a meta plugin like Multus may just have passed a different network name to cnm.
+            // The alias names another attachment. If the network itself has a plugin like `bridge`, that rules the link
+            // out. Otherwise the link may still be the right one: a meta plugin like Multus passes a different network
+            // name to cnm, which results in a different alias.
             Some(_) if self.needs_link => false,
             _ => self.has_ip_address(namespace, link) || (is_private_mount && self.has_identifying_mac(link)),
         };
@@ -147,17 +152,18 @@ impl<'a> ExpectedLink<'a> {
         }
 
         endpoint.link_state = LinkState::Missing;
-        // Unlike a veth, a link like a macvlan has no peer on the host that shows whether it exists. It may have moved
-        // to a namespace without a process, which the search cannot see. So assume that its addresses are still in use.
+        // A missing veth is certainly deleted, because its end on the host is gone. But a link like a macvlan may still
+        // exist in a namespace without a process, which the search cannot see. So assume that its addresses are still
+        // in use, unless the saved path is like `/proc/PID/ns/net`.
         endpoint.is_in_use = !is_process_path && !self.had_veth;
         let Some(at_saved_path) = at_saved_path else {
             endpoint.forget_netns();
             return endpoint;
         };
 
-        // DEL deletes the link named `CNI_IFNAME`. So if an unrelated link has that name, do not give DEL the
-        // namespace's path. If that path is in `/proc`, also assume that another process has reused the PID, and that
-        // the container's namespace is deleted.
+        // DEL deletes the link named `CNI_IFNAME`. So if an unrelated link at the saved path has that name, DEL must
+        // not get the path. In a path like `/proc/PID/ns/net`, the unrelated link also suggests that another process
+        // has reused the PID, so treat the container's namespace as deleted.
         let is_ifname_reused = at_saved_path.links.iter().any(|link| link.name == self.attachment.ifname);
         if is_ifname_reused && is_process_path {
             endpoint.forget_netns();
@@ -168,6 +174,7 @@ impl<'a> ExpectedLink<'a> {
         endpoint
     }
 
+    /// Whether the link's alias identifies this attachment.
     fn has_mark(&self, link: &Link) -> bool {
         OwnerTag::read(&link.alias).is_some_and(|tag| tag == self.attachment.owner().tag())
     }
@@ -182,6 +189,7 @@ impl<'a> ExpectedLink<'a> {
         self.has_mac(link) && !["ipvlan", "vlan"].contains(&link.kind.name())
     }
 
+    /// Whether the link has one of the IP addresses in ADD's saved result.
     fn has_ip_address(&self, namespace: &NetnsSnapshot, link: &Link) -> bool {
         let mut link_addresses = namespace.addresses.iter().filter(|(index, _)| *index == link.index);
         link_addresses.any(|(_, address)| self.attachment.ips().any(|recorded| recorded == address.addr()))

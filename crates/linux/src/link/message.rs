@@ -1,4 +1,7 @@
-//! Messages about links (`RTM_NEWLINK`, `RTM_SETLINK`, `RTM_DELLINK`, `RTM_GETLINK`; `linux/if_link.h`).
+//! Builds and parses the rtnetlink messages about links: `RTM_NEWLINK`, `RTM_SETLINK`, `RTM_DELLINK` and `RTM_GETLINK`
+//! (see `linux/if_link.h`).
+//!
+//! A function that takes a [`Batch`] only appends a request or its attributes to the batch. The caller sends the batch.
 
 use std::net::IpAddr;
 use std::os::fd::RawFd;
@@ -73,7 +76,8 @@ pub(super) fn create(batch: &mut Batch, spec: &LinkSpec, name: &str, references:
     if spec.peer.is_some() {
         one_queue(batch);
     }
-    // The request is sent in the parent's namespace. Name the sandbox if the link belongs there instead.
+    // A link with a parent, like a macvlan, is requested in the parent's network namespace. If the new link belongs in
+    // the sandbox instead, pass the sandbox's file descriptor, so that the kernel creates the link there.
     if spec.netns != spec.requested_in() {
         batch.u32(IFLA_NET_NS_FD, references.sandbox.unwrap_or(-1).cast_unsigned());
     }
@@ -94,7 +98,7 @@ pub(super) fn configure(batch: &mut Batch, index: u32, spec: &LinkSpec, referenc
     batch.nonzero_u32(IFLA_GROUP, spec.group);
 }
 
-/// Adds the attributes that a new link and the other end of a veth have in common.
+/// Adds the name, MAC address and MTU to the request for a new link or for its veth peer.
 fn common_attributes(batch: &mut Batch, name: &str, mac: Option<Mac>, mtu: Option<u32>) {
     batch.text(IFLA_IFNAME, name);
     address_and_mtu(batch, mac, mtu);
@@ -109,8 +113,8 @@ fn address_and_mtu(batch: &mut Batch, mac: Option<Mac>, mtu: Option<u32>) {
     }
 }
 
-/// Gives a veth one queue in each direction. By default the kernel (since 5.15) allocates a queue for each CPU, but a
-/// veth uses only one until `ethtool -L` sets more, for XDP.
+/// Gives a veth one queue in each direction. By default, the kernel (since 5.15) allocates a queue for each CPU. The
+/// extra queues are meant for XDP, and stay unused unless `ethtool -L` enables them.
 fn one_queue(batch: &mut Batch) {
     batch.u32(IFLA_NUM_TX_QUEUES, 1);
     batch.u32(IFLA_NUM_RX_QUEUES, 1);

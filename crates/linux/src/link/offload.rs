@@ -1,9 +1,11 @@
-//! Copies the GSO and GRO sizes (segmentation and receive offload) of the host's uplink (the link with the default
-//! route) to a new veth pair and its bridge.
+//! Copies the GSO and GRO sizes of the host's uplink to a new veth pair and its bridge. The uplink is the link with the
+//! default route. The sizes limit the packets that a link handles with segmentation offload (GSO) and receive offload
+//! (GRO).
 //!
 //! If a packet is larger than the GSO size of a link on its way, the kernel splits it into MTU-sized packets, which
-//! costs three quarters of the throughput. So the sizes must be equal: smaller sizes on the veth slow down the
-//! container's incoming traffic, and larger sizes its outgoing traffic.
+//! costs three quarters of the throughput. So the veth needs the same sizes as the uplink. If the veth's sizes are
+//! smaller, the container's incoming packets are split at the veth. If they are larger, its outgoing packets are split
+//! at the uplink.
 
 use model::{CreatedLink, KernelError, LinkName, Netns, is_shared_group};
 use netlink::{Batch, Message, flags, read_u32};
@@ -14,7 +16,8 @@ use super::message::{HEADER, header, parse, request_all, request_one};
 use crate::route;
 use crate::sockets::Sockets;
 
-/// `IFLA_GSO_MAX_SIZE`, `IFLA_GRO_MAX_SIZE`, and the same for IPv4 (since Linux 6.3).
+/// `IFLA_GSO_MAX_SIZE`, `IFLA_GRO_MAX_SIZE`, `IFLA_GSO_IPV4_MAX_SIZE` and `IFLA_GRO_IPV4_MAX_SIZE`. The last two exist
+/// since Linux 6.3.
 const SIZE_ATTRIBUTES: [u16; 4] = [41, 58, 63, 64];
 /// The GSO and GRO size of a new link, in bytes. Larger sizes are known as BIG TCP.
 const DEFAULT_SIZE: u32 = 65536;
@@ -22,8 +25,8 @@ const DEFAULT_SIZE: u32 = 65536;
 /// A link's GSO and GRO sizes in bytes, in the order of [`SIZE_ATTRIBUTES`].
 type Sizes = [u32; 4];
 
-/// Gives a veth pair between the host and the sandbox the uplink's GSO and GRO sizes. `bridge` is the index of its
-/// bridge, or 0.
+/// Copies the uplink's GSO and GRO sizes to both ends of a container's veth pair, and to its bridge if cnm owns the
+/// bridge. `bridge` is the bridge's index, or 0 if the veth has no bridge.
 pub(super) fn copy_uplink_sizes(sockets: &mut Sockets, veth: &CreatedLink, bridge: u32) -> Result<(), KernelError> {
     let uplink = route::uplink(sockets)?;
     let mut sizes = read_sizes_and_group(sockets, uplink.unwrap_or(0))?.map_or([DEFAULT_SIZE; 4], |(sizes, _)| sizes);
@@ -49,7 +52,8 @@ pub(super) fn copy_uplink_sizes(sockets: &mut Sockets, veth: &CreatedLink, bridg
     Ok(())
 }
 
-/// Returns the GSO and GRO sizes and the link group of a link of the host. `None` for the index 0.
+/// Returns the GSO and GRO sizes and the link group (`IFLA_GROUP`) of the host's link `index`. Returns `None` if the
+/// link does not exist, or if `index` is 0, which stands for no link.
 fn read_sizes_and_group(sockets: &mut Sockets, index: u32) -> Result<Option<(Sizes, u32)>, KernelError> {
     if index == 0 {
         return Ok(None);

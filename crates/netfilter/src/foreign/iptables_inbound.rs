@@ -1,9 +1,12 @@
 //! The iptables rules that accept new connections to container subnets, for example to a published port. The reference
 //! `firewall` plugin has no such rules.
 //!
-//! The [default](crate::foreign::chain_default) of `FORWARD` is its first rule that refuses every packet, or else its
-//! policy. cnm's rules exist only if the default drops packets. They come right before the default, so that the host's
-//! explicit rules, such as bans, decide first:
+//! cnm adds these rules only if the chain `FORWARD` drops packets by [default](crate::foreign::chain_default): either
+//! by its policy, or by a catch-all rule that refuses every packet. cnm's rules come right before that default, so that
+//! the host's explicit rules, such as bans, decide first.
+//!
+//! `FORWARD` jumps to `CNM-INBOUND`, which jumps to one `CNM-IN-…` chain per subnet. A [`ForwardAccept`] describes the
+//! rules of one subnet. For example:
 //!
 //! ```text
 //! -A FORWARD -m comment --comment "cnm connections to containers" -j CNM-INBOUND
@@ -11,8 +14,8 @@
 //! -A CNM-IN-5b1f0c2a7d9e4c36 -d 10.1.2.0/24 -o cni0 -m conntrack --ctstate DNAT -j ACCEPT
 //! ```
 //!
-//! cnm leaves a subnet's published ports to the host's firewall if `acceptPublishedPorts` is false, or if that key is
-//! unset and ufw is active. It then flushes the subnet's `CNM-IN-…` chain.
+//! If the setting `acceptPublishedPorts` is false, cnm flushes the subnet's chain, so that the host's firewall decides
+//! about the published ports. cnm does the same if the setting is unset and ufw is active.
 
 use firewall_settings::FirewallSettings;
 use ipnet::IpNet;
@@ -52,7 +55,8 @@ impl IptablesForward {
         Self::read_with_policy(tables, family, has_policy_drop)
     }
 
-    /// Reads the rules of the chain `FORWARD`. `has_policy_drop` says whether the chain's policy is `DROP`.
+    /// Reads the rules of the chain `FORWARD`, and finds its catch-all drop rule, if any. `has_policy_drop` says
+    /// whether the chain's policy is `DROP`.
     pub(crate) fn read_with_policy(
         tables: &mut Tables<'_>,
         family: Family,
@@ -60,8 +64,8 @@ impl IptablesForward {
     ) -> Result<Self, KernelError> {
         let effect = |ListedRule { rule, .. }: &ListedRule| match rule.jump() {
             Some(INBOUND) => Effect::Accept,
-            // Do not list the rules of CNI-FORWARD: the chain can be long, and it never holds the catch-all drop rule
-            // that this function looks for.
+            // The search for a catch-all drop rule normally follows jumps into other chains. `Effect::Other` keeps it
+            // out of CNI-FORWARD, which can be long and never has such a rule.
             Some(CNI_FORWARD) => Effect::Other,
             _ => rule.effect(),
         };
@@ -134,8 +138,9 @@ impl IptablesForward {
         }
 
         let problem = match self.jump_index(INBOUND) {
-            // A rule before the jump to CNI-FORWARD drops all packets, including the containers' responses. Accepting
-            // inbound connections would be useless, so do not add or move the jump to CNM-INBOUND.
+            // If the jump to CNI-FORWARD comes after a rule that drops all packets, the containers' responses are
+            // dropped. Accepting inbound connections would then be useless, so do not add or move the jump to
+            // CNM-INBOUND.
             _ if self.jump_index(CNI_FORWARD).is_some_and(|index| index >= self.default.start) => None,
             Some(index) => self.default.find_misplacement(index),
             None => needs_jump.then_some("missing"),
@@ -155,7 +160,8 @@ impl IptablesForward {
         Ok(correction)
     }
 
-    /// Decides whether a subnet's `CNM-IN-…` chain should accept new connections. `existing` are that chain's rules.
+    /// Decides whether a subnet's `CNM-IN-…` chain should accept new connections. `existing` holds the chain's current
+    /// rules.
     fn opens_ports(
         &self,
         tables: &mut Tables<'_>,
@@ -167,8 +173,9 @@ impl IptablesForward {
             None => is_ufw_active(tables, accept.family())?,
         };
         Ok(match accept.accepts_published {
-            // A chain from cnm 0.3.0 already opens this subnet's ports, except those that ufw allows only from certain
-            // clients. Leave the new chain empty, because its rules would open all published ports to everyone.
+            // COMPAT(0.3.0): the subnet still has a chain from that release. The old chain opens published ports, but
+            // skips each port that ufw restricts to certain clients. Leave the current version's chain empty, because
+            // its rules would open the restricted ports to everyone.
             Some(true) if has_ufw && has_old_allow_list(tables, accept)? => false,
             Some(setting) => setting,
             // If `acceptPublishedPorts` is unset and ufw is active, cnm opens no ports.
@@ -186,8 +193,8 @@ impl IptablesForward {
         RequiredRule { place: Place::After(self.default.start), ..RequiredRule::last(FILTER, FORWARD, &jump) }
     }
 
-    /// Returns the subnets to which cnm's rules accept new connections before the policy or catch-all rule of `FORWARD`
-    /// can drop them.
+    /// Returns the subnets whose inbound connections cnm's rules accept. The list is empty if packets never reach these
+    /// rules, because the jump to [`INBOUND`] is missing or comes after the catch-all rule of `FORWARD`.
     pub(crate) fn opened_subnets(&self, tables: &mut Tables<'_>) -> Result<Vec<IpNet>, KernelError> {
         let mut subnets = Vec::new();
         if self.jump_index(INBOUND).is_some_and(|index| index < self.default.start) {
@@ -208,9 +215,10 @@ pub(crate) fn is_forbidden(family: Family) -> Result<bool, KernelError> {
 
 /// Whether ufw is active in the iptables variant (legacy or nft) that `tables` reads.
 ///
-/// For IPv6, this also looks for ufw's IPv4 chain: with `IPV6=no`, ufw sets the IPv6 policy but creates no IPv6 chain.
+/// ufw is recognised by its chains. For IPv6, either its IPv6 chain or its IPv4 chain counts: with `IPV6=no`, ufw sets
+/// the IPv6 policy but creates no IPv6 chain.
 pub(crate) fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<bool, KernelError> {
-    // Check the IPv6 chain, too: while ufw is stopping, that chain still exists after the IPv4 chain is deleted.
+    // Looking only for ufw's IPv4 chain would not be enough: a stopping ufw deletes that chain before its IPv6 chain.
     if family.is_v6() && tables.has_chain(FILTER, UFW6_CHAIN)? {
         return Ok(true);
     }
@@ -235,8 +243,8 @@ pub(crate) fn accept_rule(accept: &ForwardAccept, state: Option<Match>) -> Rule 
 
 /// Returns the rules of a subnet's `CNM-IN-…` chain, which accepts new connections to the subnet.
 ///
-/// If `precedes_host_rules` is set, `CNI-FORWARD` has already accepted the subnet's outgoing packets and their
-/// responses. Otherwise, this chain accepts them, too.
+/// If `accept.precedes_host_rules` is false, the chain also accepts the subnet's outgoing packets and their responses.
+/// If it is true, the chain `CNI-FORWARD` has already accepted these packets.
 fn required_rules(accept: &ForwardAccept) -> Vec<Rule> {
     let inbound = match accept.inbound {
         InboundConnections::Redirected => accept_rule(accept, Some(Match::Redirected)),

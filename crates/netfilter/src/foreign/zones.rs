@@ -1,16 +1,23 @@
-//! Keeps the subnets of networks in a firewalld zone. Otherwise firewalld would drop their forwarded packets.
+//! Keeps the subnets of networks in a firewalld zone. Otherwise firewalld would drop their forwarded packets. A
+//! *member* of a zone is such a subnet, or an interface (an overlay's bridge).
 //!
-//! A call to firewalld takes longer than the rest of an ADD, so cnm calls it once per subnet, and again after a reload
-//! of firewalld. A call can take many seconds, so it never runs under the host lock, for which other plugin calls would
-//! have to wait. Each subnet or interface has its own lock instead.
+//! Even a normal call to firewalld takes longer than the rest of an ADD, so cnm avoids repeating it. For each member
+//! that it has added, cnm keeps an element in its own nftables set `firewalld_subnets`. ADD calls firewalld only if the
+//! member's element is missing.
 //!
-//! A member is a subnet or an interface in a zone. The nftables set `firewalld_subnets` has an element for
-//! each member that cnm has added. Removal takes two steps, so that it survives SIGKILL. First, the transaction that
-//! deletes the network's rules marks the element as "leaving". Then cnm calls firewalld, and deletes the element.
+//! An element's key is the handle of firewalld's nftables table (4 bytes), followed by a hash of the member. When
+//! firewalld reloads, it forgets the members, and its table gets a new handle. So the next ADD finds no element, and
+//! adds the member again.
 //!
-//! An element's key is the handle of firewalld's nftables table (4 bytes), followed by a hash of the member. A reload
-//! makes firewalld forget the members, and changes the handle. So the next ADD finds no element, and adds the member
-//! again.
+//! Removal takes two steps, so that it can be finished after a SIGKILL:
+//!
+//! 1. The transaction that deletes the network's rules replaces the element with a *leaving* element, which records the
+//!    pending removal.
+//! 2. cnm removes the member from the zone, and then deletes the leaving element.
+//!
+//! A slow firewalld can take many seconds to respond. So cnm never calls it while holding the host lock (the host-wide
+//! lock for shared links and rules), because other plugin calls would have to wait. Each member has its own lock
+//! instead.
 
 use std::collections::BTreeSet;
 
@@ -35,8 +42,9 @@ const ZONE_COMMENT: &str = "zone ";
 /// The prefix of the comment `leaving <network hash> <member> <zone>` on an element of `firewalld_subnets`. The comment
 /// means that the subnet or interface still has to be removed from its firewalld zone.
 const LEAVING_COMMENT: &str = "leaving ";
-/// The bit in a `firewalld_subnets` key that marks a subnet for removal from its firewalld zone. ADD looks up only
-/// unmarked keys, so it treats such a subnet as absent from the zone.
+/// Marks a subnet or interface that still has to be removed from its firewalld zone. The bit is set in the key of its
+/// element in the nftables set `firewalld_subnets`. ADD looks up only keys without this bit, so it treats the subnet or
+/// interface as absent from the zone.
 const LEAVING_BIT: u32 = 1 << 31;
 
 /// Caches which subnets and interfaces firewalld has reported as missing from their zone. The cache is valid until the
@@ -62,11 +70,11 @@ fn zone_setting(intents: &[Intent]) -> ZoneSetting<'_> {
 }
 
 /// Returns what must be in the firewalld zone: the subnets for which cnm has accept rules (`accepts`), and the bridges
-/// of overlays with `ingress`.
+/// of overlays with `ingress` (the routing mesh).
 ///
-/// With `ingress` (the routing mesh), any host forwards a published port's packets over the overlay. They keep the
-/// client's source address, so they match none of the subnets. With `bridge-nf-call-iptables`, firewalld sees them
-/// crossing the bridge, and can assign them to the zone only by the interface.
+/// The routing mesh forwards a published port's packets over the overlay with the client's source address, which is in
+/// none of the subnets. If `bridge-nf-call-iptables` is on, firewalld filters these packets as they cross the overlay's
+/// bridge. So the bridge itself must be in the zone.
 fn required_members(accepts: &[ForwardAccept]) -> Vec<Member> {
     // An overlay with `ingress` is recognised by its accept rule for the routing mesh's fixed address range.
     let with_ingress = accepts.iter().filter(|accept| accept.subnet == ingress_addresses(accept.family()));
@@ -84,8 +92,8 @@ fn filters_bridged_packets() -> bool {
 }
 
 impl HostFirewall {
-    /// Queues a network's subnets and interfaces for their firewalld zone. `add_planned_members` makes the slow calls
-    /// to firewalld later, when the host lock is released.
+    /// Queues a network's subnets and interfaces to be added to their firewalld zone. Calls to firewalld are slow, so
+    /// `add_planned_members` makes them later, after the host-wide lock has been released.
     ///
     /// `table` is the kernel's reply to the look-up of firewalld's nftables table.
     pub(crate) fn plan_zone(
@@ -98,8 +106,8 @@ impl HostFirewall {
         let ZoneSetting { zone, requires_firewalld } = zone_setting(intents);
         let handle = match table.and_then(Reply::table_handle) {
             Some(handle) => handle,
-            // firewalld has no nftables table if it runs with its iptables backend. So if the network's configuration
-            // demands firewalld, continue without a table.
+            // With its iptables backend, firewalld runs without an nftables table. So if the network's configuration
+            // demands firewalld, queue the subnets anyway, with 0 in place of the table's handle.
             None if requires_firewalld => 0,
             None => return,
         };
@@ -111,16 +119,18 @@ impl HostFirewall {
         });
     }
 
-    /// Adds the subnets and interfaces that `plan_zone` has queued to their firewalld zone, unless cnm has already
-    /// added them.
+    /// Adds the subnets and interfaces that `plan_zone` has queued to their firewalld zone.
+    ///
+    /// Skips the ones that cnm has recorded as added, unless `compare_zone` has found something missing from a zone.
     pub(crate) fn add_planned_members(&mut self) -> Result<(), KernelError> {
-        // If a check has found a subnet or interface missing from its firewalld zone, call firewalld even for the
-        // subnets and interfaces that cnm has recorded as added.
+        // If `compare_zone` has found a subnet or interface missing from its firewalld zone, cnm cannot trust its
+        // records of what it has added. In that case, call firewalld for every subnet and interface.
         let is_missing_from_zone = self.is_missing_from_zone;
         for ZoneMembers { network, zone, handle, members } in std::mem::take(&mut self.planned_members) {
             let nft = self.required_nft()?;
             let comment = format!("{ZONE_COMMENT}{zone}");
-            // The writer mark is user data that `nft list` omits, so an element restored by `nft -f` lacks the mark.
+            // `has_writer_mark` attaches private user data to the element. `nft list` does not print that data, so cnm
+            // can tell its own element from a copy that `nft -f` has restored from a saved ruleset.
             let element = |member| Element {
                 comment: comment.clone(),
                 has_writer_mark: true,
@@ -158,8 +168,8 @@ impl HostFirewall {
             return Ok(Vec::new());
         }
 
-        // COMPAT(0.1.0): that release added only subnets to the firewalld zone, not an overlay's bridge. The bridge
-        // matters only if bridged packets pass the IP firewall, so require it only then.
+        // COMPAT(0.1.0): that release did not add an overlay's bridge to the firewalld zone. The omission matters only
+        // if bridged packets pass the IP firewall, so report a missing bridge only in that case.
         let mut members = required_members(accepts);
         members.retain(|member| matches!(member, Member::Source(_)) || filters_bridged_packets());
 
@@ -177,8 +187,8 @@ impl HostFirewall {
 /// Whether `reply`, from a look-up in the set `firewalld_subnets`, proves that a subnet or interface is in its
 /// firewalld zone.
 ///
-/// An element that `nft -f` has restored is no proof. It may date from before a reboot, which makes firewalld forget
-/// the subnet.
+/// Only an element that cnm itself has written (`has_writer_mark`) is proof. An element that `nft -f` has restored may
+/// date from before a reboot, and firewalld forgets cnm's additions at a reboot.
 fn is_added(reply: &Reply) -> bool {
     matches!(reply, Reply::Element(element) if element.has_writer_mark)
 }
@@ -199,14 +209,15 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
     nft.transact(|nft| {
         let generation = nft.generation()?;
         let mut elements = elements_of(nft, member)?;
-        // Check that a network still needs this subnet or interface in the zone. During a REPAIR, a concurrent DEL may
-        // have deleted the network's rules while this process waited for firewalld.
+        // Check that a network still needs this subnet or interface in the zone. During a repair, a concurrent DEL may
+        // have deleted the network's rules while this process waited for firewalld. In that case, record a pending
+        // removal, which `remove_member` carries out below.
         is_needed = required_members(&existing_accepts(nft)?).contains(member);
         let wanted = if is_needed { element.clone() } else { leaving_element(element, network, member) };
 
-        // Delete the outdated records of `member` (a subnet or interface) from the set `firewalld_subnets`:
-        // - If `nft -f` has restored a copy of `wanted`, delete it. ADD trusts only elements that cnm has written.
-        // - If a network still needs `member`, delete the elements that schedule its removal from a firewalld zone.
+        // Add the element `wanted` to the set `firewalld_subnets` if it is missing. Delete two kinds of old elements:
+        // - An element with the same key that `nft -f` has restored. ADD trusts only elements that cnm has written.
+        // - The pending removals of this subnet or interface, if a network still needs it in the zone.
         let is_restored = |other: &Element| other.key == wanted.key && other.has_writer_mark != wanted.has_writer_mark;
         let must_add = elements.iter().all(|other| other.key != wanted.key || is_restored(other));
         elements.retain(|other| is_restored(other) || (is_needed && PendingRemoval::parse(other).is_some()));
@@ -237,7 +248,8 @@ pub(crate) fn remove_reference_addresses(
 
 /// Whether an element of the set `firewalld_subnets` is for this subnet or interface.
 fn is_for_member(element: &Element, member: &Member) -> bool {
-    // Compare only the member's hash. The first 4 bytes are the handle of firewalld's table, so 0 is a placeholder.
+    // An element's key is a table handle (4 bytes), followed by a hash of the subnet or interface. Only the hashes are
+    // compared, so any handle will do, such as 0.
     element.key[4..] == zone_member_element(0, member).key[4..]
 }
 
@@ -280,13 +292,16 @@ impl<'a> PendingRemoval<'a> {
     }
 }
 
-/// Returns the firewalld zones that are named in the pending removals among these `firewalld_subnets` elements.
+/// Returns the firewalld zones from which a subnet or interface still has to be removed, according to these elements of
+/// the set `firewalld_subnets`.
 fn leaving_zones(elements: &[Element]) -> BTreeSet<&str> {
     elements.iter().filter_map(PendingRemoval::parse).map(|leaving| leaving.zone).collect()
 }
 
-/// Returns the steps that mark the subnets and interfaces of `accepts` for removal from their firewalld zone. Commit
-/// them in the transaction that deletes the accept rules, so that a later [`remove_leaving`] can finish the removal
+/// Returns the nftables steps that mark a network's subnets and interfaces for removal from their firewalld zone. The
+/// marks are stored in the set `firewalld_subnets`. `accepts` are the accept rules that are about to be deleted.
+///
+/// Commit the steps in the transaction that deletes these rules. Then a later [`remove_leaving`] can finish the removal
 /// even if this process is killed.
 pub(crate) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let elements = nft.elements(&[&FIREWALLD_SUBNETS])?;
@@ -331,12 +346,12 @@ pub(crate) fn remove_leaving(nft: &mut Nft, network: &str) -> Result<(), KernelE
     errors.into_result()
 }
 
-/// Removes a subnet or interface from each firewalld zone with a pending removal, then deletes the set elements that
-/// record these removals. The caller must hold `lock_zone_member` for this member.
+/// Carries out the pending removals of a subnet or interface from firewalld zones. Then deletes the elements of
+/// `firewalld_subnets` that recorded these removals. The caller must hold `lock_zone_member` for `member`.
 fn remove_member(nft: &mut Nft, member: &Member) -> Result<(), KernelError> {
     let elements = elements_of(nft, member)?;
-    // A subnet can be recorded both as "added to the zone" and as "to be removed": an older cnm or a restored ruleset
-    // writes the first record without deleting the second. Keep such a subnet in the zone if a network needs it.
+    // A subnet can be recorded both as "to be removed" and as "added to the zone". That happens if an older cnm or a
+    // restored ruleset writes "added" while a removal is pending. Keep such a subnet in the zone if a network needs it.
     let is_added = elements.iter().any(|element| PendingRemoval::parse(element).is_none());
     let is_needed = is_added && required_members(&existing_accepts(nft)?).contains(member);
 
@@ -345,6 +360,7 @@ fn remove_member(nft: &mut Nft, member: &Member) -> Result<(), KernelError> {
         zones.into_iter().try_for_each(|zone| firewalld::remove(zone, member))?;
     }
     nft.transact(|nft| {
+        // Delete only the pending removals that were read at the start of this function.
         let mut leaving = elements_of(nft, member)?;
         leaving.retain(|element| {
             PendingRemoval::parse(element).is_some() && elements.iter().any(|old| old.key == element.key)

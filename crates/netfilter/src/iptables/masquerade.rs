@@ -31,7 +31,8 @@ pub(crate) struct Masqueraded {
     pub(crate) outbound: Vec<IpAddr>,
 }
 
-/// Returns the rules for `addresses`, which are all of one family.
+/// Returns the iptables rules that masquerade a container's `addresses`, which must all be of one family. If `outbound`
+/// is set, outgoing packets get that source address.
 fn required_rules(owner: &Owner, addresses: &[IpNet], outbound: Option<IpAddr>) -> Vec<RequiredRule> {
     let chain = owner.masquerade_chain();
     let comment = comment(&owner.iptables_comment());
@@ -51,8 +52,8 @@ fn required_rules(owner: &Owner, addresses: &[IpNet], outbound: Option<IpAddr>) 
     rules
 }
 
-/// Plans to delete the jumps to a container's chain for `addresses`, or all jumps if `addresses` is empty. The chain is
-/// deleted with the last jump from POSTROUTING.
+/// Plans to stop masquerading a container's `addresses`, by deleting their jumps to the container's `chain`. An empty
+/// `addresses` means all of the container's addresses. If no jump from POSTROUTING remains, the chain is deleted, too.
 fn plan_deletion(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> Result<Vec<Change>, KernelError> {
     if !tables.has_chain(NAT, chain)? {
         return Ok(Vec::new());
@@ -67,7 +68,8 @@ fn plan_deletion(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> R
         .jumps(NAT, &[POSTROUTING], chain)?
         .into_iter()
         .partition(|jump| addresses.is_empty() || addresses.iter().any(|address| is_for(&jump.rule, address)));
-    // If the rules were read from `iptables-save`, the list also has the jumps from chains other than POSTROUTING.
+    // Only a remaining jump from POSTROUTING keeps the container's chain in use. `remaining_jumps` may also contain
+    // jumps from other chains, because `Tables::jumps` searches all chains if it reads the output of `iptables-save`.
     let is_last = remaining_jumps.iter().all(|jump| jump.chain != POSTROUTING);
     if is_last {
         // The container's chain cannot be deleted while a rule jumps to it, so delete other programs' jumps, too.
@@ -81,7 +83,7 @@ fn plan_deletion(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> R
     Ok(changes)
 }
 
-/// Returns the masquerading chains of a network's containers, except the ids for which `keep` returns true.
+/// Returns the masquerading chains of a network's containers. Skips a container if `keep` returns true for its id.
 fn unused_chains(
     tables: &mut Tables<'_>,
     network: &str,
@@ -107,7 +109,8 @@ fn of_family(addresses: &[IpNet], family: Family) -> Vec<IpNet> {
     addresses.iter().filter(|address| Family::of(address.addr()) == family).copied().collect()
 }
 
-/// Returns the required rules for each address family in use.
+/// Returns a container's masquerading rules, grouped by address family. Omits a family in which the container has no
+/// address.
 fn by_family(owner: &Owner, masqueraded: &Masqueraded) -> impl Iterator<Item = (Family, Vec<RequiredRule>)> {
     let families = Family::BOTH.map(|family| (family, of_family(&masqueraded.addresses, family))).into_iter();
     families.filter(|(_, addresses)| !addresses.is_empty()).map(|(family, addresses)| {
@@ -162,7 +165,7 @@ pub(crate) fn remove(mut nft: Option<&mut Nft>, owner: &Owner, addresses: &[IpNe
     })
 }
 
-/// Deletes the masquerading rules of a network's containers, except the ids for which `keep` returns true.
+/// Deletes the masquerading rules of a network's containers. Skips a container if `keep` returns true for its id.
 pub(crate) fn remove_invalid(
     mut nft: Option<&mut Nft>,
     network: &str,

@@ -1,6 +1,8 @@
-//! Runs the binaries of iptables, which has two variants with separate rules: `iptables-nft` uses nf_tables, and
-//! `iptables-legacy` an older kernel interface. A host can have rules in both. cnm creates rules in the variant that
-//! the host calls `iptables`, and deletes rules from both.
+//! Runs `iptables-save` and `iptables-restore`.
+//!
+//! iptables has two variants with separate rules: `iptables-nft` uses nf_tables, and `iptables-legacy` uses an older
+//! kernel interface. A host can have rules in both. cnm creates rules in the variant that the host's `iptables` command
+//! uses, and deletes rules from both variants.
 
 use std::path::PathBuf;
 
@@ -8,7 +10,8 @@ use model::{Family, KernelError};
 
 use system::programs;
 
-/// How often a change is tried. An attempt can fail if another program has changed the rules after they were read.
+/// The maximum number of attempts to change the rules. An attempt can fail if another program has changed the rules
+/// after they were read.
 const ATTEMPTS: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +30,7 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    /// Returns the programs that the host calls `iptables` or `ip6tables`.
+    /// Returns the variant (nft or legacy) that the host's `iptables` or `ip6tables` command uses.
     pub(crate) fn default(family: Family) -> Self {
         let host_default = Self { variant: Variant::Default, family };
         let file = host_default.find("restore").ok().and_then(|path| path.canonicalize().ok());
@@ -41,6 +44,7 @@ impl Program {
         Self { variant, family }
     }
 
+    /// Finds the binary for `command`, which is `save` or `restore`. An example is `ip6tables-nft-save`.
     fn find(self, command: &str) -> Result<PathBuf, KernelError> {
         let family = if self.family.is_v6() { "ip6tables" } else { "iptables" };
         let suffix = match self.variant {
@@ -99,10 +103,12 @@ impl Program {
     }
 }
 
-/// Returns the iptables variants that may hold rules of cnm or the reference plugins:
+/// Returns the iptables variants that may hold rules of cnm or the reference plugins. Each address family is decided
+/// separately:
 ///
-/// - `iptables-nft`, for each family in `found_in_nft`, where the caller has found the wanted table or chain.
-/// - `iptables-legacy`, for each family in which it has `table`.
+/// - `iptables-nft` is included if the family is in `found_in_nft`. The caller lists there the families for which it
+///   has found the table, chain or rules of interest in nf_tables.
+/// - `iptables-legacy` is included if the legacy table with the name `table` exists.
 pub(crate) fn candidate_variants(found_in_nft: &[Family], table: &str) -> Vec<Program> {
     let mut programs = Vec::new();
     for family in Family::BOTH {

@@ -118,8 +118,8 @@ pub fn complete_subnets(
     }
 
     let mut used = subnets::of_networks(networks, &runtime.config_dir);
-    // Drivers like macvlan may overlap the host's addresses and routes, because their networks usually share the subnet
-    // of the host's LAN.
+    // A network that the host routes must not overlap the host's addresses and routes. Networks like macvlan are
+    // exempt, because they usually share the subnet of the host's LAN.
     if driver.is_routed_by_host() {
         used.extend(subnets::of_host()?);
     }
@@ -131,9 +131,9 @@ pub fn complete_subnets(
 
     let has_v4_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv4());
     let has_v6_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv6());
-    // The defaults for `--ipv4` and `--ipv6`:
-    // - IPv4 is off if the user gave only IPv6 subnets and no `--ipv6`, and on otherwise.
-    // - IPv6 is on if the user gave an IPv6 subnet.
+    // Apply the defaults for an address family that the user has neither enabled nor disabled:
+    // - IPv4 is on, with one exception: giving only IPv6 subnets, without `--ipv6`, means "IPv6 only".
+    // - IPv6 is on if the user has given an IPv6 subnet.
     let wants_v4 = families.v4.unwrap_or(families.v6 == Some(true) || !has_v6_subnet);
     let wants_v6 = families.v6.unwrap_or(has_v6_subnet);
     if !wants_v4 && !wants_v6 {
@@ -165,7 +165,8 @@ fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedS
     }
     let pools = CreateSettings::read()?.pools();
     let subnet = pools.next_free(Family::V4, used);
-    // A driver like macvlan connects the containers directly to the host's LAN.
+    // A driver like macvlan connects the containers directly to the host's LAN. The user probably wants the LAN's
+    // subnet rather than one from the pools, so point to `--subnet`.
     if let Some(subnet) = subnet
         && !driver.is_routed_by_host()
     {

@@ -1,4 +1,7 @@
 //! `cnm status`: checks the current state of the daemons, the networks and the other hosts.
+//!
+//! [`examine_host`] checks everything, and [`examine_network`] checks one network. Both collect [`Findings`]: the
+//! problems, the checks that were run ("examined"), and the checks that were skipped ("not examined").
 
 mod cluster;
 mod containers;
@@ -43,7 +46,7 @@ use crate::store::conflist::is_for_pods;
 use crate::trace::probes::{self, ProbedPorts, Probes};
 use crate::{cni_status, store};
 
-/// The subjects that `cnm status` can never check. They are listed under "not examined".
+/// What `cnm status` is never able to check. The report lists this text under "not examined".
 const NEVER_EXAMINED: &str = "single rules of other firewalls, routes by packet marks, and what is beyond the hosts";
 /// How `cnm status` describes the CNI STATUS check to the user, as in `examined: that containers can be started`.
 const STATUS_SUBJECT: &str = "that containers can be started";
@@ -114,7 +117,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     report.daemons.extend(daemons::examine(findings, &multi_engine::descriptions(runtime)?));
     pod_network::examine(findings, &networks);
     docker_policy::examine(findings);
-    // Report the host ports that two containers publish, in any network (`None`).
+    // Report each host port that two containers publish. `None` means that all networks are checked.
     containers::examine_port_conflicts(findings, runtime, &attachments, None);
 
     for network in progress::count("network", &networks) {
@@ -172,12 +175,14 @@ fn is_used(runtime: &Runtime, network: &NetworkConfig, attachments: &[Attachment
             .any(|attachment| locator.netns_state(attachment) != NetnsState::Deleted)
 }
 
-/// Runs [`cni_status::check_network`], and records in `findings` whether the plugins could be asked for their STATUS.
-/// Returns true if all plugins were asked.
+/// Checks that a network is ready for new containers, by calling its plugins with CNI's STATUS command (see
+/// [`cni_status::check_network`]). Records in `findings` whether this check was run or skipped.
+///
+/// Returns true if every plugin was called, and an error if the network is not ready.
 fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let name = &network.name;
-    // This network is known only from a container's saved result. That container's runtime may have its own plugin
-    // directory, so a plugin that is missing from cnm's `CNI_PATH` is no error.
+    // If a network is known only from a container's saved result, that container's runtime may have its own plugin
+    // directory. So if cnm's `CNI_PATH` lacks one of the plugins, skip the check instead of reporting an error.
     if network.is_from_cached_result
         && let Some(plugin) = network.plugins.iter().find(|plugin| !runtime.is_own_plugin(&plugin.name))
     {
@@ -210,7 +215,7 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
 pub struct NetworkReport {
     /// The configuration of the examined network.
     pub network: NetworkConfig,
-    /// Whether the plugins have checked the host with CNI's STATUS. See [`cni_status::check_network`].
+    /// Whether all of the network's plugins were called with CNI's STATUS command. See [`cni_status::check_network`].
     pub has_status: bool,
     /// The network's problems, and the checks that were run or skipped.
     pub findings: Findings,
@@ -266,7 +271,9 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
 }
 
 impl Report {
-    /// Adds the host-wide checks: router advertisements, firewall settings, default-drop chains and stale rules.
+    /// Runs the checks that concern the whole host, and adds their results. They look for ignored router
+    /// advertisements, an invalid firewall settings file, firewall chains that drop by default, and rules of deleted
+    /// containers or networks.
     fn add_host(&mut self) -> Result<(), Error> {
         if let Some(names) = host::find_uplinks_without_advertisements()? {
             let msg = format!("router advertisements on {names} are ignored, because cnm has enabled IPv6 forwarding");
@@ -276,6 +283,7 @@ impl Report {
             self.findings.add(Problem::error(error.to_string(), "correct or delete the file"));
         }
         self.default_drop_chains = default_drop_chains()?;
+        // COMPAT(0.3.0): that release opened published ports despite ufw. Warn until `cnm upgrade` has run.
         if self.default_drop_chains.iter().any(|chain| chain.has_ufw) && netfilter::is_settings_upgrade_pending() {
             let msg = "cnm before 0.4.0 has opened published ports in ufw with rules that the next reboot deletes";
             let advice = "run `cnm upgrade`; on a Kubernetes node, host ports will be open to all clients instead: \

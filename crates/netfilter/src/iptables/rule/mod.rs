@@ -1,4 +1,6 @@
-//! An iptables rule. Only the options that cnm and the reference plugins use are parsed; the rest is kept as text.
+//! An iptables rule, as cnm reads it from the output of `iptables-save`, or from the kernel by netlink.
+//!
+//! Only the options that cnm and the reference plugins use are parsed. The other options are kept as text.
 
 mod text;
 
@@ -55,7 +57,8 @@ pub(crate) enum Match {
     Established,
     /// `conntrack --ctstate DNAT`
     Redirected,
-    /// An option that cnm does not parse, as `iptables-save` prints it. Only its name if the rule was read by netlink.
+    /// An option that cnm does not parse. Holds the text that `iptables-save` prints, like `-m limit --limit 3/min`. If
+    /// the rule was read by netlink, holds only the name, like `limit`.
     Other(String),
 }
 
@@ -76,7 +79,8 @@ pub(crate) enum Target {
     Dnat(SocketAddr),
     /// `MARK --set-xmark value/mask`
     SetMark(u32, u32),
-    /// A target that cnm does not parse, as `iptables-save` prints it. Only its name if the rule was read by netlink.
+    /// A target that cnm does not parse, like `REJECT`. Holds the text that `iptables-save` prints, with the target's
+    /// options. If the rule was read by netlink, holds only the target's name.
     Other(String),
 }
 
@@ -101,7 +105,8 @@ impl Rule {
 
     /// Classifies the rule by what it does to packets. cnm uses the result to find a chain's catch-all drop rule.
     pub(crate) fn effect(&self) -> Effect {
-        // Extracts `limit` from `-m limit --limit …`. A rule that was read by netlink has only the bare name.
+        // Returns the name of an unparsed match or target. For example, the name is `limit` both for the text
+        // `-m limit --limit 3/min` (from `iptables-save`) and for the text `limit` (from netlink).
         fn name(text: &str) -> &str {
             text.split(' ').find(|word| !word.starts_with('-')).unwrap_or_default()
         }

@@ -1,10 +1,12 @@
-//! Builds the chains that load-balance the connections to an ingress port: a port that all hosts of an overlay publish.
+//! Builds the nftables chains that load-balance the connections to an ingress port: a port that all hosts of an overlay
+//! publish. The port's *targets* are the addresses and ports of the containers that serve it.
 //!
-//! A chain has one DNAT rule per family, which lists the containers in an anonymous set. A hash of the client's address
-//! and port selects a container. So a connection keeps its container even after `conntrack --flush`.
+//! A chain has one DNAT rule per address family. The rule hashes the client's address and port, and looks the hash up
+//! in an anonymous map of the targets. Because the choice depends only on that hash, a connection reaches the same
+//! container even after `conntrack --flush`.
 //!
-//! Consecutive ports with the same containers share a chain. This keeps the number of anonymous sets low: the kernel
-//! scans all sets of a table whenever one is created.
+//! Consecutive ports with the same containers share a chain. This keeps the number of anonymous maps low, which matters
+//! because the kernel scans all sets and maps of a table whenever one is created.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -28,10 +30,11 @@ pub(super) static TARGET_PORTS: Set =
 /// socket's buffer.
 const MAX_TARGETS: usize = 800;
 
-/// The maximum number of netlink messages per transaction, unless a single chain needs more.
+/// The maximum number of netlink messages per nftables transaction, unless a single chain needs more.
 ///
-/// Large transactions are faster, because the kernel validates all jumps once per transaction. This many messages fit
-/// into the socket's buffer, because most only add a small map element.
+/// A few large transactions are faster than many small ones, because the kernel validates all jumps once per
+/// transaction. But a transaction must fit into the socket's buffer. 512 messages do, because most of them only add a
+/// small map element.
 pub(super) const TRANSACTION_STEPS: usize = 512;
 
 /// The chain that load-balances one ingress port, or a range of consecutive ports.
@@ -56,6 +59,7 @@ pub(super) fn port_chains(ports: &IngressPorts) -> BTreeMap<String, PortChain<'_
     chains.into_iter().map(|chain| (chain.name(), chain)).collect()
 }
 
+/// Returns the nftables map key `protocol . port` for a host port.
 pub(super) fn port_key((protocol, port): (Protocol, u16)) -> Key {
     Key::default().bytes(&[protocol.number()]).bytes(&port.to_be_bytes())
 }
@@ -76,7 +80,7 @@ impl PortChain<'_> {
         self.ports.start() != self.ports.end()
     }
 
-    /// Returns the ports with their protocol.
+    /// Returns each host port that the chain load-balances, paired with the protocol.
     pub(super) fn host_ports(&self) -> impl Iterator<Item = (Protocol, u16)> {
         self.ports.clone().map(|port| (self.protocol, port))
     }
@@ -145,12 +149,15 @@ impl PortChain<'_> {
     /// `set` yields only the address, and the rule looks the container port up in [`TARGET_PORTS`].
     fn rule(&self, family: Family, set: &'static Set, slots: u32) -> Rule {
         let address_len = if family.is_v6() { DataType::Ipv6 } else { DataType::Ipv4 }.length();
+        // Load the client's address and port into adjacent registers, and hash them. The lookup then writes the
+        // container's address and port to the same registers, from which DNAT reads the new destination.
         let rule = Rule::default().family(family).l4proto(self.protocol.number()).then([
             Expression::Load(Selector::saddr(family), FIRST_REGISTER),
             Expression::Load(Selector::SPORT, register(address_len)),
             Expression::Hash { length: (address_len + DataType::Port.length()) as u32, modulus: slots },
             Expression::Lookup(set),
         ]);
+        // For a port range, look up `protocol . host port`, and store the container port after the container's address.
         let target_port = [
             Expression::Load(Selector::L4PROTO, register(address_len)),
             Expression::Load(Selector::DPORT, register(address_len + DataType::Protocol.length())),
