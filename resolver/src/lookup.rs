@@ -1,4 +1,5 @@
-//! Looks up a query among the names of containers.
+//! Answers a container's DNS query from the names and addresses of the containers in its networks, or decides that the
+//! query must be forwarded to an upstream server.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::rc::Rc;
@@ -32,7 +33,8 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>]) -> Lookup {
     if let Some((network, addresses)) = networks.iter().find_map(|network| Some((network, network.resolve(name)?))) {
         return match query.kind {
             A | AAAA | ANY => respond(&address_records(query, addresses)),
-            // An alias like `example.com` may also exist in the public DNS, with records such as MX.
+            // A container's alias like `example.com` may also exist in the public DNS. So leave other record types,
+            // such as MX, to the upstream server.
             _ if network.is_public_alias(name) => Lookup::OtherRecords,
             _ => respond(&[]),
         };

@@ -1,4 +1,8 @@
-//! `cnm uninstall`: removes cnm from the host, or only restores the plugins that cnm replaced.
+//! `cnm uninstall`: removes cnm's networks, services, state and files from the host.
+//!
+//! `cnm install` records the files that it installs (`Installation`), and backs up the CNI plugins that it replaces.
+//! Uninstalling deletes the recorded files and restores the backups. With `--restore-plugins`, the command only
+//! switches the host back to the original plugins, and the rest of cnm stays installed.
 
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -52,6 +56,7 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
 
     let cleared = if root.is_none() { clear_host(&runtime, &mut installation)? } else { Cleared::default() };
     let restored = installation.remove()?;
+    // Let systemd forget the unit files that were just deleted.
     if root.is_none() && has_systemd() {
         systemctl(&["daemon-reload"])
             .map(drop)
@@ -72,6 +77,7 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
     Ok(Output::new(text, json))
 }
 
+/// Returns a line of output for each restored plugin, and for each backup that was not restored.
 fn describe_backups(installation: &Installation, restored: &[PathBuf]) -> String {
     let mut text = String::new();
     for path in restored {
@@ -83,8 +89,8 @@ fn describe_backups(installation: &Installation, restored: &[PathBuf]) -> String
     text
 }
 
-/// `--restore-plugins`: restores the replaced plugins, and hands the running containers over to them. A container is
-/// *handed over* if the restored plugins can disconnect it without cnm.
+/// Implements `--restore-plugins`: restores the CNI plugins that cnm's installation has replaced, and hands the running
+/// containers over to them. A container is *handed over* if the restored plugins can disconnect it without cnm.
 ///
 /// cnm's Debian and RPM packages run this command just before they are removed. In that case, `installation.exists()`
 /// is false, and the package manager restores the plugins.
@@ -156,17 +162,19 @@ fn is_packaged() -> bool {
     is_same_file("/proc/self/exe".as_ref(), "/usr/bin/cnm".as_ref())
 }
 
-/// Stops the services, and removes everything but the installed files.
+/// Stops cnm's services, leaves the cluster, and removes cnm's networks, firewall rules and state. The installed files,
+/// such as the binaries, stay for the caller to delete.
 fn clear_host(runtime: &Runtime, installation: &mut Installation) -> Result<Cleared, Error> {
     uninstall::check_unused(runtime)?;
     confirm_plan(&uninstall::plan(runtime)?)?;
 
-    // Stop `cnm repair --watch` first, because it would restore what the next steps remove.
+    // Stop cnm's systemd units first. One of them runs `cnm repair --watch`, which would restore what the next steps
+    // remove.
     if has_systemd() {
         if installation.exists() {
-            // The units are about to be disabled. `cnm install` enables only units that are new or recorded as pending.
-            // So record them, in case uninstalling fails halfway and the user installs again. Ignore a write error, so
-            // that a full disk does not prevent uninstalling.
+            // If uninstalling fails halfway and the user runs `cnm install` again, that command must enable the units
+            // again. It enables only units that are new or in the saved list `pending_units`, so add them to that list.
+            // Ignore a write error, so that a full disk does not prevent uninstalling.
             installation.pending_units().extend(DEFAULT_UNITS.map(String::from));
             let _ = installation.save();
         }
@@ -175,6 +183,7 @@ fn clear_host(runtime: &Runtime, installation: &mut Installation) -> Result<Clea
             let _ = systemctl(&["disable", "--now", unit]);
         }
     }
+    // Also end any `cnm repair --watch` that was started in another way, for example by hand.
     let failed = |error| {
         Error::new(Code::Io, format!("cannot end `cnm repair --watch`: {error}"))
             .with_details("stop that process yourself, and run `cnm uninstall` again")
@@ -186,6 +195,7 @@ fn clear_host(runtime: &Runtime, installation: &mut Installation) -> Result<Clea
     }
 
     let cleared = uninstall::clear_host(runtime)?;
+    // Update the `resolv.conf` and `nsswitch.conf` that `cnm connect` has written for sandboxes.
     name_files::update_all(runtime);
     Ok(cleared)
 }

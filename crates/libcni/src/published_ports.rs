@@ -1,9 +1,16 @@
-//! Applies the current value of a network's `acceptPublishedPorts` to its running containers. This key of the plugin
-//! `firewall` decides whether cnm adds accept rules for published ports to another firewall, like ufw.
+//! Finds the current value of a network's `acceptPublishedPorts`, so that a change of it reaches running containers.
+//! This key of the plugin `firewall` decides whether cnm adds accept rules for published ports to another firewall,
+//! like ufw.
 //!
-//! CHECK and REPAIR normally get the configuration that was saved when the container was connected. But all containers
-//! of a network share one set of accept rules. With the saved value, repairing an old container would undo a later
-//! change of the key for the whole network.
+//! When cnm checks or repairs a container, it normally uses the configuration that was saved at the container's ADD.
+//! That would be wrong for this key, because all containers of a network share one set of accept rules. If the
+//! administrator has changed the key since that ADD, the repair would undo the change for the whole network.
+//!
+//! So the value is taken from the network's configuration file. If cnm finds no valid file, it uses the *last known
+//! value*. That is the newer of these two:
+//!
+//! - The value with which the network's newest container was connected.
+//! - The value that a repair has applied and recorded in `APPLIED_VALUES_DIRECTORY`.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -53,8 +60,11 @@ struct SavedConfig {
 }
 
 impl CurrentNetworks {
-    /// Copies `acceptPublishedPorts` from the network's file into a saved configuration. Uses the last known value if
-    /// `directory` has no valid file for the network, as with nerdctl and Nomad.
+    /// Updates `acceptPublishedPorts` in `network`, a configuration that was saved at a container's ADD.
+    ///
+    /// The new value comes from the network's file in `directory`. There may be no valid file, for example because
+    /// nerdctl and Nomad keep their configurations elsewhere. The value then comes from the network's most recent ADD
+    /// or repair.
     pub(crate) fn update(&mut self, network: &mut NetworkConfig, directory: &Path, cache: &Cache) -> Certainty {
         let Some(firewall) = network.plugins.iter().position(|plugin| plugin.kind() == PluginKind::Firewall) else {
             return Certainty::Current;
@@ -100,8 +110,8 @@ impl CurrentNetworks {
 
 /// Saves the value of `acceptPublishedPorts` that a repair has applied, in a file in [`APPLIED_VALUES_DIRECTORY`].
 ///
-/// `saved_value` is the value from the repaired container's ADD. The file is written if the two values differ, or if
-/// the file already exists.
+/// `network` has the applied value, and `saved_value` is the value with which the repaired container was connected. If
+/// the two are equal, no file is created, but an existing file is still updated.
 pub(crate) fn record_applied_value(network: &NetworkConfig, saved_value: Option<&Json>) {
     let value = accept_published_ports_of(network);
     let applied_file = applied_value_path(network);

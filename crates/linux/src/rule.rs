@@ -1,4 +1,11 @@
-//! Policy routing rules, `ip rule` (`RTM_NEWRULE`, `RTM_DELRULE`, `RTM_GETRULE`; `linux/fib_rules.h`).
+//! Adds, deletes and lists policy routing rules (`ip rule`) through rtnetlink. The constants are from
+//! `linux/fib_rules.h`.
+//!
+//! There are two kinds of rules:
+//!
+//! - A `RoutingRule` is in the host's network namespace. It matches the input interface and the destination.
+//! - A `SourceRule` is in a container's network namespace (the sandbox). It matches one source address, as in
+//!   `ip rule add from 10.1.2.3 lookup 100`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -59,7 +66,8 @@ fn rule_message(batch: &mut Batch, kind: u16, flags: u16, rule: &RoutingRule) {
     batch.u32(FRA_FWMASK, 0);
 }
 
-/// Returns the rules of the host that the kernel or a plugin has created, IPv4 and IPv6.
+/// Returns the host's IPv4 and IPv6 routing rules that are labelled `proto kernel`. These include the kernel's default
+/// rules, and the rules that cnm's plugins have added.
 pub(crate) fn list(sockets: &mut Sockets) -> Result<Vec<RoutingRule>, KernelError> {
     match sockets.dump(Netns::Host, "list routing rules", |batch| batch.list(RTM_GETRULE, &[0; HEADER]), parse) {
         // The kernel was built without policy routing.
@@ -68,7 +76,7 @@ pub(crate) fn list(sockets: &mut Sockets) -> Result<Vec<RoutingRule>, KernelErro
     }
 }
 
-/// Parses a policy routing rule. Returns `None` unless it has `proto kernel`, which cnm sets on its own rules, too.
+/// Parses a policy routing rule. cnm labels its rules as `proto kernel`, so a rule without that label yields `None`.
 pub(crate) fn parse(message: &Message<'_>) -> Option<RoutingRule> {
     let (header, attributes) = message.parts(RTM_NEWRULE, HEADER)?;
     let unspecified = match header[offset::FAMILY] {
@@ -119,7 +127,8 @@ fn source_message(batch: &mut Batch, kind: u16, flags: u16, rule: &SourceRule) {
     batch.u32(FRA_TABLE, rule.table);
 }
 
-/// Returns the rules of the sandbox for packets from a single address, IPv4 and IPv6, including other programs' rules.
+/// Lists the sandbox's IPv4 and IPv6 rules of the form `from ADDRESS lookup TABLE`, whichever program has added them.
+/// Omits rules that match a whole source subnet.
 pub(crate) fn list_for_sources(sockets: &mut Sockets) -> Result<Vec<SourceRule>, KernelError> {
     let request = |batch: &mut Batch| batch.list(RTM_GETRULE, &[0; HEADER]);
     match sockets.dump(Netns::Sandbox, "list routing rules", request, parse_for_source) {

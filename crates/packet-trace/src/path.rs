@@ -1,5 +1,8 @@
-//! The path of one packet through the traced network namespaces, as a list of checkpoints. A checkpoint is a chain at
-//! the beginning or end of a netfilter hook, which reports the packet.
+//! The path of one packet through the traced network namespaces, as a list of *hops*.
+//!
+//! The tracer adds a chain at the beginning and at the end of each netfilter hook. These chains are the *checkpoints*,
+//! and the kernel reports when the packet reaches one. A hop consists of one such report, and the firewall rules that
+//! the packet has matched from there to the next checkpoint.
 
 use netfilter::tracer::{Action, Checkpoint, Event, HookPoint, Layer, MatchedRule, Position};
 
@@ -36,13 +39,15 @@ impl Hop<'_> {
         self.rules.last().filter(|rule| rule.action == Action::Drop)
     }
 
-    /// Whether the packet was dropped here: by a firewall's rule or policy, or on purpose by the tracer's own rule.
+    /// Whether the packet was dropped at this hop. Either a firewall's rule or policy has dropped it, or the tracer
+    /// itself has, to keep a test packet from reaching its destination.
     pub(crate) fn is_dropped(&self) -> bool {
         self.checkpoint.is_stopped || self.dropping_rule().is_some()
     }
 }
 
-/// Appends an event to the hops of one packet in one network namespace.
+/// Adds a trace event to `hops`, the path of one packet in one network namespace. A checkpoint starts a new hop, and a
+/// matched rule is added to the last hop.
 pub(crate) fn record<'a>(hops: &mut Vec<Hop<'a>>, namespace: &'a Namespace, event: Event, is_tunnelled: bool) {
     match (event, hops.last_mut()) {
         (Event::Checkpoint(checkpoint), _) => hops.push(Hop { namespace, checkpoint, is_tunnelled, rules: Vec::new() }),
@@ -51,8 +56,10 @@ pub(crate) fn record<'a>(hops: &mut Vec<Hop<'a>>, namespace: &'a Namespace, even
     }
 }
 
-/// Returns the hops at which the packet was routed, and not bridged. Being in an IP hook does not prove that, because
-/// `br_netfilter` also calls these hooks for a frame that has entered the bridge's forward hook.
+/// Returns the hops at which the packet was routed rather than bridged.
+///
+/// These are the hops in IP hooks, with one exception: `br_netfilter` also passes bridged frames through the IP hooks.
+/// So after the bridge's forward hook, hops are left out until the packet enters the IP prerouting or output hook.
 pub(crate) fn routed_hops<'a, 'n>(path: &'a [Hop<'n>]) -> Vec<&'a Hop<'n>> {
     let mut routed = Vec::new();
     let mut is_bridged = false;

@@ -5,8 +5,9 @@
 //!
 //! # The entries for one peer
 //!
-//! Suppose that node2 has the address 192.0.2.2 and the `podCIDR` 10.244.2.0/24. In the mode `vxlan`, every other node
-//! has three entries for node2, which a packet to the pod 10.244.2.7 uses in this order:
+//! A *peer* is another node that runs cnm. Suppose that the peer node2 has the address 192.0.2.2 and the `podCIDR`
+//! 10.244.2.0/24. In the mode `vxlan`, every other node has three kernel entries for node2. A packet to the pod
+//! 10.244.2.7 uses them in this order:
 //!
 //! ```text
 //! route      10.244.2.0/24 via 10.244.2.1 dev vxpods onlink    the next hop is node2's gateway address

@@ -4,9 +4,12 @@
 //! periodically to compare everything with the kernel.
 //!
 //! The terms in this file:
-//! - A peer is another node that runs cnm.
-//! - Entries are the routes, neighbours, FDB entries and WireGuard peers that lead to other nodes.
-//! - An advertisement is the content of cnm's annotation on a Node, which says how to reach that node.
+//! - A *peer* is another node that runs cnm.
+//! - *Entries* are the routes, neighbours, FDB entries and WireGuard peers that lead to other nodes.
+//! - An *advertisement* is the content of cnm's annotation on a Node, which says how to reach that node.
+//! - The *wiring* is the outcome of a synchronization: this node's advertisement, its MTU, and its path to each peer.
+//! - *Pod subnets* are a few large subnets that cover the `podCIDRs` of all nodes. Each has an `unreachable` route, so
+//!   that a packet for a pod does not take the default route while the route to the pod's node is missing.
 
 use std::collections::BTreeMap;
 
@@ -38,13 +41,13 @@ pub struct Settings {
     pub node: String,
     /// How packets get to other nodes. Never [`Mode::Overlay`].
     pub mode: Mode,
-    /// The MTU of the pods. `None`: the largest that fits into the tunnel.
+    /// The MTU of the pods. The default is the largest MTU that fits into the tunnel.
     pub mtu: Option<u32>,
     /// The destinations to which pods' packets are not masqueraded.
     pub unmasqueraded: Vec<IpNet>,
-    /// The UDP port of VXLAN. `None`: 4789.
+    /// The UDP port of VXLAN. The default is 4789.
     pub vxlan_port: Option<u16>,
-    /// The UDP port of WireGuard. `None`: 4796.
+    /// The UDP port of WireGuard. The default is 4796.
     pub wireguard_port: Option<u16>,
     /// Whether this node advertises that it enforces NetworkPolicies.
     pub network_policy: bool,
@@ -65,16 +68,17 @@ pub struct Router {
     nodes: Nodes,
     /// The pod network's nftables table, which masquerades pods' packets and filters the senders of VXLAN packets.
     table: PodTable,
-    /// The subnets that get `unreachable` routes. They contain all pods of the cluster, and do not shrink when a node
-    /// is deleted.
+    /// A few subnets that cover the `podCIDRs` of all nodes, including deleted nodes. Each has an `unreachable` route,
+    /// which keeps packets for pods from taking the default route.
     pod_subnets: Vec<IpNet>,
     /// The `podCIDRs` in the CNI configuration that is installed on this node.
     installed_pod_cidrs: Vec<IpNet>,
+    /// What the router has configured in the kernel. `None` while a call of [`Router::synchronize`] is due.
     wiring: Option<Wiring>,
     changes: usize,
 }
 
-/// How far [`Router::update`] has applied the change of a node.
+/// Whether [`Router::update`] has brought the kernel up to date after a Node object has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Update {
     /// The kernel is up to date.
@@ -100,8 +104,10 @@ impl Router {
         })
     }
 
-    /// Sets the `podCIDRs` that the node's installed CNI configuration already has. If such a `podCIDR` lies inside a
-    /// larger LAN, `synchronize` warns instead of refusing it.
+    /// Records which `podCIDRs` are in the CNI configuration that is already installed on this node.
+    ///
+    /// COMPAT(0.3.0): that release accepted a `podCIDR` that is part of the LAN's subnet. [`Router::synchronize`]
+    /// refuses a new `podCIDR` of that kind, but only warns about one that is already installed.
     pub fn set_installed_pod_cidrs(&mut self, pod_cidrs: Vec<IpNet>) {
         self.installed_pod_cidrs = pod_cidrs;
     }
@@ -112,7 +118,8 @@ impl Router {
         &self.nodes
     }
 
-    /// Returns how this node is connected. `None` until [`Router::synchronize`] has succeeded with the current nodes.
+    /// Returns what the router has configured, such as the pods' MTU and the path to each other node. Returns `None`
+    /// until [`Router::synchronize`] has succeeded with the current nodes.
     #[must_use]
     pub const fn wiring(&self) -> Option<&Wiring> {
         self.wiring.as_ref()
@@ -204,8 +211,8 @@ impl Router {
     /// cannot correct.
     ///
     /// # Errors
-    /// If this node cannot have pods, for example because it has no `podCIDR`, or because of a
-    /// [`crate::PodCidrOverlap`].
+    /// If pods cannot run on this node. For example, the node may have no `podCIDR`, or its `podCIDR` may overlap the
+    /// nodes' own network ([`crate::PodCidrOverlap`]).
     pub fn synchronize(&mut self) -> anyhow::Result<Vec<Problem>> {
         self.wiring = None;
         let local = find_usable_node(&self.nodes, &self.settings.node)?.clone();
@@ -268,7 +275,8 @@ impl Router {
         Ok(problems)
     }
 
-    /// Updates the subnets of all pods, and their `unreachable` routes.
+    /// Recomputes `self.pod_subnets`, which cover the `podCIDRs` of all nodes. Updates their `unreachable` routes in
+    /// the kernel, and saves the subnets to a file.
     fn synchronize_pod_subnets(
         &mut self,
         kernel: &mut Linux,
@@ -292,9 +300,9 @@ impl Router {
         }
         let is_behind_nat = local.annotated_address().is_some_and(|address| address != uplink.source);
         match mode {
-            // Advertise no addresses, so that the other nodes use the tunnel. Two nodes that advertise the same subnet
-            // would route to each other directly. That fails if they are in separate private networks that happen to
-            // use the same subnet.
+            // Two nodes skip the tunnel if their advertised addresses are in the same subnet. Behind NAT, that is
+            // unreliable: separate private networks may happen to use the same subnet. So this node advertises no
+            // addresses, and the other nodes reach it through the tunnel.
             Mode::Direct if is_behind_nat => {}
             Mode::Direct => advertisement.addresses.clone_from(&uplink.addresses),
             Mode::Wireguard => advertisement.public_key = Some(device::configure_wireguard(self.settings.port())?),
@@ -342,8 +350,8 @@ impl Router {
         }
     }
 
-    /// Returns the problems about unreachable nodes. They are critical if no peer has an address in the tunnel's IP
-    /// family, because this node's own address is then probably wrong.
+    /// Reports the peers that this node cannot reach. If no peer at all has an address in the IP family of this node's
+    /// tunnel, the problems are critical, because this node's own address is then probably wrong.
     fn report_peers(&self, wiring: &Wiring, tunnel_family: Family) -> Vec<Problem> {
         let mut problems = obstacles::unreachable_peers(&wiring.peers);
         let mut peer_addresses = wiring.peers.keys().flat_map(|name| self.nodes[name].all_addresses());
@@ -400,7 +408,8 @@ pub fn remove() -> anyhow::Result<()> {
     let kernel = &mut Linux::open(None)?;
     device::delete(kernel, VXLAN_DEVICE)?;
     device::delete(kernel, WIREGUARD_DEVICE)?;
-    // Direct and `unreachable` routes outlive the tunnel device. Replacing them with an empty set deletes them.
+    // Deleting the tunnel device has deleted the routes through it. Delete the remaining routes, too: the routes that
+    // reach a node without the tunnel, and the `unreachable` routes.
     let main_routes = RoutingTable::open()?.main_routes()?;
     let deleted_tunnel = NO_LINK;
     Entries::from_routes(&main_routes).replace(kernel, deleted_tunnel, &Entries::default())?;

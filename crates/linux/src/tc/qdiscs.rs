@@ -1,4 +1,5 @@
-//! Reads the queueing disciplines of a link.
+//! Reads the root and ingress queueing disciplines (qdiscs) of a link, with their classes and filters, as `tc` shows
+//! them.
 
 use model::{IngressQdisc, KernelError, Netns, Qdiscs, RootQdisc};
 use netlink::Batch;
@@ -29,7 +30,9 @@ pub(crate) fn qdiscs(sockets: &mut Sockets, link: u32) -> Result<Qdiscs, KernelE
     Ok(Qdiscs { root, ingress })
 }
 
-/// Describes the root queueing discipline of a link. [`RootQdisc::Other`] if it was not created by a plugin.
+/// Converts a link's root queueing discipline to a [`RootQdisc`], and reads the classes and filters of an `htb`.
+///
+/// cnm creates only a `tbf` or an `htb` with the handle [`ROOT_HANDLE`]. Anything else yields [`RootQdisc::Other`].
 fn root(sockets: &mut Sockets, link: u32, qdisc: Qdisc) -> Result<RootQdisc, KernelError> {
     // Only a `tbf` has a `bucket`, and only an `htb` has a `default_class`.
     match qdisc {
@@ -48,7 +51,7 @@ fn root(sockets: &mut Sockets, link: u32, qdisc: Qdisc) -> Result<RootQdisc, Ker
 }
 
 fn get_qdisc(sockets: &mut Sockets, link: u32, parent: u32) -> Result<Option<Qdisc>, KernelError> {
-    // EINVAL also counts as absent: the kernel can answer with it if the link has only a default queueing discipline.
+    // Treat both errors as "no such qdisc". The kernel can answer EINVAL if the link has only its default qdisc.
     let absent = [Errno::ENOENT, Errno::EINVAL];
     let what = || format!("look up the queueing discipline of link {link}");
     sockets.get(Netns::Host, &what, &absent, |batch| request_qdisc(batch, link, parent), parse_qdisc)

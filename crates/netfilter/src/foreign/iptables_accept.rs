@@ -1,13 +1,17 @@
-//! Creates, compares and deletes the rules that let a container subnet's packets through the iptables chain `FORWARD`
-//! ([`ForwardAccept`]), in both `iptables-nft` and `iptables-legacy`.
+//! Creates, compares and deletes *accept rules*, which let a container subnet's packets through the iptables chain
+//! `FORWARD`. A [`ForwardAccept`] describes the rules of one subnet. This module handles both `iptables-nft` and
+//! `iptables-legacy`.
 //!
-//! If a subnet has `precedes_host_rules`, its outgoing packets and their responses are accepted at the beginning of
-//! `FORWARD`, as by the reference plugin. These rules are in a chain `CNM-<hash>`, to which `CNI-FORWARD` jumps.
+//! The rules are in two places:
 //!
-//! The module `iptables_inbound` creates the rules that come after the host's own rules:
+//! - Before the host's own rules, cnm accepts the subnet's outgoing packets and their responses, as the reference
+//!   plugin `firewall` does. `FORWARD` jumps to `CNI-FORWARD`, which jumps to the *subnet's chain* `CNM-<hash>` with
+//!   these two rules.
+//! - After the host's own rules, cnm accepts new connections to the subnet. The module `iptables_inbound` plans those
+//!   rules.
 //!
-//! - The rules for new connections to a subnet.
-//! - All rules of a subnet without `precedes_host_rules`.
+//! If `ForwardAccept::precedes_host_rules` is false, the first place is not used, and all of the subnet's rules come
+//! after the host's own rules.
 
 use model::{Family, KernelError};
 
@@ -24,7 +28,8 @@ use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables};
 use crate::upgrade::outdated_rules::outdated_subnet_rules;
 use crate::wire::{Nft, Reply, Request, Step};
 
-/// The kernel's use count of a complete subnet chain: its two rules, and the jump to it.
+/// The use count of a subnet's chain `CNM-<hash>` when no rule is missing. The kernel counts the rules in a chain plus
+/// the jumps to it. This chain has two rules (for outgoing packets and for their responses), and one jump leads to it.
 const COMPLETE_USE_COUNT: usize = 3;
 
 /// Groups accept rules by address family, and omits a family without rules.
@@ -45,11 +50,11 @@ fn subnet_rules(accept: &ForwardAccept) -> [RequiredRule; COMPLETE_USE_COUNT] {
     ]
 }
 
-/// Returns the chain lookups whose replies [`compare`] needs, in this order:
+/// Returns the netlink requests whose replies [`compare`] needs. They look up these chains, in this order:
 ///
-/// 1. The chains that store the option `acceptPublishedPorts` (whether to open published ports in the host's firewall).
-///    The value is part of a chain's name, so each possible name is looked up.
-/// 2. ufw's chains for IPv4 and IPv6.
+/// 1. The empty chains whose names record the value of `acceptPublishedPorts` (whether to open published ports in the
+///    host's firewall). Each possible name is looked up, and the chain that exists gives the value.
+/// 2. ufw's chains for IPv4 and IPv6, which show whether the host uses ufw.
 /// 3. For each address family, `FORWARD` and the chain of each container subnet.
 pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
     let requests = by_family(accepts).flat_map(|(family, family_accepts)| {
@@ -63,11 +68,12 @@ pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
 
 /// Returns a message for each accept rule or chain that is missing or wrong in `iptables-nft`.
 ///
-/// A host that has neither iptables nor its chain `FORWARD` is skipped. Accept rules would even do harm there: without
-/// iptables, nft(8) cannot load a saved ruleset that contains them.
+/// Reports nothing if the host has neither the iptables binaries nor the chain `FORWARD`. Such a host must not get
+/// accept rules: without iptables, nft(8) cannot load a saved ruleset that contains these rules.
 pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply]) -> Result<Vec<String>, KernelError> {
     let mut replies = replies.iter();
-    // Consume the replies in the order of `requests`. The first replies give the value of `acceptPublishedPorts`.
+    // The replies are in the order in which `requests` lists the chains. This call consumes the first group of replies,
+    // and fills in each subnet's `acceptPublishedPorts` from them.
     let accepts = with_settings_from_replies(nft, accepts, &mut replies)?;
     let has_ufw4 = replies.next().is_some_and(Reply::exists);
     let has_ufw6 = replies.next().is_some_and(Reply::exists);
@@ -118,7 +124,9 @@ pub(crate) fn compare_legacy(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result
 }
 
 /// Returns a message for each missing or wrong accept rule in one iptables variant (nft or legacy) and address family.
-/// `use_counts` holds a count for each subnet's chain: its rules plus the jumps to it.
+///
+/// `use_counts` has one number for each subnet in `accepts`: the number of rules in the subnet's chain, plus the jumps
+/// to that chain. A number below [`COMPLETE_USE_COUNT`] shows that a rule is missing.
 fn find_differences(
     tables: &mut Tables<'_>,
     forward: &IptablesForward,
@@ -140,8 +148,8 @@ fn find_differences(
         let problem = match use_count {
             0 => "is missing",
             1..COMPLETE_USE_COUNT => "has lost rules",
-            // Tolerate additional rules in the subnet's chain, with one exception: versions before 0.3.0 put a rule
-            // there that accepts new connections.
+            // COMPAT(0.2.0): versions before 0.3.0 put a rule that accepts new connections into the subnet's chain. The
+            // last arm reports that rule. Any other additional rule is tolerated.
             _ if use_count == COMPLETE_USE_COUNT || outdated_subnet_rules(tables, accept)?.is_empty() => continue,
             _ => "opens published ports before the host's own rules can block them",
         };
@@ -151,9 +159,11 @@ fn find_differences(
     Ok(differences)
 }
 
-/// Returns the steps that create the missing accept rules in `iptables-nft`. The caller passes the kernel's replies to
-/// [`requests`]. The rules at the beginning of `FORWARD` are created even if nothing drops packets yet, because a
-/// firewall may start later.
+/// Returns the nf_tables changes that create the missing accept rules in `iptables-nft`. `replies` are the kernel's
+/// replies to the chain lookups from [`requests`].
+///
+/// The rules for outgoing packets and their responses, at the beginning of `FORWARD`, are created even if nothing drops
+/// packets yet, because a firewall may start later.
 ///
 /// `admin_chain` is the name of the chain for the administrator's own rules, by default `CNI-ADMIN`.
 pub(crate) fn create(
@@ -182,10 +192,12 @@ fn plan_steps(nft: &mut Nft, accepts: &[ForwardAccept], plan: &PlanSubnets<'_>) 
 
 type PlanSubnets<'a> = dyn Fn(&mut Tables<'_>, &[&ForwardAccept]) -> Result<Vec<Change>, KernelError> + 'a;
 
-/// Whether a subnet had accept rules before the current call.
+/// Whether an earlier ADD has already set up a subnet. This affects whether the subnet gets accept rules in
+/// `iptables-legacy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SubnetState {
-    /// The subnet gets its first endpoint, or its chains in `inet cnm` were restored from a saved ruleset (`nft -f`).
+    /// The accept rules may be missing. Either the subnet is getting its first endpoint, or `nft -f` has restored its
+    /// nftables chains from a saved ruleset, which does not include `iptables-legacy`.
     New,
     /// An earlier ADD has set up the subnet.
     Known,
@@ -194,7 +206,8 @@ pub(crate) enum SubnetState {
 /// Creates the missing accept rules in `iptables-legacy` in either of two cases:
 ///
 /// - The legacy chain `FORWARD` may drop packets.
-/// - The subnet is new, and `iptables-legacy` is the host's default `iptables`.
+/// - `iptables-legacy` is the host's default `iptables`, and no earlier ADD has set up the subnet's rules
+///   ([`SubnetState::New`]).
 pub(crate) fn create_in_legacy(
     nft: &mut Nft,
     accepts: &[ForwardAccept],
@@ -219,8 +232,8 @@ pub(crate) fn create_in_legacy(
     })
 }
 
-/// If `forbiddenTables` lists the table `filter`, plans to delete the subnets' accept rules. Otherwise plans to create
-/// the missing ones.
+/// Plans the changes that create the subnets' missing accept rules. If the host's setting `forbiddenTables` forbids cnm
+/// to add rules to the table `filter`, plans to delete the accept rules instead.
 fn plan_creation(
     tables: &mut Tables<'_>,
     accepts: &[&ForwardAccept],
@@ -246,6 +259,7 @@ pub(crate) fn plan_correction(
     let missing = tables.missing(required_rules)?;
     changes.extend(tables.create(missing)?);
     for accept in accepts {
+        // COMPAT(0.2.0): versions before 0.3.0 accepted new connections in the subnet's chain. Delete those rules.
         changes.extend(outdated_subnet_rules(tables, accept)?.into_iter().map(|rule| Change::Delete(FILTER, rule)));
     }
     // Move the deletions to the end, because they would shift the positions of new rules.

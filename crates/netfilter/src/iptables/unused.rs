@@ -25,6 +25,8 @@ pub(crate) fn delete_forward_chains(mut nft: Option<&mut Nft>, admin: &str) -> R
     nft_programs.try_for_each(|program| delete_empty_table(nft, program.family))
 }
 
+/// Plans to delete `CNI-FORWARD`, the jumps to it, and the administrator's chain `admin`. Plans nothing if the two
+/// chains contain any rule besides the jump from `CNI-FORWARD` to `admin`.
 fn plan_deletion(tables: &mut Tables<'_>, admin: &str) -> Result<Vec<Change>, KernelError> {
     let has_admin = tables.has_chain(FILTER, admin)?;
     if !tables.has_chain(FILTER, CNI_FORWARD)?

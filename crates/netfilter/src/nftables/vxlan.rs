@@ -3,8 +3,12 @@
 //! VXLAN has no authentication, so without these rules anyone who reaches the UDP port could send frames into the
 //! overlay. This module defines the rules, and `vxlan_senders` writes them to the kernel.
 //!
-//! Each overlay has its own rule that matches its port and VNI, and jumps to a chain like `vxlan-4789-42`. A single map
-//! look-up is impossible: nft(8) has no key type for a VNI, and versions before 1.0.6 abort on such a key.
+//! In the prerouting hook, UDP packets pass through the chain `vxlan-overlays`. That chain has one rule for each
+//! overlay, which matches the overlay's port and VNI and jumps to a chain like `vxlan-4789-42`. There, the packet's
+//! sender is looked up in the overlay's sets.
+//!
+//! One verdict map cannot replace the rules in `vxlan-overlays`, because its key would have to contain the VNI. nft(8)
+//! has no data type for that packet field, and nft versions before 1.0.6 crash on a look-up with such a key.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,6 +30,8 @@ pub(super) static OVERLAYS: Set = set("vxlan_overlays", &[DataType::Port, DataTy
 /// The chain that dispatches VXLAN packets by UDP port and VNI to per-overlay chains, such as `vxlan-4789-42`.
 pub(super) const DISPATCH_CHAIN: &str = "vxlan-overlays";
 
+/// The objects that all overlays share: the set of overlays, the dispatch chain, and the base chain that sends UDP
+/// packets to the dispatch chain.
 pub(super) static BASE: Base = Base {
     table: INET,
     sets: &[&OVERLAYS],
@@ -49,12 +55,15 @@ pub(super) struct Overlay {
 /// The sets with the allowed senders of one overlay.
 #[derive(Debug)]
 pub(super) struct Senders {
+    /// The IPv4 addresses of the overlay's hosts.
     pub(super) hosts4: Set,
+    /// The IPv6 addresses of the overlay's hosts.
     pub(super) hosts6: Set,
     /// The interfaces on which VXLAN packets are accepted from any source address. This is needed if the overlay's
     /// hosts are unknown: with multicast, or until the control plane has found them.
     pub(super) devices: Set,
-    /// The underlay interface, on which IPv6 packets from known hosts skip the reverse path check.
+    /// A set with the name of the underlay interface. If an IPv6 packet from an address in `hosts6` arrives on this
+    /// interface, it is accepted without the costly reverse path check.
     pub(super) underlays6: Set,
 }
 
@@ -88,10 +97,13 @@ impl Overlay {
         Some(Self { port: port.parse().ok()?, vni: vni.parse().ok()? })
     }
 
+    /// Returns the chain that checks the senders of this overlay's VXLAN packets.
     pub(super) fn chain(self) -> Chain {
         let Senders { hosts4, hosts6, devices, underlays6 } = Senders::of(self);
         let from_host = |family, set| Rule::default().family(family).lookup(&[Selector::saddr(family)], set);
         let accepted = [
+            // Guard against forged source addresses with a reverse path check: the route back to the sender must use
+            // the interface on which the packet has arrived.
             (from_host(Family::V4, hosts4).by_reverse_path(), "from a host of the overlay"),
             // Skip the reverse path check for IPv6 packets that arrive on the underlay interface. The kernel allocates
             // memory for each IPv6 route look-up, so the check would cost a tenth of the throughput.
@@ -100,10 +112,12 @@ impl Overlay {
                 "from a host of the overlay, by the usual interface",
             ),
             (from_host(Family::V6, hosts6).by_reverse_path(), "from a host of the overlay"),
+            // While the overlay's hosts are unknown, accept any sender on the interfaces in `devices`.
             (Rule::default().lookup(&[Selector::IIFNAME], devices), "from any host behind the interface"),
         ];
 
         let mut rules = accepted.map(|(rule, reason)| rule.verdict(Verdict::Return).comment(reason)).to_vec();
+        // The remaining packets are not from an allowed sender. Drop them if they are addressed to this host.
         let to_this_host = Rule::default().daddr_local().verdict(Verdict::Drop);
         rules.push(to_this_host.comment("others would send frames into the overlay"));
         // Drop the VXLAN packets that this host would forward to the overlay's other hosts, for example from a
@@ -120,8 +134,8 @@ impl Overlay {
     /// Returns the rule that matches this overlay's UDP port and VNI, and jumps to the overlay's chain.
     pub(super) fn jump(self) -> Rule {
         let port = Rule::default().l4proto(UDP).is(Selector::DPORT, self.port.to_be_bytes());
-        // Compare four bytes: the 24-bit VNI, and the reserved byte after it as 0. A sender cannot evade the rule with
-        // another value, because the kernel drops such VXLAN packets.
+        // The match covers four bytes: the 24-bit VNI, and the reserved byte after it, which must be 0. A packet with a
+        // non-zero reserved byte evades this rule, but that is harmless: the kernel's VXLAN driver drops it.
         let rule = port.is(Selector::VNI, (self.vni << 8).to_be_bytes());
         rule.verdict(Verdict::Jump(self.chain().name)).comment(&format!("vni {}", self.vni))
     }
@@ -168,10 +182,10 @@ impl Overlay {
     }
 }
 
-/// Returns the label of a control plane, the program that finds an overlay's hosts.
+/// Returns the string that identifies a control plane (the program that finds an overlay's hosts).
 ///
-/// The overlay's element in the set [`OVERLAYS`] has a hash of this label in its comment. From that hash, later calls
-/// learn whether `overlay-agent` manages the overlay.
+/// cnm stores a hash of this string in the nftables comment of the overlay's element in [`OVERLAYS`]. Other cnm
+/// processes read the hash to find out whether `overlay-agent` manages the overlay.
 pub(super) const fn control_plane_label(control_plane: ControlPlane) -> &'static str {
     match control_plane {
         ControlPlane::OverlayAgent => "overlay-agent",

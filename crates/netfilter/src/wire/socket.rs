@@ -25,11 +25,11 @@ use crate::wire::step::Step;
 const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;
 
-/// The maximum number of requests per send. Each gets two datagrams in reply, and all of them must fit into the
-/// socket's buffer (about 200 KiB).
+/// The maximum number of requests in one netlink batch. The kernel replies to each request with two datagrams, and the
+/// replies to the whole batch must fit into the socket's receive buffer (about 200 KiB).
 const MAX_REQUESTS: usize = 32;
 
-/// How often [`Nft::transact`] plans again because another program has changed something.
+/// The maximum number of attempts that [`Nft::transact`] makes while other programs keep changing the ruleset.
 const TRIES: usize = 60;
 /// How many attempts of a transaction carry the ruleset's generation id. The kernel refuses such an attempt with
 /// `ERESTART` if the ruleset has changed since cnm read it.
@@ -52,7 +52,8 @@ enum SendMode {
 enum Outcome {
     Acknowledged,
     NoReply,
-    /// The first message that the kernel has refused. Index 0 begins the batch, and index 1 is the first step.
+    /// The kernel has refused a message of the batch. `index` is the position of the first refused message: 0 for the
+    /// `BATCH_BEGIN` message, 1 for the first step, and so on.
     Refused {
         index: usize,
         refusal: Refusal,
@@ -124,14 +125,14 @@ impl Nft {
         Ok(view)
     }
 
-    /// Commits the changes that `plan` returns. Calls `plan` again if another program has changed the ruleset
-    /// meanwhile.
+    /// Calls `plan`, which reads the ruleset and returns changes, and commits these changes. Starts again if another
+    /// program has changed the ruleset in between. If `plan` returns no changes, succeeds at once.
     ///
-    /// `plan` also returns the ruleset's generation (its version counter) at the time of reading, or `None` if the
-    /// changes are valid for any generation. An empty list of changes is a success.
+    /// Along with the changes, `plan` returns the generation (the ruleset's version counter) at which it has read the
+    /// ruleset. It returns `None` instead if the changes are valid for any generation.
     ///
-    /// `plan` should look up what exists instead of relying on errors like `EEXIST`. Such an error costs 7 to 11 ms (an
-    /// RCU grace period), unlike an outdated generation.
+    /// `plan` should look up what exists, and not rely on errors like `EEXIST`. The kernel takes 7 to 11 ms (an RCU
+    /// grace period) to fail with such an error, whereas it refuses an outdated generation at once.
     pub(crate) fn transact(
         &mut self,
         mut plan: impl FnMut(&mut Self) -> Result<(Option<u32>, Vec<Step>), KernelError>,
@@ -149,8 +150,9 @@ impl Nft {
                 Ok(()) => return Ok(()),
                 Err(error) if error.errno == ERESTART => last_result = Err(error),
                 Err(error) if !matches!(error.errno, ENOENT | EBUSY | EEXIST) => return Err(error),
-                // In the first `TRIES_WITH_GENERATION` attempts, a concurrent change normally causes `ERESTART`. If a
-                // different error keeps occurring in these attempts, it has another cause, so give up.
+                // Give up if `ENOENT`, `EBUSY` or `EEXIST` keeps occurring in the first `TRIES_WITH_GENERATION`
+                // attempts. In these attempts, a race with another program normally causes `ERESTART` instead, so the
+                // error is probably not due to a race.
                 Err(error) if races == MAX_RACE_RETRIES && attempt < TRIES_WITH_GENERATION => return Err(error),
                 Err(error) => {
                     races += 1;
@@ -255,8 +257,10 @@ impl Nft {
         cache::ELEMENTS.get((set.table, set.name), self.generation()?, || self.elements_of(set.name, set))
     }
 
-    /// Lists the kernel's set `name`, but returns its elements as elements of `set`. An upgrade uses this to copy a
-    /// renamed set. Both sets must have the same table and key length.
+    /// Reads the elements of the set called `name` from the kernel, and returns them as if they belonged to `set`.
+    ///
+    /// Normally `name` is `set.name`. An upgrade passes the old name of a renamed set, to copy its elements to the new
+    /// set. Both sets must have the same table and key length.
     pub(crate) fn elements_of(&mut self, name: &str, set: &'static Set) -> Result<Vec<Element>, KernelError> {
         let fill = |batch: &mut Batch| batch.text(NFTA_SET_ELEM_LIST_SET, name);
         let each = |listed: &mut Vec<Element>, message: Message<'_>| listed.extend(read::elements(set, &message));

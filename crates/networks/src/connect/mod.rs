@@ -1,4 +1,8 @@
 //! Implements `cnm connect`, `cnm disconnect` and `cnm check`, each for one container in one network.
+//!
+//! These commands act as a CNI runtime: they call the network's plugins with ADD, DEL or CHECK. Their target is a
+//! *sandbox*: a container's network namespace, or a bare network namespace without a container. The sandbox's
+//! connection to a network is an *attachment*, which is saved on disk with its configuration and ADD's result.
 
 pub mod attach;
 pub mod endpoint_options;
@@ -69,6 +73,7 @@ pub fn connect(
     let driver_options = DriverOptions::parse(&options.driver_options)?;
     selector.ifname = selector.ifname.or_else(|| driver_options.ifname.clone());
     options.mac = options.mac.or(driver_options.mac);
+    // If the network is an overlay that only other hosts of the cluster have so far, create it on this host.
     remote_overlays::create_if_remote(runtime, &selector.network)?;
     let target = ResolvedSelector::new(runtime, &selector)?;
 
@@ -97,8 +102,8 @@ pub fn connect(
     let mappings = attachment.port_mappings();
     if !mappings.is_empty() {
         let mut held = held_ports::list(runtime, &connector.attachments)?;
-        // A port conflicts only if another container holds it, and this network does not let containers share ports (as
-        // `ingress` does).
+        // Only other containers' ports can conflict with the new ports. There is no conflict at all if this network
+        // lets containers share a host port, for example to load-balance it (`ingress`).
         held.retain(|port| port.holder.container_id != attachment.container_id && !held_ports::shares_ports(&network));
         check_host_ports(&mappings, default_host_ip(&network), &held)?;
     }
@@ -239,13 +244,14 @@ fn add_settings(
     Ok(())
 }
 
-/// Handles an `earlier` attachment that has the interface name which `cnm connect` is about to use:
+/// Frees the interface name that `cnm connect` is about to use, when the saved attachment `earlier` already has it.
 ///
-/// - If the interface is still connected, fails before ADD. The plugins would refuse the existing interface, too, but
-///   some would then delete it when the failed ADD is undone.
-/// - Otherwise the attachment is stale, as after a reboot. It is disconnected if it belongs to the same network.
+/// If the interface is gone, as after a reboot, `earlier` is stale. It is then disconnected, provided that it belongs
+/// to the network that is being connected.
 ///
-/// The error suggests a free interface name that begins with `prefix`, like `eth`.
+/// # Errors
+/// If the interface is still connected. ADD would then fail, and during the rollback some plugins would delete the
+/// existing interface. The error suggests a free name that begins with `prefix`, such as `eth1` for `eth`.
 fn remove_earlier_attachment(
     runtime: &Runtime,
     connector: &mut Connector<'_>,
@@ -288,7 +294,7 @@ pub struct DisconnectOptions {
 pub struct Disconnected {
     /// The attachment for which DEL was called.
     pub attachment: Attachment,
-    /// Whether cnm had a saved attachment for the sandbox. If not, DEL was called only to remove stale state.
+    /// Whether cnm had a saved attachment for the sandbox. If not, DEL was called anyway, to remove any stale state.
     pub is_saved: bool,
 }
 
@@ -343,8 +349,8 @@ fn unsaved_attachment(
         return Err(target.not_connected(ifname).with_details(format!("it is connected to {}", other.network)));
     }
 
-    // If the user gave a path that does not exist, continue: the namespace may have been deleted. A sandbox name that
-    // does not exist is probably a typo.
+    // Fail for an unknown sandbox name, which is probably a typo. Accept a path (it contains `/`) even if it does not
+    // exist, because the namespace may have been deleted.
     let sandbox = &target.selector.sandbox;
     if must_exist && !sandbox.contains('/') && !Path::new(&target.sandbox.path).exists() {
         return Err(Error::new(Code::UnknownContainer, format!("there is no container or sandbox {sandbox}"))
@@ -365,7 +371,8 @@ pub struct Checked {
 /// Calls CHECK for the attachment that the user names.
 ///
 /// # Errors
-/// Returns the first difference that a plugin finds. [`Code::UnknownContainer`] if the sandbox is not connected.
+/// Fails with the first difference that a plugin finds. If the sandbox is not connected to the network, fails with
+/// [`Code::UnknownContainer`].
 pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     let target = ResolvedSelector::new(runtime, selector)?;
     let attachments = runtime.attachments()?;

@@ -1,6 +1,8 @@
-//! Stores Docker's networks with the driver `cnm-overlay` in `/var/lib/cnm/docker/ID.json`.
+//! Saves the Docker networks that use cnm's network driver `cnm-overlay`, and converts them to CNI configurations.
 //!
-//! The driver needs its own copy, because Docker passes a network's settings only once, when it creates the network.
+//! Docker passes a network's settings to the driver only once, when it creates the network. So the driver keeps its own
+//! copy in `/var/lib/cnm/docker/ID.json`. The directory `ID` next to that file has a file with the addresses of each
+//! endpoint.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,13 +25,15 @@ const DIRECTORY: &str = "/var/lib/cnm/docker";
 /// The metric of the overlay's default route. It is high, so that a container prefers the default route through the
 /// interface that Docker itself adds.
 const METRIC: &str = "4096";
-/// The capability that tells `dnsname` that Docker's embedded DNS server occupies 127.0.0.11 in a container. cnm's
-/// resolver then answers only at the gateway address and at 169.254.53.53.
+/// A CNI capability (a key of `runtimeConfig`) of the plugin `dnsname`. It makes cnm's resolver answer a container only
+/// at the gateway address and at 169.254.53.53. The resolver cannot use 127.0.0.11 in Docker's containers, because
+/// Docker's embedded DNS server occupies that address.
 pub const GATEWAY_ONLY: &str = "gatewayOnly";
-/// The capability that tells `vxlan-overlay` that a container has switched IPv6 off.
+/// A CNI capability (a key of `runtimeConfig`) of the plugin `vxlan-overlay`. It keeps ADD from assigning an IPv6
+/// address, because the container may have IPv6 switched off.
 pub const IPV4_ONLY: &str = "ipv4Only";
-/// The capability key under which an attachment records the ports that Docker itself publishes. These ports are saved
-/// only for `cnm graph`, and are not passed to any plugin.
+/// The key in `Attachment::capabilities` that lists the ports which Docker publishes itself, without `portmap`. The
+/// list is saved only for `cnm graph` to show, and no plugin receives it.
 pub const DOCKERS_PORTS: &str = "dockerPortMappings";
 /// The prefix of a placeholder: a made-up container id under which an IP address is reserved.
 ///
@@ -53,13 +57,13 @@ pub struct DockerNetwork {
     pub subnets: Vec<IpNet>,
     /// `--ip-range`: the ranges from which this host's containers get their addresses.
     pub ranges: Vec<IpNet>,
-    /// `--internal`.
+    /// Whether the network was created with `docker network create --internal`.
     pub internal: bool,
     /// Whether containers on other hosts can resolve the names of this host's containers.
     pub dns: bool,
     /// The options of the driver.
     pub options: BTreeMap<String, String>,
-    /// `--label`.
+    /// The labels from `docker network create --label`.
     pub labels: BTreeMap<String, String>,
 }
 
@@ -69,8 +73,8 @@ impl DockerNetwork {
         path(&self.id)
     }
 
-    /// Converts the network to the description that `cnm network create` uses. While the network's name is unknown, its
-    /// short id serves as the name.
+    /// Converts the network to a [`NewNetwork`], the settings from which cnm generates a CNI configuration. While the
+    /// network's name is unknown, its short id serves as the name.
     pub fn to_new_network(&self) -> NewNetwork {
         let new_subnet = |subnet: &IpNet| NewSubnet {
             subnet: *subnet,
@@ -94,10 +98,7 @@ impl DockerNetwork {
         }
     }
 
-    /// Converts the Docker network to a CNI configuration.
-    ///
-    /// # Errors
-    /// If the network is not valid.
+    /// Converts the Docker network to a CNI configuration. Fails if its settings are invalid.
     pub fn to_cni(&self, config_dir: &Path) -> Result<NetworkConfig, Error> {
         let mut new = self.to_new_network();
         new.options.entry("metric".into()).or_insert_with(|| METRIC.into());
@@ -142,9 +143,6 @@ pub fn delete_endpoints(network: &str, is_selected: impl Fn(&str) -> bool) -> Re
 }
 
 /// Reads a JSON file of Docker's driver. Returns `None` if the file does not exist.
-///
-/// # Errors
-/// If the file cannot be read or parsed.
 pub fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, Error> {
     let invalid = |reason: String| Error::io("read", file, reason);
     match fs::read(file) {

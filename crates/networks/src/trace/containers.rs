@@ -56,6 +56,7 @@ impl Containers {
         engine_containers.extend(processes_named("conmon").iter().filter_map(|process| read_conmon(process)));
 
         let locator = Locator::default();
+        // Merge the sources by network namespace. A namespace can have several paths, but has only one inode number.
         let mut by_inode: BTreeMap<u64, Container> = BTreeMap::new();
         for attachment in &attachments {
             let endpoint = locator.locate(attachment);
@@ -109,6 +110,8 @@ impl Containers {
         Ok(Some(Source::Container(container, None)))
     }
 
+    /// Returns the path of the network namespace that a command-line argument refers to. The argument may be a path,
+    /// the name of a sandbox, or the name or id of a container or pod.
     fn find_netns(&self, argument: &str) -> Result<Option<String>, Error> {
         if argument.starts_with(['/', '.']) {
             return Ok(Some(argument.to_owned()));
@@ -149,7 +152,7 @@ fn inode(path: &str) -> Option<u64> {
     Some(fs::metadata(path).ok()?.ino())
 }
 
-/// Describes a container with the addresses that its network namespace has now.
+/// Builds a `Container` by reading the current IP addresses from the network namespace at the path `netns`.
 fn read_container(name: &str, netns: String) -> Result<Container, Error> {
     let container = Container { name: name.to_owned(), netns, ..Container::default() };
     Ok(Container { addresses: Namespace::of(&container)?.global_addresses(), ..container })

@@ -4,8 +4,10 @@
 //! During DEL, the reference plugins delete a container's link before its iptables chains. In between, the chains look
 //! stale. If the watcher deleted them, that DEL could fail on a rule that disappears between two iptables calls.
 //!
-//! The kernel's state does not show which plugin will run the DEL: cnm creates the same chains, and a bridge keeps
-//! cnm's alias after `cnm uninstall --restore-plugins`. So the watcher checks which plugin binaries are installed.
+//! The kernel's state does not show whose plugin will run the DEL. cnm's plugins create the same chains as the
+//! reference plugins. cnm does mark its bridges with a link alias, but that mark stays when
+//! `cnm uninstall --restore-plugins` brings the reference plugins back. So the watcher checks which plugin binaries are
+//! installed.
 
 use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
@@ -16,7 +18,10 @@ use crate::store;
 /// The reference plugins that create a chain for each container.
 const PLUGINS_WITH_CHAINS: [&str; 3] = ["bridge", "portmap", "ptp"];
 
-/// Whether another project's plugin may be responsible for deleting the firewall rules of `rule_owner`.
+/// Whether another project's plugin, not cnm's, may run the DEL that deletes the firewall rules of `rule_owner`.
+///
+/// That is the case if the container's network uses `bridge`, `portmap` or `ptp`, and the installed binary of that
+/// plugin is from another project. If the network's configuration cannot be found, all three plugins are checked.
 pub(super) fn may_belong_to_other_plugin(runtime: &Runtime, rule_owner: &RuleOwnerId) -> bool {
     let RuleOwnerId::Container(owner) = rule_owner else { return false };
     let mut plugin_names = PLUGINS_WITH_CHAINS.to_vec();

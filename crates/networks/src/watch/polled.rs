@@ -25,7 +25,11 @@ pub(super) fn start(runtime: Runtime) -> io::Result<Receiver<Event>> {
     Ok(receiver)
 }
 
-/// Checks the files and the daemons every `UPGRADE_INTERVAL` (a second), and sends an event for each change.
+/// Polls once per `UPGRADE_INTERVAL` (a second), forever. Sends an event in each of these cases:
+///
+/// - podman's networks or the saved CNI results have changed.
+/// - The host's firewall settings or a network's `acceptPublishedPorts` have changed.
+/// - The resolver or the DHCP daemon has died, or hangs. A hanging daemon is also killed.
 fn poll(runtime: &Runtime, sender: &Sender<Event>) {
     let Runtime { cache, config_dir, .. } = runtime;
     let mut host_settings = FirewallSettings::read();
@@ -33,6 +37,7 @@ fn poll(runtime: &Runtime, sender: &Sender<Event>) {
     let mut network_settings = read_network_settings(config_dir);
     let mut podman_networks = file_versions();
     let mut saved_results = cache.modification_times();
+    // Pair each daemon with the modification time that its socket had when its failure was last reported.
     let mut daemons = on_demand_daemons().map(|daemon| (daemon, None));
     loop {
         #[expect(clippy::disallowed_methods, reason = "inotify cannot watch directories that do not exist yet")]
@@ -47,6 +52,7 @@ fn poll(runtime: &Runtime, sender: &Sender<Event>) {
         if has_changed(&mut host_settings, FirewallSettings::read()) {
             events.push(Event::FirewallSettings);
         }
+        // Parse the networks' files only if one of them was modified.
         if has_changed(&mut network_files, modification_times(config_dir))
             && has_changed(&mut network_settings, read_network_settings(config_dir))
         {

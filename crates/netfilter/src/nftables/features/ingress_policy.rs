@@ -1,14 +1,18 @@
-//! The key `ingressPolicy` of the plugin `firewall`: drops packets between bridges that have a policy. The key is
-//! unrelated to the ingress ports of overlays.
+//! The nftables rules that isolate bridge networks from each other if the plugin `firewall` has the key
+//! `ingressPolicy`. Despite its name, the key has nothing to do with an overlay's `ingress` (the routing mesh).
 //!
-//! Containers on the same bridge can reach each other with the policy `same-bridge`, but not with `isolated`.
+//! Packets from one bridge to another are dropped if both bridges have a policy. There are two policies:
 //!
-//! Each bridge with a policy has its own chain. The base chain jumps to it through a map of input interfaces.
+//! - `same-bridge`: containers on the same bridge can still reach each other.
+//! - `isolated`: packets between containers on the same bridge are dropped, too.
+//!
+//! Each bridge with a policy has its own chain. A base chain in the forward hook looks up a packet's input interface in
+//! a verdict map, and so jumps to that bridge's chain.
 
 use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, map, set};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 
-/// Maps a bridge with an ingress policy to its chain, for packets from the bridge.
+/// The verdict map from a packet's input bridge to the chain that enforces that bridge's `ingressPolicy`.
 pub(crate) static CHAINS_BY_INPUT: Set = map("ingress_from", &[DataType::Ifname]);
 /// The bridges with an ingress policy.
 static POLICY_BRIDGES: Set = set("ingress_bridges", &[DataType::Ifname]);
@@ -27,7 +31,8 @@ pub(crate) static POLICY_BASE: Base = Base {
     },
 };
 
-/// Drops packets from the bridge to other bridges with an ingress policy.
+/// The chain of a bridge with the policy `same-bridge`. It drops the bridge's packets to other bridges that have an
+/// `ingressPolicy`.
 pub(crate) static SAME_BRIDGE: ChainKind = ChainKind {
     prefix: "ingress-same-bridge",
     rules: |chain| {
@@ -36,9 +41,11 @@ pub(crate) static SAME_BRIDGE: ChainKind = ChainKind {
     },
     ..ISOLATED_KIND
 };
-/// Drops packets from the bridge to every bridge with an ingress policy, including itself.
+/// The chain of a bridge with the policy `isolated`. It drops the bridge's packets to all bridges that have an
+/// `ingressPolicy`. That includes packets between two containers on this bridge.
 pub(crate) static ISOLATED: ChainKind = ISOLATED_KIND;
 
+/// The value of [`ISOLATED`]. [`SAME_BRIDGE`] shares all its fields except the name prefix and the rules.
 const ISOLATED_KIND: ChainKind = ChainKind {
     prefix: "ingress-isolated",
     scope: Scope::Interface,

@@ -8,9 +8,10 @@ use packet_trace::Namespace;
 
 /// The addresses that stand for the Internet, in the order in which they are tried.
 ///
-/// The first two are reserved for documentation (RFC 5737, RFC 3849). Bogon filters drop such addresses, although they
-/// let real machines through. So a lost test packet is repeated with an address of the AS112 sink (RFC 7534), which is
-/// no bogon and has no clients.
+/// The first two are reserved for documentation (RFC 5737, RFC 3849). A firewall with a bogon filter drops such
+/// reserved addresses, even if real Internet traffic passes. So a dropped test packet is repeated with one of the last
+/// two addresses. These are public, but no real client has them: they belong to AS112, a sink for stray DNS queries
+/// (RFC 7534).
 pub(super) const INTERNET: [IpAddr; 4] = [
     IpAddr::V4(Ipv4Addr::new(203, 0, 113, 213)),
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 0x213)),
@@ -22,9 +23,10 @@ pub(super) const INTERNET: [IpAddr; 4] = [
 ///
 /// - With a default route: the family's addresses in [`INTERNET`].
 /// - Without a default route: the last address of the host's LAN.
-/// - Without an uplink for the family: none.
+/// - With neither a default route nor a LAN in this family: no address.
 pub(super) fn find_outside_addresses(host: &Namespace, family: Family) -> Vec<IpAddr> {
     let host_addresses = host.global_addresses();
+    // An address is usable if the host has a route to it, with one of the host's global addresses as the source.
     let is_usable = |address: &IpAddr| {
         Family::of(*address) == family
             && host.source_towards(*address).is_some_and(|source| host_addresses.contains(&source))

@@ -1,7 +1,9 @@
 //! Installs the overlay's CNI configuration on the node, and runs `cnm repair --watch`.
 //!
-//! This is the privileged process of the mode `overlay`. It works with three other processes:
-//! - The *configurator*, started as `cnm-kubernetes agent`, generates the configuration with fewer privileges.
+//! In the mode `overlay`, all pods of the cluster share one VXLAN network, and `cnm-kubernetes` runs as two processes
+//! to separate privileges. This file is the main loop of the privileged process. It works with three other processes:
+//! - The *configurator*, started as `cnm-kubernetes agent`, is the less privileged process. It generates the CNI
+//!   configuration.
 //! - `overlay-agent`, the configurator's child, exchanges the pods' addresses with the other nodes.
 //! - `cnm repair --watch` restores the network's firewall rules if another program deletes them.
 
@@ -20,8 +22,10 @@ use tokio::signal::unix::{SignalKind, signal};
 /// How often the loop looks for a new configuration.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Installs each new CNI configuration that the process `cnm-kubernetes agent` writes to `files::DESIRED_CONFLIST`,
-/// until SIGTERM. `configurator` is that process, or `None` if it runs in another container.
+/// Keeps the node's CNI configuration up to date, until SIGTERM arrives.
+///
+/// The process `cnm-kubernetes agent` writes each new configuration to `files::DESIRED_CONFLIST`, and this function
+/// installs it from there. `configurator` is the handle of that process, or `None` if it runs in another container.
 pub(crate) async fn run(configurator: Option<Daemon>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
     // If `configurator` is `None`, use a placeholder without a command. The placeholder is never started, so
@@ -77,7 +81,7 @@ async fn apply(conflist: &str) -> anyhow::Result<()> {
     }
 
     network_file::install(serde_json::from_str(conflist)?)?;
-    // Despite its name, `--ingress` also applies to a pod network: it creates the overlay's links and rules on a node
-    // that has no pod yet.
+    // Create the overlay's links and rules now, without waiting for the first pod. `cnm repair --ingress` does that for
+    // overlays with the option `ingress`, and also for a Kubernetes pod network like this one.
     run_command("cnm", &["repair", "--ingress", NETWORK]).await.map(drop)
 }
