@@ -62,8 +62,11 @@ pub(crate) fn list_ingress_ports(status: &Status) -> Vec<PublishedPort> {
     containers_by_port(status, |_, _| "").into_iter().map(port).collect()
 }
 
-/// Returns a table row (network, port, containers) for each ingress port or long port range. Adds a remark to
-/// containers that refuse connections to the port, or that `cnm drain` has taken out of load balancing.
+/// Returns a table row (network, port, containers) for each ingress port. At least [`MIN_RANGE`] consecutive ports
+/// with the same containers share one row, like `8000-8099/tcp`.
+///
+/// A container is marked "not listening" if it refuses connections to the port, and "drained" if `cnm drain` has taken
+/// it out of load balancing.
 pub(crate) fn port_rows(status: &Status) -> Vec<[String; 3]> {
     let ports = containers_by_port(status, |endpoint, port| {
         // `endpoint.ports` has one entry for each address family of a port. The container counts as listening unless
@@ -95,14 +98,14 @@ pub(crate) fn port_rows(status: &Status) -> Vec<[String; 3]> {
     rows.into_values().collect()
 }
 
-/// Returns the smallest `IngressPort` with the same protocol and host port, as the start of a range query in a sorted
-/// set.
+/// Returns a search key for a sorted set of `IngressPort`s. The key has the protocol and port number of `port`, and the
+/// lowest values in its other fields. So the set's entries for that protocol and port number begin at the key.
 fn lower_bound(port: &IngressPort) -> IngressPort {
     IngressPort { target: ([0; 4], 0).into(), closed: false, ..*port }
 }
 
-/// Groups the containers by ingress port. Each container is formatted as its name, its host and its
-/// `remark`.
+/// Lists the containers of each ingress port, as strings like `web (host1, drained)`. The parentheses hold the
+/// container's host, followed by the string that the function `remark` returns for the container and port.
 fn containers_by_port(
     status: &Status,
     remark: impl Fn(&Endpoint, &IngressPort) -> &'static str,
@@ -116,7 +119,7 @@ fn containers_by_port(
                 let name = located.endpoint.short_name();
                 let remark = remark(&located.endpoint, port);
                 let text = format!("{name} ({}{remark})", located.host);
-                // A container with IPv4 and IPv6 has the port twice.
+                // A dual-stack container has two entries for the port, one per address family. List it only once.
                 if !containers.contains(&text) {
                     containers.push(text);
                 }

@@ -25,7 +25,9 @@ const NEXT_SERVER_DELAY: Duration = Duration::from_secs(1);
 /// earlier server may belong to a VPN, and know more names. Docker waits equally long.
 const PREFERRED_SERVER_WAIT: Duration = Duration::from_secs(4);
 /// The minimum time that each query waits for an unresponsive server before it accepts NXDOMAIN from a later server.
-/// A server counts as unresponsive after a single unanswered query, so it may well answer queries for other names.
+///
+/// A single unanswered query makes a server count as unresponsive, although the server may still answer queries for
+/// other names. This wait gives it a chance to do so.
 const MIN_PREFERRED_SERVER_WAIT: Duration = Duration::from_millis(100);
 
 /// A future that sends a query to one upstream server when it is first polled, and returns the response.
@@ -39,8 +41,10 @@ pub(crate) struct Health {
     silent_since: Cell<Option<Instant>>,
     /// Whether a background task waits for a late response from the server, see [`probe`].
     is_probed: Cell<bool>,
-    /// Whether the server has ever answered a query from this network namespace. A container may have no route to the
-    /// server. So until the first answer, the resolver can fall back to querying from the host.
+    /// Whether the server has ever responded to a query from the network namespace that this `Health` describes.
+    ///
+    /// A container may have no route to the server. While this flag is false for a container, the resolver may
+    /// therefore send the container's queries from the host's namespace as a fallback.
     pub(crate) is_reachable: Cell<bool>,
 }
 
@@ -63,14 +67,17 @@ pub(crate) struct Attempt {
 struct Pending {
     attempt: Attempt,
     sent_at: Instant,
+    /// The server's [`Health::silent_since`] when this query was sent: the time of its oldest unanswered query.
     silent_since: Instant,
 }
 
 /// An NXDOMAIN or error response, which the client gets only if no other server has a better response.
 struct Fallback {
     response: Vec<u8>,
-    /// The response is held back while servers before this position in the upstream list may still respond. An error
-    /// response has `usize::MAX`, so it waits for all servers.
+    /// Before it uses this response, the resolver waits for the servers whose [`Attempt::rank`] is below this number.
+    ///
+    /// For NXDOMAIN, the number is the responding server's rank. For an error, it is `usize::MAX`, so that the
+    /// resolver waits for all servers.
     rank: usize,
 }
 
@@ -84,7 +91,10 @@ pub(crate) async fn forward(attempts: Vec<Attempt>) -> Option<Vec<u8>> {
     response
 }
 
-/// Queries the upstream servers until a response is acceptable. Leaves the unanswered attempts in `pending`.
+/// Queries the upstream servers in order, and returns the first response that is neither NXDOMAIN nor a server failure.
+/// If no such response arrives in time, returns an NXDOMAIN, or else a failure response.
+///
+/// The queries that are still unanswered at that point remain in `pending`.
 async fn ask(attempts: Vec<Attempt>, pending: &mut Vec<Pending>) -> Option<Vec<u8>> {
     let mut unsent = attempts.into_iter().peekable();
     let mut nxdomain: Option<Fallback> = None;

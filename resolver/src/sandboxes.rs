@@ -1,7 +1,12 @@
 //! Opens and closes the resolver's sockets in the containers' network namespaces (sandboxes).
 //!
-//! For each container interface (attachment), the plugin `dnsname` writes a sandbox file with the namespace's path. The
-//! file's name, called the tag, consists of hashes of the network name, the container id and the interface name.
+//! For each container interface (attachment), the plugin `dnsname` writes a *sandbox file* with the namespace's path to
+//! `/run/cnm-dns/sandboxes`. The file's name, called the *tag*, consists of hashes of the network name, the container
+//! id and the interface name. The plugin then sends the tag to the resolver, which reads the file.
+//!
+//! In each sandbox, the resolver opens sockets, and installs nftables rules that redirect DNS queries to these sockets.
+//! It normally answers at 127.0.0.11. If another DNS server (a *foreign resolver*, such as Docker's) uses that address,
+//! the resolver leaves the address to that server.
 //!
 //! A namespace is identified by its inode and its cookie (`SO_NETNS_COOKIE`). The kernel reuses inodes, but not
 //! cookies.
@@ -28,21 +33,23 @@ use crate::upstream::Upstream;
 /// runtime may need some time between creating the network namespace and starting the container.
 const MAX_ABANDONED_SCANS: u32 = 6;
 
-/// The resolver's sockets in all sandboxes and at all gateways. A gateway is the host's address in a network; its
-/// sockets serve other clients, such as the host itself.
+/// The resolver's sockets in all sandboxes, and on all gateway addresses (the host's addresses in container networks).
+/// The sockets on the gateway addresses serve clients outside the sandboxes, such as the host itself.
 pub(crate) struct Sandboxes {
     directory: Directory,
     networks: Rc<Networks>,
     upstream: Rc<Upstream>,
-    /// The parsed files that name each attachment's network namespace. The key is the file name (the "tag"), which
-    /// consists of hashes that identify the attachment.
+    /// The content of each file in `/run/cnm-dns/sandboxes`, by file name (the "tag"). There is one file per
+    /// attachment, and it identifies the container's network namespace.
     attachments: HashMap<String, SandboxFile>,
     /// The sandboxes that are served, by the inode of their network namespace.
     served: HashMap<u64, ServedSandbox>,
     gateways: Gateways,
-    /// The previous resolver's sockets. The first [`Self::update_all`] reuses or closes them.
+    /// The sockets taken over from the resolver that ran before an upgrade. The first [`Self::update_all`] reuses or
+    /// closes them.
     inherited: InheritedSockets,
-    /// The stat(2) metadata of the directories `networks` and `sandboxes` at the last [`Self::catch_up`].
+    /// The stat(2) metadata of `/run/cnm-dns/networks` and `/run/cnm-dns/sandboxes` at the last [`Self::catch_up`]. The
+    /// next call compares it to find out whether these directories have changed.
     caught_up: Option<[FileVersion; 2]>,
 }
 
@@ -52,7 +59,7 @@ struct ServedSandbox {
     /// Whether the network namespace's path exists in the resolver's mount namespace. It can be missing with rootless
     /// podman, which runs each plugin call in a separate mount namespace.
     is_visible: bool,
-    /// The number of consecutive scans that found no process in the sandbox.
+    /// How many consecutive calls of [`Sandboxes::close_abandoned`] have found no process in the sandbox.
     scans_without_process: u32,
     /// The handler that all sockets of the sandbox share.
     handler: Rc<Handler>,
@@ -129,8 +136,10 @@ impl Sandboxes {
         updated
     }
 
-    /// Rereads an attachment's file, and updates its sandbox. `plugin_pid` is `None` unless a plugin has asked for this
-    /// very attachment.
+    /// Rereads the sandbox file named `tag`, and opens or closes the sockets in that attachment's sandbox.
+    ///
+    /// `plugin_pid` is the process id of the plugin that has requested the update of this attachment. It is `None` when
+    /// the resolver updates all attachments.
     fn update_attachment(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<(), String> {
         let file = self.directory.read_sandbox(tag).map_err(|error| error.to_string())?;
         let previous_file = self.attachments.remove(tag);
@@ -144,14 +153,16 @@ impl Sandboxes {
         let Some(file) = file else { return Ok(()) };
         self.attachments.insert(tag.to_owned(), file.clone());
         self.update_sandbox(&file, plugin_pid)?;
-        // Deleting stale files needs the DNS lock, which the requesting plugin holds.
+        // Deleting the sandbox files of dead namespaces requires the lock `/run/cnm-dns.lock`. A plugin holds that lock
+        // while it waits for the resolver, so delete them only during a plugin's request.
         if plugin_pid.is_some() { self.remove_earlier_attachments(&file) } else { Ok(()) }
     }
 
-    /// Removes the attachments of deleted network namespaces that had the same inode as the namespace in `file`.
+    /// Removes stale attachments whose network namespace had the inode that the namespace of `file` has now. The kernel
+    /// has reused the inode, so their namespace must have been deleted.
     ///
-    /// Deleting the attachments' files needs the DNS lock. So call this only during a request from a plugin, which
-    /// holds that lock.
+    /// This deletes the attachments' sandbox files, which requires the lock `/run/cnm-dns.lock`. So call this only
+    /// during a request from a plugin, which holds that lock.
     fn remove_earlier_attachments(&mut self, file: &SandboxFile) -> Result<(), String> {
         let is_earlier = |_: &String, other: &mut SandboxFile| other.inode == file.inode && !other.has_same_netns(file);
         let mut earlier = self.attachments.extract_if(is_earlier);
@@ -160,8 +171,9 @@ impl Sandboxes {
 
     /// Opens or closes the sockets in a sandbox, according to all its attachments.
     fn update_sandbox(&mut self, file: &SandboxFile, plugin_pid: Option<i32>) -> Result<(), String> {
-        // Refuse `file` if the resolver has sockets in a namespace with the same inode but another netns cookie. The
-        // sockets keep their namespace alive, and live namespaces never share an inode. So `file`'s namespace is gone.
+        // The resolver may have sockets in a different namespace (another cookie) with the inode that `file` records.
+        // The sockets keep that namespace alive, and two live namespaces never share an inode. So in this case, the
+        // namespace that `file` describes must have been deleted.
         let sandbox = self.served.get(&file.inode);
         if sandbox.is_some_and(|sandbox| !sandbox.listeners.is_empty() && sandbox.file.has_other_cookie(file.cookie)) {
             return Err(format!("the network namespace {} does not exist any more", file.path));
@@ -190,8 +202,9 @@ impl Sandboxes {
             has_foreign_resolver: self.has_foreign_resolver(file, &path)?,
             gateways: self.networks.get_all(&networks).iter().flat_map(|network| network.gateways.clone()).collect(),
         };
-        // If the resolver already has sockets in the sandbox, keep them. A served sandbox has no sockets if another DNS
-        // server was using 127.0.0.11. That server may have exited, so the code below tries again to open them.
+        // If the resolver already has sockets in the sandbox, keep them. An entry in `served` can be without sockets,
+        // because another DNS server was using 127.0.0.11. That server may have exited, so such a sandbox is set up
+        // again after this block, like a new one.
         if let Some(sandbox) = self.served.get_mut(&file.inode).filter(|sandbox| !sandbox.listeners.is_empty()) {
             sandbox.handler.set_networks(networks);
             // Install the DNS redirection rules even if nothing has changed, so that `cnm repair` restores rules that
@@ -213,13 +226,13 @@ impl Sandboxes {
 
     /// Whether 127.0.0.11 belongs to another DNS server in a sandbox.
     ///
-    /// If the runtime has announced its own server (`has_own_resolver`), the answer is yes even without a listening
-    /// socket. Docker may start its DNS server only after the plugins have run.
+    /// Always true if a sandbox file says that the runtime runs its own DNS server there (`has_own_resolver`), even if
+    /// nothing listens yet. Docker may start its DNS server only after the plugins have run.
     fn has_foreign_resolver(&self, file: &SandboxFile, path: &str) -> Result<bool, String> {
         if self.attachments.values().any(|other| other.has_own_resolver && other.has_same_netns(file)) {
             return Ok(true);
         }
-        // If this resolver already serves 127.0.0.11 in the sandbox, it keeps that address.
+        // If cnm's resolver already answers at 127.0.0.11, it keeps the address, so do not look for another server.
         if self.served.get(&file.inode).is_some_and(|sandbox| !sandbox.redirection.has_foreign_resolver) {
             return Ok(false);
         }
@@ -239,7 +252,8 @@ impl Sandboxes {
             sandbox.ok_or_else(|| format!("cnm-resolver has no socket in {}; run `cnm repair`", file.path))?;
         let path = find_netns_path(file, plugin_pid)
             .ok_or_else(|| format!("the network namespace {} does not exist any more", file.path))?;
-        // The resolver has left 127.0.0.11 to another DNS server, which may have exited since.
+        // If another DNS server was using 127.0.0.11, cnm's resolver does not answer at that address. So check that the
+        // other server has not exited.
         if sandbox.redirection.has_foreign_resolver && !self.has_foreign_resolver(file, &path)? {
             return Err(format!("no DNS server answers at {RESOLVER_ADDRESS} in {}", file.path));
         }
@@ -260,16 +274,19 @@ impl Sandboxes {
         self.served.values().filter_map(|sandbox| find_netns_path(&sandbox.file, None))
     }
 
-    /// Closes the sockets in network namespaces whose path is gone. The sockets would otherwise keep these namespaces
-    /// alive.
+    /// Closes the sockets in each network namespace whose file, such as `/run/netns/NAME`, has been removed. The
+    /// sockets would otherwise keep the namespace alive.
+    ///
+    /// Skips a namespace if the resolver could not see its file in the first place, as with rootless podman.
     pub(crate) fn close_deleted(&mut self) {
         self.served.retain(|_, sandbox| !sandbox.is_visible || sandbox.file.is_at(&sandbox.file.path));
     }
 
-    /// Closes the sockets in deleted network namespaces.
+    /// Closes the sockets in deleted network namespaces. The resolver calls this periodically.
     ///
-    /// - If the resolver could see a namespace's path, the namespace counts as deleted once the path is gone.
-    /// - Otherwise, the namespace counts as deleted after several calls have found no process in it.
+    /// A namespace normally counts as deleted once its file, such as `/run/netns/NAME`, is gone. But with rootless
+    /// podman, that file may never be visible to the resolver. Such a namespace counts as deleted after
+    /// [`MAX_ABANDONED_SCANS`] consecutive calls have found no process in it.
     pub(crate) fn close_abandoned(&mut self) {
         self.close_deleted();
         let unseen = self.served.values_mut().filter(|sandbox| !sandbox.is_visible);

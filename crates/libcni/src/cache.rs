@@ -1,8 +1,10 @@
-//! The attachments that libcni saves in `/var/lib/cni/results`, one file for each. An attachment is one container
-//! interface in one network, with the arguments and the result of its ADD.
+//! Reads and writes libcni's result cache, `/var/lib/cni/results`, which has one file for each attachment. An
+//! attachment is one container interface in one network, with the arguments and the result of its ADD.
 //!
 //! The files have the names and the format that Go's libcni uses. So `cnm` can detach what podman, cnitool and other
 //! users of that library have attached, and those programs can detach what `cnm` has attached.
+//!
+//! Multus and cri-dockerd save their results in other subdirectories of `/var/lib/cni`. [`Cache`] reads those, too.
 
 mod attachment;
 
@@ -22,7 +24,8 @@ pub use attachment::{Attachment, Object, SavedInterface, attached_to};
 /// deleted. The key is not passed to plugins.
 pub const STARTING_UNTIL: &str = "dockerStartingUntil";
 
-/// How long Docker may need from one step of a container's start to the next one.
+/// How long cnm waits for Docker to continue starting a container, for example to create its network namespace. For
+/// this long, the addresses and the attachment of a half-started container do not count as stale.
 pub const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the current Unix time in seconds.
@@ -39,7 +42,7 @@ pub struct Cache {
 /// The attachments and the invalid files in the result cache.
 #[derive(Debug, Default)]
 pub struct CacheContent {
-    /// The valid attachments, sorted by file name.
+    /// The valid attachments, sorted by the paths of their files.
     pub attachments: Vec<Attachment>,
     /// The duplicates that Multus causes. A pod's first interface is saved twice: by the runtime under Multus's
     /// network, and by Multus under the real network. This list has the runtime's copies.
@@ -49,8 +52,11 @@ pub struct CacheContent {
 }
 
 impl CacheContent {
-    /// Removes duplicates from `attachments`. With Multus, both the runtime and Multus save a result for a pod's first
-    /// interface. The runtime's copy is moved to the list `delegated`.
+    /// Moves the duplicates that Multus causes from `attachments` to `delegated`.
+    ///
+    /// A pod's first interface is saved twice: by the runtime, which has called Multus, and by Multus, which has called
+    /// the real plugins. The runtime's copy counts as the duplicate. It is recognised by the plugin `multus` in its
+    /// saved configuration.
     fn separate_delegated(mut self) -> Self {
         let interface = |attachment: &Attachment| format!("{}:{}", attachment.container_id, attachment.ifname);
         let mut seen = BTreeSet::new();
@@ -92,17 +98,11 @@ impl Cache {
     }
 
     /// Reads all attachments. There are none if the directories do not exist.
-    ///
-    /// # Errors
-    /// [`Code::Io`] if a directory cannot be read.
     pub fn read(&self) -> Result<CacheContent, Error> {
         self.read_files(|_| true).map(CacheContent::separate_delegated)
     }
 
     /// Reads the attachments to one network.
-    ///
-    /// # Errors
-    /// [`Code::Io`] if a directory cannot be read.
     pub fn read_network(&self, network: &str) -> Result<CacheContent, Error> {
         let prefix = format!("{network}-");
         let mut content = self.read_files(|name| name.starts_with(&prefix))?;
@@ -111,9 +111,6 @@ impl Cache {
     }
 
     /// Reads the attachments of one container.
-    ///
-    /// # Errors
-    /// [`Code::Io`] if a directory cannot be read.
     pub fn read_container(&self, id: &str) -> Result<CacheContent, Error> {
         let mut content = self.read_files(|name| name.contains(id))?;
         content.attachments.retain(|attachment| attachment.container_id == id);
@@ -166,17 +163,12 @@ impl Cache {
     }
 
     /// Saves an attachment. If that fails, an existing file is unchanged.
-    ///
-    /// # Errors
-    /// [`Code::Io`] if the file cannot be written.
     pub fn write(&self, attachment: &Attachment) -> Result<(), Error> {
         self.write_to(&self.default_result_directory().join(file_name(attachment)), attachment)
     }
 
-    /// Replaces a saved attachment, in the directory of its runtime. Does nothing if it is not saved any more.
-    ///
-    /// # Errors
-    /// [`Code::Io`] if the file cannot be written.
+    /// Overwrites an attachment's file in the first result directory that has it, which may be Multus's or
+    /// cri-dockerd's. Does nothing if the attachment is not saved any more.
     pub fn update(&self, attachment: &Attachment) -> Result<(), Error> {
         let paths = self.result_directories().map(|directory| directory.join(file_name(attachment)));
         paths.iter().find(|path| path.exists()).map_or(Ok(()), |path| self.write_to(path, attachment))
@@ -234,9 +226,6 @@ impl Cache {
     }
 
     /// Deletes the file of an attachment, if it exists.
-    ///
-    /// # Errors
-    /// [`Code::Io`] if the file cannot be deleted.
     pub fn remove(&self, attachment: &Attachment) -> Result<(), Error> {
         for directory in self.result_directories() {
             let path = directory.join(file_name(attachment));
@@ -246,7 +235,8 @@ impl Cache {
     }
 }
 
-/// Returns the name of an attachment's file. Valid network names, container ids and interface names have no slash.
+/// Returns the name of an attachment's file. The three parts need no escaping, because valid network names, container
+/// ids and interface names contain no slash.
 fn file_name(attachment: &Attachment) -> String {
     format!("{}-{}-{}", attachment.network, attachment.container_id, attachment.ifname)
 }

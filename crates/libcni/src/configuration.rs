@@ -1,4 +1,10 @@
-//! Network configurations: the files in `/etc/cni/net.d`, read like the Go library libcni 1.3 reads them.
+//! Reads the network configurations in `/etc/cni/net.d`, in the same way as the Go library libcni 1.3.
+//!
+//! A `.conflist` file defines a network as a list of plugins. Files in the subdirectory `NETWORK/` can add further
+//! plugins to that list. A `.conf` or `.json` file defines a network with a single plugin.
+//!
+//! After ADD, the runtime saves a copy of the configuration with the attachment (one container's connection to the
+//! network). This module also parses these saved configurations.
 
 use std::fs;
 use std::io;
@@ -197,7 +203,7 @@ impl NetworkConfig {
 impl Plugin {
     fn parse(conf: &Node<'_>) -> Result<Self, Error> {
         let name = conf.required_text("type")?.to_owned();
-        // libcni refuses files in which these keys have values of the wrong type.
+        // Read `ipam.type` and `dns` only to validate them: libcni refuses a file if they have the wrong JSON type.
         if let Some(ipam) = conf.object("ipam")? {
             ipam.text("type")?;
         }
@@ -237,23 +243,27 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Adds the network from one configuration file. A second file with the same network name is invalid, unless one of
-    /// the two files is a wrapper that Multus or Istio has generated from the other.
+    /// Adds the network from one configuration file. If an earlier file has the same network name, the later file is
+    /// normally reported as invalid.
+    ///
+    /// Multus and Istio are exceptions. They generate a second file from the pod network's file, and may keep the
+    /// network name. The original file is then used, and the generated file is ignored.
     fn add_network(&mut self, network: NetworkConfig) {
         let Some(earlier) = self.networks.iter_mut().find(|earlier| earlier.name == network.name) else {
             return self.networks.push(network);
         };
 
-        // Istio can write a copy of the pod network's file, with its own plugin appended.
+        // Istio can write a copy of the pod network's file, with its own plugin appended. Take `earlier` for such a
+        // copy if it has the same main plugin as `network`, but more plugins.
         let is_extended_copy = earlier.plugins.len() > network.plugins.len()
             && json!(earlier.main_plugin().conf) == json!(network.main_plugin().conf);
-        // With `--override-network-name`, Multus generates a file with the same network name as the file that it wraps.
-        // Keep the wrapped network, and ignore Multus's file.
+        // With `--override-network-name`, Multus gives its generated file the pod network's name. So if only one of
+        // the two files has the plugin `multus`, keep the other file.
         match (earlier.has_plugin(PluginKind::Multus), network.has_plugin(PluginKind::Multus)) {
             (true, false) => *earlier = network,
             (false, true) => {}
-            // `earlier` is Istio's copy of `network`. Use the original instead, so that `cnm network rm` does not
-            // delete Istio's file.
+            // `earlier` is a copy of `network` to which Istio has appended its plugin. Keep the original, so that
+            // `cnm network rm` does not delete Istio's file.
             _ if is_extended_copy => *earlier = network,
             _ => {
                 let reason = format!("{} already defines the network {}", earlier.file.display(), network.name);
@@ -280,9 +290,6 @@ pub fn find_exact_network<'a>(networks: &'a [NetworkConfig], argument: &str) -> 
 }
 
 /// Returns the alphabetically first configuration file in a directory. containerd and CRI-O use that file for pods.
-///
-/// # Errors
-/// [`Code::Io`] if the directory cannot be read.
 pub fn first_file(directory: &Path) -> Result<Option<PathBuf>, Error> {
     let files = list_files(directory, &["conf", "conflist", "json"]);
     let files = files.map_err(|error| Error::io("read", directory, error))?;
@@ -324,17 +331,19 @@ pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
     for text in BUILT_IN {
         let network = NetworkConfig::from_saved(text.as_bytes(), directory)?;
         if content.networks.iter().all(|other| other.name != network.name) {
-            // Allow GC, although the built-in `bridge.conflist` sets `disableGC`. That key is for users who copy the
-            // file to `/etc/cni/net.d`, where CRI-O's GC would disconnect other runtimes' containers. CRI-O never sees
-            // a built-in network.
+            // Enable GC, although the built-in `bridge.conflist` sets `disableGC`. That key matters only if a user
+            // copies the file to `/etc/cni/net.d`: CRI-O would find it there, and its GC would disconnect the
+            // containers of other runtimes. CRI-O never sees a built-in network, so GC is safe here.
             content.networks.push(NetworkConfig { disable_gc: false, ..network });
         }
     }
     Ok(content)
 }
 
-/// Returns the sorted files in a directory that have one of the `extensions`. A missing or forbidden directory counts
-/// as empty: containerd makes it readable only by root, and other users must still be able to list their own networks.
+/// Returns the files in a directory that have one of the `extensions`, sorted by name.
+///
+/// A directory that is missing, or that the user may not read, counts as empty. containerd makes `/etc/cni/net.d`
+/// readable only by root, and other users must still be able to list their own networks.
 fn list_files(directory: &Path, extensions: &[&str]) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {

@@ -47,7 +47,8 @@ const OWN_KEYS: &[OwnKey] = &[
     OwnKey::new("firewall", "acceptPublishedPorts", Safety),
     OwnKey::new("host-local", "auxiliaryAddresses", Feature),
     OwnKey::new("ipvlan", "flag", Safety).turned_off_by("bridge"),
-    // The reference plugins ignore `parent`, and would connect the container to the default route's LAN instead.
+    // `parent` is cnm's synonym for `master`, the host interface to which the container is connected. The reference
+    // plugins would ignore `parent` and use the default route's interface, which may put the container in a wrong LAN.
     OwnKey::new("ipvlan", "parent", Safety),
     OwnKey::new("macvlan", "parent", Safety),
     OwnKey::new("macvlan", "bclim", Feature),
@@ -56,8 +57,9 @@ const OWN_KEYS: &[OwnKey] = &[
     OwnKey::new("macvlan", "hostAddress", Feature),
     OwnKey::new("portmap", "defaultHostIP", Safety),
     OwnKey::new("portmap", "ingress", Feature).turned_off_by("false"),
-    // With this key, `ptp` adds `unreachable` routes that keep packets for pod subnets off the host's default route.
-    // Ignoring the key loses only a `Feature`, because cnm's Kubernetes daemon adds the same routes.
+    // With this key, `ptp` adds `unreachable` routes, so that packets for pod subnets never take the host's default
+    // route. That restricts traffic, but the key is still not classed as `Safety`: if a plugin ignores the key, cnm's
+    // Kubernetes daemon adds the same routes anyway.
     OwnKey::new("ptp", "unreachableSubnetsFile", Feature),
     OwnKey::new("tuning", "unreachable", Safety),
 ];

@@ -18,11 +18,13 @@ pub(crate) const NSFS_MAGIC: FsType = FsType(0x6e73_6673);
 /// Network namespace of the thread that opens this file.
 pub(crate) const THREAD_NETNS: &str = "/proc/thread-self/ns/net";
 
-/// An opened sandbox, for [`Linux::open`](crate::Linux::open).
+/// An open handle to a container's network namespace (the sandbox). [`Linux::open`](crate::Linux::open) takes it to
+/// configure that namespace.
 #[derive(Debug)]
 pub struct Sandbox {
     pub(crate) netns: SandboxNetns,
-    /// An rtnetlink socket of the host. [`Sandbox::open`] opens it, and the rest of the call reuses it.
+    /// An rtnetlink socket in the host's network namespace. [`Sandbox::open`] opens it, and later netlink requests to
+    /// the host reuse it.
     pub(crate) host_socket: Netlink,
 }
 
@@ -155,7 +157,7 @@ impl Sandbox {
     /// Whether the sandbox is owned by a user namespace other than the initial user namespace, as with rootless podman.
     #[must_use]
     pub fn is_in_user_namespace(&self) -> bool {
-        /// `PROC_USER_INIT_INO`.
+        /// The fixed inode number of the initial user namespace (`PROC_USER_INIT_INO` in the kernel).
         const INITIAL: u64 = 0xefff_fffd;
         // SAFETY: the request takes no argument; a result that is not negative is a new descriptor that nothing else
         // owns.

@@ -6,6 +6,9 @@
 //! - It applies source NAT, for example to the pods' packets that leave the cluster.
 //! - With VXLAN, it accepts the tunnel's packets only from other nodes.
 //! - With WireGuard, it drops the pods' packets that would bypass the tunnel unencrypted.
+//!
+//! The rules depend on this node's settings ([`PodRules`]). The other nodes' addresses and directly routed subnets are
+//! elements of nftables sets ([`PodElements`]), so a node can usually join or leave without a change of the rules.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -29,6 +32,7 @@ const POD_LINK_PREFIX: &str = "veth";
 /// The bit in the firewall mark by which kube-proxy selects the packets that it masquerades.
 const KUBE_PROXY_MARK: u32 = 0x4000;
 
+/// The IPv4 addresses of the other nodes.
 static NODES4: Set = Set { table: TABLE, ..set("nodes4", &[DataType::Ipv4]) };
 static NODES6: Set = Set { table: TABLE, ..set("nodes6", &[DataType::Ipv6]) };
 
@@ -98,7 +102,7 @@ impl PodElements {
     }
 }
 
-/// A collection of set elements. Maps each element's set name and key to the definition of its set.
+/// Elements of several nftables sets. An element is stored as `(set name, element's bytes)`, and maps to its set.
 type Keys = std::collections::BTreeMap<(&'static str, Vec<u8>), &'static Set>;
 
 /// The table `inet cnm-pods`, in the network namespace of the thread that opened it.
@@ -153,7 +157,8 @@ impl PodTable {
         Ok(count + 1)
     }
 
-    /// Whether the table has exactly the rules of `chains`, judged by their comments.
+    /// Whether the table in the kernel has exactly the rules of `chains`. Compares only each rule's chain and comment,
+    /// not its expressions.
     fn has_rules(&mut self, chains: &[Chain]) -> Result<bool, KernelError> {
         let expected = chains.iter().flat_map(|chain| chain.rules.iter().map(|rule| (&chain.name, &rule.comment)));
         let existing = self.nft.list_rules(TABLE, None, crate::wire::read_rule)?;
@@ -187,8 +192,10 @@ impl PodTable {
 }
 
 impl PodRules {
-    /// Returns the chains in creation order. The rule comments contain the addresses, so that outdated rules from a
-    /// saved ruleset can be recognised by their comments.
+    /// Returns the table's chains, in the order in which they are created.
+    ///
+    /// Several rules repeat their IP addresses in their comments, because `PodTable::has_rules` compares only comments.
+    /// It can then notice rules with outdated addresses, for example after somebody has restored a saved ruleset.
     fn chains(&self) -> Vec<Chain> {
         let chain = |name: &str, hook, rules| Chain { table: TABLE, name: name.into(), hook, rules };
         // A packet to another node's pod may come from outside this node's `podCIDR`, for example through a node port.
@@ -201,9 +208,9 @@ impl PodRules {
             let translated = foreign.then([Expression::Immediate(octets(gateway)), Expression::Snat { family }]);
             Some(translated.comment(&format!("replies must come back to this node: {gateway}")))
         });
-        // Other nodes trust VXLAN packets that have this node's source address. Other programs' NAT chains (priority
-        // 100) could give that address to a VXLAN packet that a pod has crafted. So the chain `postrouting` runs before
-        // them, and drops VXLAN packets to other nodes unless this node has sent them itself.
+        // Other nodes trust VXLAN packets that have this node's source address. If a pod crafts a VXLAN packet, another
+        // program's source NAT (priority 100) could give it that address. So the chain `postrouting` runs earlier, at
+        // priority 98, and drops VXLAN packets to other nodes if their source address is not local.
         let nat = Hook::nat(HookPoint::Postrouting, 98);
         let mut chains = vec![
             chain(TO_PODS_CHAIN, None, to_pods.collect()),
@@ -241,8 +248,9 @@ impl PodRules {
 
     /// Returns rules that keep pod traffic from entering or leaving the node unencrypted.
     ///
-    /// Packets pass if their `interface` is the tunnel, a local pod's veth or `lo`. Other packets are dropped if they
-    /// have a pod's address. `match_address` selects the source or the destination address.
+    /// The caller passes either the input interface and the source address, or the output interface and the
+    /// destination address, as `interface` and `match_address`. A packet passes if that interface is the tunnel, a
+    /// local pod's veth or `lo`. Any other packet is dropped if that address is in one of the `encrypted` subnets.
     fn drop_clear_text(&self, interface: Selector, match_address: fn(Rule, IpNet) -> Rule) -> Vec<Rule> {
         // The prefix has no terminating NUL, so the comparison matches `veth*`.
         let mut rules = vec![leave_chain(Rule::default().is(interface, POD_LINK_PREFIX), "a pod of this node")];
@@ -266,6 +274,7 @@ impl PodRules {
             rules.push(forwarded.comment("after masquerading, they would seem to come from this node"));
         }
 
+        // Skip the packets that kube-proxy has marked. kube-proxy's own rules masquerade them and clear the mark.
         let mark = KUBE_PROXY_MARK.to_ne_bytes().to_vec();
         let marked = Rule::default().compare_masked(Selector::MARK, mark.clone(), Operator::Equal, mark);
         rules.push(leave_chain(marked, "kube-proxy masquerades it, and removes its mark"));
@@ -273,8 +282,8 @@ impl PodRules {
         rules
     }
 
-    /// Returns rules that leave the chain for packets to this node's pods, and apply `verdict` to packets for the pods
-    /// of other nodes.
+    /// Returns the rules that match packets addressed to pods. Packets for this node's pods get the verdict `return`.
+    /// Packets for other nodes' pods get `verdict`, whether they take the tunnel or a direct route.
     fn match_pod_destinations(&self, verdict: &Verdict) -> Vec<Rule> {
         let to_pods = |rule: Rule, reason: &str| rule.verdict(verdict.clone()).comment(reason);
 
@@ -285,6 +294,7 @@ impl PodRules {
                 .map(|pod_cidr| leave_chain(Rule::default().daddr(*pod_cidr), "to a pod of this node")),
         );
         rules.push(to_pods(Rule::default().oifname(self.tunnel), &format!("through {}", self.tunnel)));
+        // A set holds only the network addresses of subnets, so mask the destination address before the lookup.
         rules.extend(self.direct_masks.iter().map(|mask| {
             let family = Family::of(mask.addr());
             let load = Expression::Load(Selector::daddr(family), FIRST_REGISTER);
@@ -329,22 +339,28 @@ impl VxlanEndpoint {
         let from_node =
             || Rule::default().daddr(self.address.into()).lookup(&[Selector::saddr(family)], node_set(family));
         let mut rules = Vec::new();
-        // In IPv4, accept other nodes' VXLAN packets even if this node sends nothing through the tunnel. Other nodes
-        // may still use the tunnel while the cluster changes its routing mode.
+        // Accept the VXLAN packets that other nodes send to this node's address through the uplink. In IPv4, do so even
+        // if this node sends nothing through the tunnel: other nodes may still use the tunnel while the cluster changes
+        // its routing mode.
         //
-        // In IPv6, that would be unsafe: a pod could forge its node's source address. The kernel refuses to forward
-        // such a packet only in IPv4. A node that does not use the tunnel would not drop the packet either, because it
-        // filters VXLAN only in the input hook.
+        // In IPv6, accepting them while the tunnel is unused would be unsafe. A pod could send a VXLAN packet with its
+        // node's source address, and that node would forward it:
+        // - The kernel refuses to forward packets with a local source address only in IPv4.
+        // - A node that does not use the tunnel filters VXLAN in the input hook, which forwarded packets do not pass.
         if self.is_used || !family.is_v6() {
             let reason = format!("from a node to {} on {}", self.address, self.uplink);
             rules.push(from_node().iifname(&self.uplink).verdict(Verdict::Accept).comment(&reason));
         }
         if self.is_used {
+            // Also accept a node's packets on another interface, if the route back to that node uses the interface.
             let reason = "from a node, by the interface of its route";
             rules.push(from_node().by_reverse_path().verdict(Verdict::Accept).comment(reason));
         }
         rules.extend([
+            // Drop all other VXLAN packets to this node. Otherwise any sender could inject packets into the tunnel.
             Rule::default().daddr_local().verdict(Verdict::Drop).comment("others would send packets into the tunnel"),
+            // Drop the VXLAN packets that this node would forward to another node. A pod could have given them this
+            // node's source address, which the other node trusts.
             self.match_node_destination(Rule::default())
                 .verdict(Verdict::Drop)
                 .comment("a pod may forge the address of this node"),

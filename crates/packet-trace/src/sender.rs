@@ -66,9 +66,13 @@ pub(crate) struct Arrival<'a> {
 
 /// The VXLAN tunnel through which another host sends a packet.
 struct Tunnel {
+    /// The settings of this host's VXLAN device, which receives the packet.
     device: Vxlan,
+    /// The source address and port of the outer UDP packet.
     peer: SocketAddr,
+    /// The source of the Ethernet frame inside the VXLAN packet.
     source_mac: Mac,
+    /// The destination of the Ethernet frame inside the VXLAN packet.
     destination_mac: Mac,
 }
 
@@ -110,6 +114,7 @@ impl<'a> Arrival<'a> {
         open_at(host, find_uplink(host, source, destination)?, None)
     }
 
+    /// Injects an IP packet. If the packet would arrive through a tunnel, wraps it in VXLAN first.
     pub(crate) fn inject(&mut self, packet: &[u8]) -> Result<(), Error> {
         const VALID_VNI: u32 = 0x0800_0000;
         let Some(Tunnel { device, peer, source_mac, destination_mac }) = &self.tunnel else {
@@ -121,15 +126,15 @@ impl<'a> Arrival<'a> {
         self.entrance.inject(&mut self.injector, &udp_packet(*peer, (device.local, device.port).into(), &data))
     }
 
-    /// Returns where `cnm trace` drops the packets that match `signature`, the byte pattern of the probe, its
-    /// reply or an ICMP error.
+    /// Returns whether and where `cnm trace` drops one kind of traced packet. `signature` identifies the kind, such as
+    /// the probe, its reply or an ICMP error.
     ///
-    /// The probe has another machine's source address, but that machine has not sent it. So replies and ICMP
-    /// errors are dropped before they leave.
+    /// The probe has another machine's source address, but that machine has not sent it. So replies and ICMP errors are
+    /// dropped before they leave this host.
     pub(crate) fn stop_for(&self, signature: &Signature) -> Stop {
         let is_response = matches!(signature.role, Role::Reply | Role::IcmpError);
-        // A reply that leaves through a tunnel has two signatures: plain, and then wrapped in VXLAN (`is_tunnelled`).
-        // Drop only the form in which the reply would leave this host.
+        // If the probe has arrived through a tunnel, the trace sees the response twice: first as a plain packet, then
+        // wrapped in VXLAN. In that case, let the plain packet pass, and drop the wrapped packet.
         if is_response && signature.is_tunnelled == self.tunnel.is_some() { Stop::BeforeLeaving } else { Stop::Never }
     }
 }
@@ -141,12 +146,11 @@ fn is_bridged_to(host: &Namespace, veth: &Link, gateway: Option<IpAddr>) -> bool
         && gateway.is_none_or(|gateway| host.link_with(gateway).is_none())
 }
 
-/// Returns the host's link at which a packet from `source` to `destination` arrives. It is the first of these that
-/// exists:
+/// Returns the host's link at which a packet from `source` to `destination` would arrive. Tries, in this order:
 ///
-/// 1. the link in the sender's subnet;
-/// 2. the link that has the destination address, if it is an *uplink*: not `lo`, a dummy or one of cnm's own links;
-/// 3. the link of the route back to the sender.
+/// 1. the link whose subnet contains `source`;
+/// 2. the link that has the address `destination`, unless it is `lo`, a dummy link or one of cnm's own links;
+/// 3. the outgoing link of the route to `source`.
 pub(crate) fn find_uplink(host: &Namespace, source: IpAddr, destination: IpAddr) -> Result<&Link, Error> {
     let is_uplink = |link: &&Link| {
         link.name != "lo"
@@ -164,7 +168,8 @@ pub(crate) fn find_uplink(host: &Namespace, source: IpAddr, destination: IpAddr)
     })
 }
 
-/// Finds the tunnel to `source` in the host's neighbour and forwarding tables.
+/// Finds the VXLAN tunnel through which packets from `source` would arrive. The host's neighbour table gives the
+/// sender's MAC address, and a VXLAN device's FDB maps that MAC address to the remote end of the tunnel.
 fn find_tunnel(
     host: &Namespace,
     target: Option<&Namespace>,

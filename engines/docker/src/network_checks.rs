@@ -1,4 +1,4 @@
-//! Checks the subnets and options of `docker network create`.
+//! Checks the subnets and options that `docker network create` passes to cnm's overlay driver for Docker.
 
 use std::collections::BTreeMap;
 
@@ -69,10 +69,12 @@ pub(crate) fn check_subnets_are_free(
         v6: Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv6())),
     };
     let subnets = new.to_new_network().subnets;
-    // Call `complete_subnets` only for its overlap check: every enabled family already has a subnet.
+    // `complete_subnets` checks subnets for overlaps, and chooses a subnet for each enabled IP family that has none.
+    // Only the check is needed here, so `families` enables just the families that already have a subnet.
     match complete_subnets(runtime, name, Driver::Overlay, subnets, families, networks) {
         Ok(_) => Ok(()),
-        // Replace the error's advice to omit `--subnet`: with Docker, an overlay requires `--subnet`.
+        // The original error suggests omitting `--subnet` to get a free subnet. With Docker, an overlay requires
+        // `--subnet`, so replace that suggestion.
         Err(failure) if failure.cause == Cause::SubnetInUse => {
             Err(failure.error.with_details("choose another --subnet"))
         }
@@ -80,15 +82,18 @@ pub(crate) fn check_subnets_are_free(
     }
 }
 
-/// Fails if a new Docker network would silently ignore an existing overlay's restriction of outbound traffic.
+/// Fails if a new Docker network joins an existing overlay that restricts outbound traffic, and Docker's containers
+/// would bypass that restriction without the user's knowledge.
 ///
-/// `requested` has the settings from `docker network create`. `with_inherited` has these settings plus the settings
-/// inherited from the existing overlay. An inherited restriction has no effect, because Docker's containers reach other
-/// machines through a second network, `docker_gwbridge`, and use Docker's resolver. So the user must repeat the
-/// restriction in `docker network create`:
+/// If `cnm` or podman has already created the overlay on this host, the Docker network inherits the overlay's settings.
+/// `requested` has only the settings from `docker network create`. `with_inherited` also has the inherited settings.
 ///
-/// - `--internal` makes Docker enforce the restriction itself.
-/// - `no_default_route` and `ipMasq` still have no effect. By repeating them, the user accepts that.
+/// An inherited restriction does not apply to Docker's containers, because they reach other machines through a second
+/// network, `docker_gwbridge`, and use Docker's resolver. So this check requires:
+///
+/// - For an internal overlay, the user must pass `--internal`. Docker then blocks outbound traffic itself.
+/// - If the overlay sets `no_default_route` or `ipMasq`, the user must pass that option with `-o`, or pass
+///   `--internal`. Docker cannot enforce these two options. Passing one only confirms that the user knows this.
 pub(crate) fn check_inherited_options(requested: &DockerNetwork, with_inherited: &NewNetwork) -> Result<(), Error> {
     let name = &with_inherited.name;
     if requested.internal {

@@ -26,8 +26,10 @@ impl HostFirewall {
         self.nft()?.map_or(Ok(Vec::new()), ports::list)
     }
 
-    /// Publishes the ingress ports `wanted` on this host. `earlier` holds the ports from the previous call. If a
-    /// container has stopped serving a port since then, its conntrack entries are deleted.
+    /// Publishes the ingress ports in `wanted` on this host. `earlier` holds the ports from the previous call.
+    ///
+    /// If a container has stopped serving a port since that call, also deletes the conntrack entries that still lead
+    /// the port's clients to this container.
     pub fn set_ingress_ports(&mut self, earlier: &IngressPorts, wanted: &IngressPorts) -> Result<(), KernelError> {
         self.upgrade()?;
         let mut changed = ports::set(self.required_nft()?, earlier, wanted)?;
@@ -35,8 +37,10 @@ impl HostFirewall {
         conntrack::delete_without_target(&changed, earlier, wanted, self.is_own_address)
     }
 
-    /// Writes the nftables maps with which an overlay's bridge sends a container's responses back to the host that the
-    /// client has connected to.
+    /// Writes the nftables maps for the return path of connections to ingress ports.
+    ///
+    /// A client may connect to host A while the container runs on host B. With these maps, the overlay's bridge on B
+    /// sends the container's responses back to A, because only A can undo its DNAT.
     pub fn set_ingress_hosts(&mut self, hosts: &[IngressHost]) -> Result<(), KernelError> {
         self.upgrade()?;
         hosts::set(self.required_nft()?, hosts)

@@ -1,8 +1,11 @@
-//! Builds the errors for an ADD that needs a key in one of cnm's nftables sets or maps, when the key is already taken.
+//! Builds the errors for an ADD that cannot add an element to one of cnm's nftables sets or maps, because another
+//! element already has the same key.
 //!
-//! For example, two networks on one bridge have different values of `internal`, but a map can send the bridge's packets
-//! to only one chain. The errors name the other network or endpoint (the owner), which is read from the comments of set
-//! elements.
+//! For example, a map sends each bridge's packets to one chain. If two networks on one bridge have different values of
+//! `internal`, they need different chains, so the second network cannot add its element.
+//!
+//! cnm writes the owner of an element (a network or an endpoint) into the element's comment. The errors use these
+//! comments to name the network or endpoint that is in the way.
 
 use model::KernelError;
 use model::errno::EEXIST;
@@ -27,8 +30,11 @@ pub(super) fn find_overlap(nft: &mut Nft, wanted: &Element, steps: &[Step]) -> R
     Ok(all.find(|other| wanted.overlaps(other)))
 }
 
-/// Returns the error for a map key that is taken: the `existing` element jumps to another chain than the `wanted`
-/// element. The error names the networks that use the other chain. `Err` means that listing them has failed.
+/// Builds the error for two elements of a verdict map that have the same key, but jump to different chains. `existing`
+/// is in the kernel, and `wanted` is the element that cnm needs to add.
+///
+/// Returns that error in `Ok`. It names the networks that use the chain of `existing`. Returns `Err` if these networks
+/// cannot be read from the kernel.
 pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element) -> Result<KernelError, KernelError> {
     let name = wanted.target().unwrap_or_default();
     let Some(SharedChain { kind, device, .. }) = SharedChain::parse(name, &KINDS) else {
@@ -43,6 +49,8 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element
         );
         return Ok(KernelError::new(what, EEXIST, message));
     };
+    // Each element of `CHAIN_OWNERS` records that one network or endpoint needs one chain. The element's comment ends
+    // with the network's name.
     let owners = nft.elements(&[&CHAIN_OWNERS])?;
     let owners = owners.iter().filter(|chain_owner| chain_owner.target() == Some(other));
     let networks: Vec<&str> =
@@ -52,7 +60,8 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element
     Ok(KernelError::new(what, EEXIST, message))
 }
 
-/// Returns the error for an element that has the key of `wanted`, but belongs to another network or endpoint.
+/// Builds the error for an element (`wanted`) that cannot be added, because an element of another network or endpoint
+/// (`existing`) already has the same key.
 pub(super) fn owner_conflict(wanted: &Element, existing: &Element) -> KernelError {
     let holder = if existing.comment.is_empty() { "an unknown program" } else { &existing.comment };
     let message = format!(

@@ -12,10 +12,10 @@ use crate::privileges::quote;
 use crate::properties::has_family;
 use crate::text::misspelling::most_similar;
 
-/// Docker's option with the name of the interface.
+/// Docker's `--driver-opt` key that sets the name of the container's interface.
 pub const IFNAME: &str = "com.docker.network.endpoint.ifname";
 const MAC: &str = "com.docker.network.endpoint.macaddress";
-/// Docker's option with the sysctls of the interface.
+/// Docker's `--driver-opt` key that sets sysctls for the container's interface.
 pub const SYSCTLS: &str = "com.docker.network.endpoint.sysctls";
 
 /// Parses a MAC address. Rejects addresses that cannot be assigned to an interface, such as multicast addresses.
@@ -60,8 +60,8 @@ impl DriverOptions {
                         parsed.add_sysctl(sysctl, value);
                     }
                 }
-                // The command line splits an unquoted list at its commas, so further sysctls arrive as separate
-                // options.
+                // The command-line parser splits an unquoted value at its commas. So `SYSCTLS=net.a=1,net.b=2` arrives
+                // as two options, and the second sysctl, `net.b`, looks like the name of an option.
                 _ if name.starts_with("net.") && !parsed.sysctls.is_empty() => parsed.add_sysctl(name, value),
                 _ => {
                     let known = [IFNAME, MAC, SYSCTLS];
@@ -81,13 +81,15 @@ impl DriverOptions {
         self.sysctls.insert(name.replace(".ifname.", ".IFNAME."), json!(value));
     }
 
-    /// Checks that no sysctl deletes the container's IPv6 addresses of the network.
+    /// Fails if the network has IPv6 and a sysctl would disable IPv6 on the container's interface. That would delete
+    /// the interface's IPv6 addresses.
     fn check_ipv6(&self, network: &NetworkConfig) -> Result<(), Error> {
         if !has_family(network, Family::V6) {
             return Ok(());
         }
 
-        // Match `….LINK.disable_ipv6`. The links `lo` and `default` do not affect the network's interface.
+        // Match sysctls like `net.ipv6.conf.IFNAME.disable_ipv6=1`. Allow `lo` and `default` in place of `IFNAME`:
+        // these two sysctls do not affect the container's interface in this network.
         let disables_ipv6 = |(name, value): &(&String, &Value)| {
             let parts: Vec<&str> = name.rsplit(['.', '/']).take(2).collect();
             matches!(parts[..], ["disable_ipv6", link] if link != "lo" && link != "default") && **value != "0"
@@ -124,7 +126,8 @@ impl DriverOptions {
     }
 }
 
-/// Returns the network's configuration with one container's sysctls added. `value` is the value of [`SYSCTLS`].
+/// Returns the network's configuration with one container's sysctls added. `value` is a comma-separated list of
+/// `NAME=VALUE` pairs, as in the option [`SYSCTLS`].
 pub fn with_sysctls(runtime: &Runtime, network: NetworkConfig, value: &str) -> Result<NetworkConfig, Error> {
     DriverOptions::parse(&[(SYSCTLS.to_owned(), value.to_owned())])?.apply(runtime, network, None)
 }

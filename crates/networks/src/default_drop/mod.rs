@@ -1,5 +1,5 @@
-//! Finds other programs' firewall chains that drop forwarded packets by default, and the published ports that they
-//! block.
+//! Finds the chains in other programs' firewalls (such as ufw) that drop forwarded packets by default. Reports which
+//! published ports these chains block.
 
 mod ports;
 

@@ -7,8 +7,9 @@
 //! - `routed`: also to port 80 of the container's own address, and ICMP.
 //! - `nat-unprotected`: all connections, so this mode needs no chain.
 //!
-//! The base chain `gateway-mode-forward` looks a packet's output interface up in a map, which jumps to that bridge's
-//! chain. A `ChainKind` is the template for such chains.
+//! In the modes `nat` and `routed`, a bridge has one chain per IP family that enforces the mode. The base chain
+//! `gateway-mode-forward` selects that chain through a verdict map, whose key is the packet's output interface. All
+//! networks on a bridge share its chain (`SharedChain`). Each mode and family has a template for it (`ChainKind`).
 
 use model::{Family, Inbound};
 
@@ -28,17 +29,19 @@ pub(crate) static BASE: Base = Base {
     sets: &[&CHAIN_OWNERS, &CHAINS_BY_OUTPUT4, &CHAINS_BY_OUTPUT6],
     empty_chains: &[],
     chains: || {
+        // Every mode allows the packets of established connections, so they skip the map lookup.
         let mut rules = vec![Rule::default().established().verdict(Verdict::Return).comment("every mode accepts them")];
         rules.extend(look_up_output(&CHAINS_BY_OUTPUT4, &CHAINS_BY_OUTPUT6, "to a network with a gateway mode"));
         vec![Chain::with_hook("gateway-mode-forward", Hook::FORWARD, rules)]
     },
 };
 
-/// The chains for Docker's gateway modes `nat` ([`Inbound::HostPorts`]) and `routed` ([`Inbound::PublishedPorts`]).
+/// The template for the IPv4 chain of a bridge in the gateway mode `nat` ([`Inbound::HostPorts`]).
 pub(crate) static NAT4: ChainKind =
     kind("gateway-mode4-nat", nat_rules, |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT4)]);
 pub(crate) static NAT6: ChainKind =
     kind("gateway-mode6-nat", nat_rules, |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT6)]);
+/// The template for the IPv4 chain of a bridge in the gateway mode `routed` ([`Inbound::PublishedPorts`]).
 pub(crate) static ROUTED4: ChainKind = kind(
     "gateway-mode4-routed",
     |chain| routed_rules(chain, Family::V4),
@@ -49,8 +52,9 @@ pub(crate) static ROUTED6: ChainKind = kind(
     |chain| routed_rules(chain, Family::V6),
     |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT6)],
 );
-/// The chains for the gateway mode `nat` with `trustedInterfaces`. Clients on a trusted interface may also connect to a
-/// published port directly at the container's address. The chain's name lists the trusted interfaces.
+/// The template for the IPv4 chain of a bridge that has the gateway mode `nat` and `trustedInterfaces`. Clients on a
+/// trusted interface may also connect to a published port directly at the container's address. The chain's name lists
+/// the trusted interfaces.
 pub(crate) static TRUSTED4: ChainKind = kind(
     "gateway-mode4-trusted",
     |chain| trusted_rules(chain, Family::V4),
@@ -92,7 +96,8 @@ fn trusted_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
     allow_only(allowed)
 }
 
-/// Returns the rules of the mode `routed`, which also allows ICMP and direct connections to published container ports.
+/// Returns the rules of the mode `routed`. It allows everything that the mode `nat` allows, plus ICMP, and connections
+/// to a published port directly at the container's address.
 fn routed_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
     const ICMP: u8 = 1;
     const ICMPV6: u8 = 58;
@@ -107,8 +112,11 @@ fn routed_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
 /// Returns rules without verdicts that match the packets which every gateway mode allows.
 fn common_matches(chain: &SharedChain) -> Vec<Rule> {
     vec![
+        // Packets that come from the bridge itself, for example from one of its containers to another.
         Rule::default().iifname(&chain.device).comment("inside of the network"),
+        // Packets of established connections, such as the responses to a container's outgoing connections.
         Rule::default().established().comment("answers"),
+        // Connections that DNAT has redirected from a published port of the host to a container.
         Rule::default().redirected().comment("to a published port of the host"),
     ]
 }
@@ -120,8 +128,8 @@ fn allow_only(allowed: Vec<Rule>) -> Vec<Rule> {
     rules
 }
 
-/// Defines the template for one gateway mode's chains. `elements` returns the map entries that jump to such a chain.
-/// `purpose` and `conflict` appear in error messages.
+/// Returns the template for the chains of one gateway mode and IP family. The chains' names begin with `prefix`.
+/// `rules` builds the rules of such a chain, and `elements` builds the verdict map entries that jump to it.
 const fn kind(
     prefix: &'static str,
     rules: fn(&SharedChain) -> Vec<Rule>,
