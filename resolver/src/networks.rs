@@ -1,8 +1,13 @@
-//! Caches the networks, and reloads the files that have changed. The plugin `dnsname` writes one file per network, with
-//! the settings and the local containers. `overlay-agent` writes one file per network and remote host.
+//! Caches the resolver's data about each network, and reloads it when the network's files in `/run/cnm-dns` change.
 //!
-//! Changes are detected by stat(2) when a query arrives. inotify is not used: a queue overflow would need the same
-//! scan, and the number of inotify instances per user is small.
+//! A network has two kinds of files:
+//! - The *local file*, which the plugin `dnsname` writes, has the network's DNS settings and its containers on this
+//!   host. The file is named after the network; a very long network name is replaced by its hash.
+//! - For an overlay, `overlay-agent` writes one more file for each remote host, with that host's containers.
+//!
+//! When a query arrives, the resolver checks the files with stat(2). It does not use inotify, because each user may
+//! have only a few inotify instances, and because it would still need the stat(2) checks after an overflow of the
+//! inotify queue.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -24,8 +29,9 @@ const MTIME_GRANULARITY: Duration = Duration::from_millis(20);
 /// After checking a network's files, the resolver pauses the checks and uses its cache. The pause is the check's
 /// duration times this factor: 24 ms after a check of 1 ms, so that the checks take 4 % of the time.
 const PAUSE_FACTOR: u32 = 24;
-/// The bounds of the pause between two checks of a network's files.
+/// The shortest pause between two checks of a network's files.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
+/// The longest pause between two checks of a network's files.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
 /// The metadata by which a change or replacement of a file or directory is detected.
@@ -70,11 +76,11 @@ struct IndexedFile {
 #[derive(Debug)]
 struct WatchedNetwork {
     network: Rc<NetworkIndex>,
-    /// The file with the settings and the containers of this host.
+    /// The file that lists the network's containers on this host. Its first line has the network's DNS settings.
     local: IndexedFile,
     /// The stat(2) metadata of the directory that lists the remote containers, as of the last read.
     hosts_version: Option<FileVersion>,
-    /// The files with the remote containers, one per host, by file name.
+    /// One file for each remote host, which lists that host's containers. The key is the file's name.
     hosts: HashMap<OsString, IndexedFile>,
     /// Until this time, the cached network is used without checking its files. `Networks::expire` sets it to `None`
     /// when a plugin reports a change on the resolver's control socket.
@@ -103,7 +109,9 @@ impl Networks {
         });
     }
 
-    /// Returns the network with this file name. `None` if it has no containers on this host.
+    /// Returns a network's DNS data, or `None` if the network has no containers on this host or its file is unreadable.
+    ///
+    /// `name` identifies the network's file. It is the network's name, or a hash of it if the name is very long.
     pub(crate) fn get(&self, name: &str) -> Option<Rc<NetworkIndex>> {
         let mut by_name = self.watched.borrow_mut();
         let start = Instant::now();
@@ -114,8 +122,8 @@ impl Networks {
         let was_loaded = by_name.contains_key(name);
         let mut watched = by_name.remove(name).unwrap_or_else(|| WatchedNetwork::new(name));
         if let Err(error) = watched.refresh_local(&self.directory, name) {
-            // A missing file is normal: it is deleted with the network's last container. Log another error only when it
-            // begins, because it repeats at every query.
+            // `NotFound` is normal, because the file is deleted with the network's last container. Any other error
+            // would recur at every query. To log it only once, log it only if the network was still in the cache.
             if was_loaded && error.kind() != io::ErrorKind::NotFound {
                 log::warn(format!("cannot read the container DNS names of network {name}: {error}"));
             }
@@ -130,8 +138,8 @@ impl Networks {
         Some(network)
     }
 
-    /// Returns the networks with these file names in search order. As in Docker, they are sorted by name, with internal
-    /// networks last.
+    /// Calls [`Networks::get`] for each name, and returns the networks in the order in which a query searches them. As
+    /// in Docker, they are sorted by name, with internal networks last.
     pub(crate) fn get_all(&self, names: &[String]) -> Vec<Rc<NetworkIndex>> {
         let mut networks: Vec<Rc<NetworkIndex>> = names.iter().filter_map(|name| self.get(name)).collect();
         networks.sort_by(|one, other| (one.internal, &one.name).cmp(&(other.internal, &other.name)));
@@ -146,7 +154,8 @@ impl WatchedNetwork {
         Self { network, local, hosts_version: None, hosts: HashMap::new(), fresh_until: None }
     }
 
-    /// Reads the file of the network if it has changed. Fails with `NotFound` if the file does not exist.
+    /// Reloads the network's settings and local containers if their file has changed. Fails with `NotFound` if that
+    /// file does not exist.
     fn refresh_local(&mut self, directory: &Directory, name: &str) -> io::Result<()> {
         // A network's file is named `NAME`, or `NAME%int` if the network is internal.
         let [regular_path, internal_path] = directory.network_paths(name);
@@ -165,8 +174,8 @@ impl WatchedNetwork {
         let text = fs::read_to_string(path)?;
         let (first_line, lines) = text.split_once('\n').unwrap_or((&text, ""));
         let settings = NetworkFile::parse(first_line);
-        // cnm 0.1.0 and earlier did not save the network's DNS domain. Infer a missing domain from the containers'
-        // names.
+        // COMPAT(0.1.0): releases up to 0.1.0 did not save the network's DNS domain. Infer a missing domain from the
+        // containers' names.
         let domain = directory.read_domain(name).or_else(|| NetworkFile::parse(&text).domain_of_earlier_release());
 
         let network = Rc::make_mut(&mut self.network);

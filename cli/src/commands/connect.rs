@@ -1,4 +1,5 @@
-//! `cnm connect`, `cnm disconnect` and `cnm check`.
+//! `cnm connect`, `cnm disconnect` and `cnm check`, which run the CNI commands ADD, DEL and CHECK for a sandbox (a
+//! network namespace). `networks::connect` calls the plugins; this file passes the arguments and formats the output.
 
 use cni::{AddResult, Error};
 use libcni::cache::Attachment;
@@ -16,7 +17,7 @@ use crate::arguments::{AttachmentArguments, ConnectArguments, DisconnectArgument
 use crate::inspect::endpoint_json;
 use crate::output::{Output, Style};
 
-/// `cnm connect NETWORK SANDBOX`.
+/// Runs `cnm connect NETWORK SANDBOX`: connects the sandbox to the network, and describes the new connection.
 pub(crate) fn connect(runtime: &Runtime, arguments: ConnectArguments, style: Style) -> Result<Output, Error> {
     let sandbox = arguments.attachment.sandbox.clone();
     let has_ports = !arguments.publish.is_empty();
@@ -35,7 +36,8 @@ pub(crate) fn connect(runtime: &Runtime, arguments: ConnectArguments, style: Sty
     let mut ports = if has_ports { ports_text(style, &attachment) } else { String::new() };
     // If ufw blocks a published port, print the `ufw route allow` command that opens the port.
     if !attachment.port_mappings().is_empty() {
-        // Ignore the error: the sandbox is connected, and `cnm status` reports rules that cannot be read.
+        // Ignore a failure to read the firewall rules: the sandbox is already connected, and `cnm status` reports such
+        // a failure.
         ports += &ufw_advice_for(std::slice::from_ref(&attachment)).unwrap_or_default();
     }
     let result = attachment.result.unwrap_or_default();
@@ -44,13 +46,14 @@ pub(crate) fn connect(runtime: &Runtime, arguments: ConnectArguments, style: Sty
     Ok(Output::new(text + &ports, Value::Object(result)))
 }
 
-/// `cnm disconnect NETWORK SANDBOX`.
+/// Runs `cnm disconnect NETWORK SANDBOX`: disconnects the sandbox from the network with the plugins' DEL.
 pub(crate) fn disconnect(runtime: &Runtime, arguments: DisconnectArguments, style: Style) -> Result<Output, Error> {
     let options = DisconnectOptions { force: arguments.force, may_be_deleted: false };
     run_disconnect(runtime, &arguments.attachment.into(), options, style)
 }
 
-/// cnitool's `del`: like [`disconnect`], but the network or the sandbox may be deleted already.
+/// Runs `cnm del`, which imitates `cnitool del`. Unlike [`disconnect`], it accepts an unknown network or sandbox even
+/// without `--force`.
 pub(crate) fn del(runtime: &Runtime, arguments: DisconnectArguments, style: Style) -> Result<Output, Error> {
     let options = DisconnectOptions { force: arguments.force, may_be_deleted: true };
     run_disconnect(runtime, &arguments.attachment.into(), options, style)
@@ -67,7 +70,8 @@ fn run_disconnect(
 
     let Attachment { network, ifname, .. } = &attachment;
     let sandbox = &selector.sandbox;
-    // Without a saved result of ADD, the sandbox counts as not connected. The plugins' DEL has run anyway.
+    // `is_saved` is false if cnm has found no saved attachment, which means that the sandbox was not connected. DEL
+    // runs in that case too, to remove stale state.
     let text = if is_saved {
         style.green(&format!("{ifname} of {sandbox} is disconnected from {network}"))
     } else {
@@ -78,7 +82,7 @@ fn run_disconnect(
     Ok(Output::new(format!("{text}\n"), json))
 }
 
-/// `cnm check NETWORK SANDBOX`.
+/// Runs `cnm check NETWORK SANDBOX`: verifies with the plugins' CHECK that the sandbox's connection is intact.
 pub(crate) fn check(runtime: &Runtime, arguments: AttachmentArguments, style: Style) -> Result<Output, Error> {
     let selector = arguments.into();
     let Checked { attachment, is_checked } =

@@ -20,7 +20,8 @@ use crate::output::{Output, Style, escape_control_characters};
 /// The response of `overlay-agent`.
 #[derive(Deserialize)]
 struct Response {
-    /// The networks in which the container has ingress ports.
+    /// The overlays in which the container has ingress ports (ports that every host publishes through the routing
+    /// mesh). The container gets no new connections through these ports.
     drained: Vec<String>,
 }
 

@@ -20,17 +20,18 @@ use crate::output::{Output, Style};
 /// The command that runs an upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// `cnm install`. It omits the summary of the container repair if the host has neither containers nor published
-    /// ports.
+    /// `cnm install`. It omits the repair's summary, like "3 connections are intact", if the host has neither
+    /// containers nor published ports.
     Install,
-    /// `cnm upgrade`. It prints the summary of the container repair even on a host without containers.
+    /// `cnm upgrade`. It prints the repair's summary, like "3 connections are intact", even if the host has no
+    /// containers.
     Upgrade,
 }
 
-/// Reloads systemd, replaces the running daemons, and repairs all containers. Failed steps are only warnings, because
+/// Reloads systemd, replaces the running daemons, and repairs all containers. Most failures are only warnings, because
 /// the new files are already installed.
 pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller: Caller) -> Result<Output, Error> {
-    // Update the host's firewall settings first, because the new daemons read them.
+    // Update the host's firewall settings (`cnm-firewall.json`) first, because the new daemons read them.
     let firewall = FirewallUpgrade::begin(runtime, previous_version).unwrap_or_else(|error| {
         let from = previous_version.map(|version| format!(" --from {version}")).unwrap_or_default();
         eprintln!("warning: {error}; correct that, and run `cnm upgrade{from}`");
@@ -72,8 +73,9 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
         Err(error) => eprintln!("warning: {error}\n  cnm is installed; `cnm repair` retries the failed repair"),
     }
 
-    // Report a change of the host's `acceptPublishedPorts` even if no container is running, because the change also
-    // affects the containers that start later.
+    // Report what the upgrade has changed for published ports. It may have enabled the host setting
+    // `acceptPublishedPorts`, which keeps these ports open despite ufw. That also affects containers that start later,
+    // so report it even if no container is running.
     text.push_str(&firewall.describe(&chains));
     if !chains.is_empty() {
         json["droppingChains"] = json!(chains);
@@ -91,7 +93,7 @@ pub(super) fn installed_version(plugin_dir: &Path) -> Option<String> {
     if !is_own_binary(&plugin).ok()? {
         return None;
     }
-    // Run without a command, the plugin prints a first line like `CNI firewall plugin v1.9.1+cnm0.3.0`.
+    // If `CNI_COMMAND` is not set, the plugin prints its version, like `CNI firewall plugin v1.9.1+cnm0.3.0`.
     let output = run(&Call::new(&plugin)).ok()?;
     let first_line = str::from_utf8(&output.stderr).ok()?.lines().next()?;
     Some(first_line.rsplit_once("+cnm")?.1.to_owned())

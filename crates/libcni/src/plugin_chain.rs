@@ -1,5 +1,8 @@
 //! Calls the plugins of a network for one attachment: ADD and CHECK in the order of the configuration, DEL in reverse
-//! order.
+//! order. A *request* is the JSON that a plugin gets on stdin.
+//!
+//! [`attach`] also saves the attachment in a file, with the network's configuration and the result of ADD. CHECK and
+//! DEL pass this *saved result* to the plugins as `prevResult`. [`detach`] deletes the file.
 
 use std::path::Path;
 
@@ -58,7 +61,8 @@ impl<'a> PluginChain<'a> {
         self.send(command, plugin, &self.request(plugin, prev_result))
     }
 
-    /// Calls a plugin with a configuration from [`PluginChain::request`].
+    /// Runs a plugin with `request` on its stdin, and returns its stdout. [`PluginChain::request`] builds such
+    /// requests.
     pub(crate) fn send(&self, command: &str, plugin: &Plugin, request: &Value) -> Result<Vec<u8>, Error> {
         self.runtime.call(command, plugin, request, &self.variables)
     }
@@ -71,7 +75,8 @@ impl<'a> PluginChain<'a> {
         output.map(drop).map_err(|error| error.context(binary.display()))
     }
 
-    /// Returns the JSON for a plugin's stdin, with `prevResult` and `runtimeConfig`.
+    /// Returns the JSON for a plugin's stdin: the plugin's configuration, plus `prevResult` and `runtimeConfig` where
+    /// they apply.
     pub(crate) fn request(&self, plugin: &Plugin, prev_result: Option<&Object>) -> Value {
         let mut request = plugin.request(self.network);
         if let Some(result) = prev_result {
@@ -103,9 +108,9 @@ impl<'a> PluginChain<'a> {
         if plugin.ipam().is_some() && matches!(self.network.metadata.origin, Origin::Podman | Origin::Docker) {
             request[KEEP_NEXT_ADDRESS] = true.into();
         }
-        // Let `host-local` remember the container's addresses, unless Docker is starting the container
-        // (`STARTING_UNTIL`). cnm's Docker driver has then already chosen the addresses, and recorded that they belong
-        // to this container.
+        // Ask `host-local` to remember the container's addresses for a restart. Skip that while Docker is starting the
+        // container, which the key `STARTING_UNTIL` shows. In that case, cnm's Docker driver has already chosen the
+        // addresses and recorded that they belong to this container.
         if !self.attachment.capabilities.contains_key(STARTING_UNTIL) {
             self.enable_stable_addresses(&mut request);
         }
@@ -133,8 +138,9 @@ impl<'a> PluginChain<'a> {
             let added = self.send(Command::Add.as_str(), plugin, &self.add_request(plugin, result.as_ref()));
             match added.and_then(|stdout| self.parse_add_output(plugin, &stdout)) {
                 Ok(next) => result = Some(next),
-                // Skip DEL: the interface existed before this ADD, and some plugins would delete it. A plugin whose ADD
-                // fails has to clean up after itself anyway.
+                // The main plugin (such as `bridge`) or an earlier one has failed, and the interface existed before
+                // this ADD. Skip DEL, because some plugins would delete that interface. A plugin whose ADD fails has to
+                // clean up after itself anyway.
                 Err(error) if index <= self.network.main_plugin_index() && ifname_state == IfnameState::Taken => {
                     return Err(error);
                 }
@@ -255,7 +261,8 @@ pub fn attach(
 /// If a plugin fails. The attachment's file is then kept, so that DEL can be repeated.
 pub fn detach(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
     let network = network_of(runtime, attachment)?;
-    // Order `CNI_PATH` so that DEL reaches the plugins that have connected the container.
+    // `CNI_PATH` may contain both cnm's plugins and another project's. Order its directories so that DEL runs the same
+    // plugins that connected the container.
     let runtime = &runtime.for_detaching(&network, attachment);
     let chain = PluginChain::new(runtime, &network, attachment)?;
     let errors = chain.del(&network.plugins, chain.saved_result().as_ref());
@@ -295,8 +302,8 @@ pub fn join_errors(errors: &[Error]) -> Error {
     Error::new(code, errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
 }
 
-/// Whether the DEL after a failed ADD has failed with the same configuration error as that ADD. The plugin has then
-/// created nothing, so DEL's error need not be reported.
+/// Whether a plugin has rejected its configuration with the same error twice: in ADD, and in the DEL that rolls this
+/// ADD back. Such a plugin has created nothing, so DEL's error need not be reported.
 fn is_same_config_error(add_error: &Error, del_error: &Error) -> bool {
     // Recognise a misspelt IPAM type by its message: that error has only the generic `Code::Internal`, as in the
     // reference plugins.

@@ -23,6 +23,7 @@ fn header(family: u8, prefix_length: u8, index: u32) -> [u8; HEADER] {
     bytes
 }
 
+/// Appends the part that `RTM_NEWADDR` and `RTM_DELADDR` messages share: the header and the address `net`.
 fn message(batch: &mut Batch, kind: u16, flags: u16, index: u32, net: IpNet) {
     batch.message(kind, flags::ACK | flags, &header(family(net.addr()), net.prefix_len(), index));
     batch.ip(IFA_LOCAL, net.addr());

@@ -14,9 +14,9 @@ pub(crate) mod offset {
     pub(crate) const TABLE: usize = 4;
     pub(crate) const PROTOCOL: usize = 5;
     pub(crate) const SCOPE: usize = 6;
-    /// The type of a route (`RTN_*`).
+    /// The offset of a route's type (`RTN_*`) in `struct rtmsg`.
     pub(crate) const TYPE: usize = 7;
-    /// The action of a rule (`FR_ACT_*`).
+    /// The offset of a routing rule's action (`FR_ACT_*`) in `struct fib_rule_hdr`.
     pub(crate) const ACTION: usize = 7;
     pub(crate) const FLAGS: usize = 8;
 }

@@ -13,8 +13,10 @@ use system::grace_period::ParkedSocket;
 #[derive(Debug)]
 pub(crate) struct NetfilterSocket {
     socket: Netlink,
-    /// Set by `drop`. Keeps the socket alive while `socket` is closed, so that a kernel thread does the slow final
-    /// close. Fields are dropped in order, so this field must come after `socket`.
+    /// A second reference to the socket, which `drop` creates. Only closing the last reference is slow. So closing
+    /// `socket` returns at once, and a kernel thread later closes this reference.
+    ///
+    /// Rust drops fields in the order of their declaration, so this field must come after `socket`.
     parked: Option<ParkedSocket>,
 }
 

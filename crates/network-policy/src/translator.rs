@@ -2,9 +2,12 @@
 //! changes.
 //!
 //! The ruleset has two parts:
-//! - A filter lists what the policies allow for a local pod in one direction, ingress or egress.
-//! - A group is an address set that filters match, such as all pods with the label `app=web`. Its members are pairs of
-//!   an address and a port. The port is 0 unless the group stands for a named port.
+//! - A *filter* lists what the policies allow for a local pod in one direction, ingress or egress.
+//! - A *group* is a set of addresses, such as the addresses of all pods with the label `app=web`. A filter refers to a
+//!   group by a `Condition`, like "the peer is in this group".
+//!
+//! A group's *members* are pairs of an address and a port. The port is 0, except in the group for a named port like
+//! `http`, where it is the number that the pod gives to that name.
 //!
 //! When a pod starts on another node, only members change, and the filters stay the same.
 
@@ -25,12 +28,13 @@ use crate::policy::Policy;
 #[derive(Debug, Default)]
 pub struct Translator {
     ruleset: Ruleset,
-    /// The selector of each group in `ruleset.members`, such as "pods with the label `app=web`".
+    /// For each address set in `ruleset.members`, the definition of which addresses belong in it, such as "pods with
+    /// the label `app=web`".
     groups: BTreeMap<Condition, Group>,
 }
 
 impl Translator {
-    /// Translates a cluster from scratch.
+    /// Computes this node's complete ruleset from the NetworkPolicies, pods and namespaces in `cluster`.
     #[must_use]
     pub fn new(cluster: &Cluster) -> Self {
         let mut translator = Self::default();
@@ -44,7 +48,8 @@ impl Translator {
         &self.ruleset
     }
 
-    /// Gives the same ruleset as [`Translator::new`], but looks only at what has changed since the previous call.
+    /// Updates the ruleset, and returns how it has changed. The new ruleset is the same as [`Translator::new`] would
+    /// compute, but this method examines only what has changed in `cluster` since the previous call.
     pub fn update(&mut self, cluster: &mut Cluster) -> Changes {
         let mut changes = Changes::default();
         for address in take(&mut cluster.changed_addresses) {
@@ -58,6 +63,8 @@ impl Translator {
         changes
     }
 
+    /// Adds one address to the groups to which it belongs, and removes it from all other groups. Records each addition
+    /// and removal in `changes`.
     fn update_address(&mut self, info: &AddressInfo<'_>, changes: &mut Changes) {
         let all_ports = (info.address, 0)..=(info.address, u16::MAX);
         // Both maps are sorted and have the same keys, so `zip` pairs each group with its members.
@@ -76,11 +83,14 @@ impl Translator {
         }
     }
 
-    /// Computes what each local pod may send and receive, and stores that in `ruleset.filters`, which must be empty.
-    /// If a filter uses a new selector, such as `app=web`, stores the matching addresses in `ruleset.members`.
+    /// Rebuilds `ruleset.filters`, which say what each local pod may send and receive. The caller must clear that map
+    /// first.
+    ///
+    /// Also adds the address sets that the new filters need to `ruleset.members`, and deletes the unused sets.
     fn update_filters(&mut self, cluster: &Cluster) {
         self.groups.clear();
-        // Pods that are selected by the same policies share a filter.
+        // Pods that are selected by the same policies share a filter. The key of `shared` is the direction and the
+        // policies' names. The value is these policies and the pods' host-side interface names.
         let mut shared: BTreeMap<_, (Vec<&Policy>, BTreeSet<String>)> = BTreeMap::new();
         for (link, sandbox) in &cluster.sandboxes {
             let Some(namespace) = cluster.namespaces.get(&sandbox.pod.name.namespace) else { continue };
@@ -116,12 +126,14 @@ impl Translator {
     }
 }
 
+/// Searches the cluster for all addresses that belong to `group`.
 fn find_members(cluster: &Cluster, group: &Group) -> BTreeSet<Member> {
     let mut addresses: Vec<IpAddr> = Vec::new();
     match group {
         Group::Gateways(_) => addresses.extend(cluster.gateways.keys()),
         Group::Pods(selector) | Group::NamedPort(selector, _) => {
-            // The API may not list a local pod's addresses yet. So take all local addresses: `members_in` filters them.
+            // A new pod on this node has its addresses before the API lists them. So treat the address of every local
+            // pod as a candidate. `members_in` below discards the candidates that the selector does not match.
             addresses.extend(cluster.local_addresses.keys());
             for (name, namespace) in &cluster.namespaces {
                 if selector.matches_namespace(name, namespace.labels.as_ref()) {
@@ -134,12 +146,16 @@ fn find_members(cluster: &Cluster, group: &Group) -> BTreeSet<Member> {
     addresses.into_iter().flat_map(|address| AddressInfo::new(cluster, address).members_in(group)).collect()
 }
 
-/// An address, with the data about its pod or node that decides which selectors and `ipBlock`s match it.
+/// An IP address and what is known about its pod or node. This is enough to decide to which groups the address belongs.
 struct AddressInfo<'a> {
     address: IpAddr,
     pod: Option<&'a Pod>,
     namespace_labels: Option<&'a Labels>,
-    /// If `address` is the first address of a node's `podCIDR`, the host addresses of that node. Otherwise empty.
+    /// If `address` is a node's gateway address (the first address of its `podCIDR`), the host addresses of that node.
+    /// Otherwise empty.
+    ///
+    /// A node sends from its gateway address to the pods of other nodes. So an `ipBlock` that allows one of the host
+    /// addresses must also allow the gateway address.
     node_addresses: &'a [IpAddr],
 }
 
@@ -168,6 +184,7 @@ impl<'a> AddressInfo<'a> {
         if is_member { vec![(self.address, 0)] } else { Vec::new() }
     }
 
+    /// Returns the pod that has this address, if `selector` matches that pod.
     fn selected_pod(&self, selector: &PodSelector) -> Option<&'a Pod> {
         self.pod.filter(|pod| {
             selector.matches_namespace(&pod.id.name.namespace, self.namespace_labels)

@@ -17,9 +17,10 @@ use crate::pod_subnets::common_supernet;
 const ALIAS_PREFIX: &str = "pods in ";
 /// The longest alias of a link: `IFALIASZ` without the final NUL.
 const MAX_ALIAS_BYTES: usize = 255;
-/// The shortest prefix lengths to which `podCIDRs` are aggregated. A larger subnet would make the accept rules match
-/// too many unrelated addresses.
+/// `aggregate` joins IPv4 `podCIDRs` into subnets no larger than a /8. With a larger subnet, the accept rules would
+/// match too many unrelated addresses.
 const SHORTEST_IPV4_PREFIX: u8 = 8;
+/// `aggregate` joins IPv6 `podCIDRs` into subnets no larger than a /32.
 const SHORTEST_IPV6_PREFIX: u8 = 32;
 
 /// Joins `podCIDRs` into a few larger subnets, so that few accept rules cover all pods.
@@ -72,8 +73,10 @@ pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) 
     Ok(1)
 }
 
-/// Returns the aggregated subnet that contains `pod_cidr` and has accept rules in other programs' firewalls. Returns
-/// `None` if `cnm-kubernetes` has not installed such rules since the node booted.
+/// Returns the subnet whose accept rules let `pod_cidr` through other programs' firewalls. One such subnet can cover
+/// several nodes' `podCIDRs`: for 10.244.1.0/24, the result may be 10.244.0.0/22.
+///
+/// Returns `None` if `cnm-kubernetes` has not installed accept rules for `pod_cidr` since the node booted.
 pub fn accepted_subnet(pod_cidr: IpNet) -> anyhow::Result<Option<IpNet>> {
     let kernel = &mut Linux::open(None)?;
     for name in [VXLAN_DEVICE, WIREGUARD_DEVICE] {

@@ -1,4 +1,7 @@
 //! The log of a daemon: one line on stderr for each message.
+//!
+//! Under systemd, stderr goes to the journal. If a plugin spawns the daemon without systemd, stderr is a log file. In
+//! that case, this module also limits the file's size and copies each message to syslog.
 
 use std::fmt::{self, Display};
 use std::fs::File;
@@ -8,7 +11,8 @@ use std::os::unix::net::UnixDatagram;
 
 use nix::libc::LOG_DAEMON;
 
-/// The environment variable with the name of a daemon that [`Daemon::start`](crate::daemon::Daemon::start) has started.
+/// The environment variable in which [`Daemon::start`](crate::daemon::Daemon::start) passes a daemon its own name. The
+/// daemon uses the name as its syslog tag.
 pub(crate) const DAEMON_NAME: &str = "CNM_DAEMON";
 /// The size at which a daemon truncates its log file. If a plugin has started the daemon, the file is on a tmpfs, and
 /// nothing rotates it.
@@ -53,10 +57,10 @@ pub fn info(message: impl Display) {
     write(Level::Info, message);
 }
 
-/// Logs a message without a timestamp, which the journal adds. Write errors are ignored, because they cannot be
-/// reported anywhere.
+/// Writes a message to stderr, without a timestamp, because the journal adds one. Write errors are ignored, because
+/// they cannot be reported anywhere.
 ///
-/// If a plugin has started the daemon, and stderr is its log file, the message is also sent to syslog.
+/// If a plugin has started the daemon and redirected stderr to a log file, the message is also sent to syslog.
 pub fn write(level: Level, message: impl Display) {
     if let Ok(name) = std::env::var(DAEMON_NAME)
         && let Ok(file) = io::stderr().as_fd().try_clone_to_owned().map(File::from)

@@ -1,4 +1,9 @@
-//! Ranges of addresses, and the order in which their addresses are given out.
+//! Validates the address ranges in `host-local`'s configuration, and defines the order in which their addresses are
+//! assigned.
+//!
+//! A *range* is the part of a subnet from `rangeStart` to `rangeEnd`. The key `ranges` lists *range sets*, each with
+//! one or more ranges. An attachment gets one address from each set, for example one IPv4 and one IPv6 address. The
+//! *reference plugin* is the CNI project's `host-local`, which this plugin replaces.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -16,7 +21,7 @@ pub(crate) struct RangeConf {
     pub(crate) gateway: Option<IpAddr>,
 }
 
-/// A checked range, with the defaults filled in.
+/// A validated address range. Where the configuration omits the start, end or gateway, the field has the default value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Range {
     pub(crate) subnet: IpNet,
@@ -49,7 +54,8 @@ impl Range {
         let start = conf.start.map(Address::from);
         let end = conf.end.map(Address::from);
         let is_inside = |address: Address| subnet.contains(&IpAddr::from(address));
-        // The reference plugin says "not in network" also for a start after the end. Keep that text, and add the cause.
+        // If `rangeStart` is greater than the range's end, the reference plugin reports "not in network". Keep that
+        // misleading text, and append the real cause.
         let after_end = |start: Address, end: Address| {
             format!("RangeStart {start} not in network {subnet}: the range starts after its end, {end}")
         };
@@ -93,8 +99,8 @@ impl Range {
         (self.start..=self.end).contains(&address)
     }
 
-    /// Returns the role that keeps `address` from being assigned: it is the gateway, or it lies outside the range and
-    /// is the subnet's network or broadcast address. `None` if the address has no such role.
+    /// If `address` has a special purpose and so cannot be assigned, returns that purpose: "gateway", "network address"
+    /// or "broadcast address". The last two apply only to an address outside the range.
     pub(crate) fn purpose(&self, address: Address) -> Option<&'static str> {
         match IpAddr::from(address) {
             _ if address == self.gateway => Some("gateway"),

@@ -1,4 +1,9 @@
-//! Combines what all hosts advertise: on which host each endpoint is, and which hosts contradict each other.
+//! Works out on which host each endpoint of an overlay is, and reports conflicts between hosts.
+//!
+//! An *endpoint* is a container's interface or a host's gateway in the overlay. Each host (`Member`) advertises its
+//! endpoints and network settings by gossip. Two hosts can advertise the same MAC or IP address, for example after a
+//! container has moved. The address then belongs to the *newest* endpoint, which is the one with the highest sequence
+//! number. [`number_endpoints`] assigns these numbers.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::Hash;
@@ -12,7 +17,7 @@ use super::records::{EndpointRecord, Endpoints, Member, NetworkRecord};
 use crate::networks::{Endpoint, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
 use crate::problem::{Problem, network_problem};
 
-/// What all hosts together advertise about a network.
+/// This host's view of one overlay, combined from the endpoints and settings that each host advertises.
 pub(super) struct Merged {
     pub(super) remote: RemoteNetwork,
     /// The IP addresses of all endpoints. `None` if two endpoints have the same MAC or IP address.
@@ -20,19 +25,22 @@ pub(super) struct Merged {
     pub(super) problems: Vec<Problem>,
 }
 
-/// Combines all hosts' endpoints in the network with this VNI. `local` is `this` host's record of that network.
-pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts: &[&Member]) -> Merged {
+/// Combines all hosts' endpoints in the overlay with this VNI. `this_host` is the host on which the agent runs, and
+/// `local` is what that host advertises about the overlay.
+pub(super) fn merge(vni: Vni, local: &NetworkRecord, this_host: &Member, other_hosts: &[&Member]) -> Merged {
     let name = &local.definition.name;
     let mut problems = Vec::new();
     let mut remote = RemoteNetwork::default();
     let mut owners = Owners::default();
 
-    owners.add(this, vni);
-    let own_settings = this.definition_of(name).map(|settings| settings.network).unwrap_or_default();
+    owners.add(this_host, vni);
+    let own_settings = this_host.definition_of(name).map(|settings| settings.network).unwrap_or_default();
     for host in other_hosts {
         let Some(network) = host.networks.get(&vni) else { continue };
         let Some(settings) = host.definition_of(&network.definition.name) else { continue };
-        // A host that is skipped here gets no packets, and the firewall drops the packets that it sends.
+        // Leave a host out of the overlay if its settings conflict with the local ones, or if it has the same tunnel
+        // address (VTEP) as this host. No packets are sent to a host that is left out, and the firewall drops its
+        // packets.
         if let Some(difference) = own_settings.conflict(&settings.network) {
             // Report differently named networks with the same VNI. The module `decision` reports the other conflicts.
             if settings.network.name != *name {
@@ -57,19 +65,22 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
             addresses.filter(|address| owners.addresses[address].is(advertised)).collect();
         let has_mac = owners.macs[mac].is(advertised);
         if !has_mac || addresses != record.endpoint.addresses {
-            problems.push(owners.duplicate_address_problem(vni, name, this, advertised));
+            problems.push(owners.duplicate_address_problem(vni, name, this_host, advertised));
         }
-        if has_mac && host.address != this.address {
+        if has_mac && host.address != this_host.address {
             let endpoint = Endpoint { addresses, ..record.endpoint.clone() };
             remote.endpoints.insert(*mac, RemoteEndpoint { vtep: host.networks[&vni].vtep, endpoint });
         }
     }
 
+    // The maps in `owners` have one entry per distinct address. They are smaller than the totals if any address is
+    // advertised twice.
     let count: usize = owners.endpoints.iter().map(|advertised| advertised.record.endpoint.addresses.len()).sum();
     let is_unique = owners.macs.len() == owners.endpoints.len() && owners.addresses.len() == count;
     Merged { remote, addresses: is_unique.then(|| owners.addresses.into_keys().collect()), problems }
 }
 
+/// An endpoint, with the host that advertises it.
 #[derive(Clone, Copy)]
 struct AdvertisedEndpoint<'a> {
     host: &'a Member,
@@ -114,12 +125,13 @@ impl<'a> Owners<'a> {
         }
     }
 
-    /// Returns the problem that the endpoint `loser` has the same MAC or IP address as a newer endpoint.
+    /// Describes an address conflict for the user: the endpoint `loser` has the same MAC or IP address as a newer
+    /// endpoint.
     fn duplicate_address_problem(
         &self,
         vni: Vni,
         network: &str,
-        this: &Member,
+        this_host: &Member,
         loser: &AdvertisedEndpoint<'a>,
     ) -> Problem {
         let endpoint = &loser.record.endpoint;
@@ -129,16 +141,18 @@ impl<'a> Owners<'a> {
             None => (loser.mac.to_string(), self.macs[&loser.mac]),
         };
 
-        // A container's first name is its id. A host's gateway endpoint has no names.
+        // In a container's endpoint, `names` begins with the container id. In a host's gateway endpoint, `names` is
+        // empty.
         let id = endpoint.names.first().map_or("the gateway", |id| id.get(..12).unwrap_or(id));
-        let loser_host = host_label(loser.host, this);
-        let winner_host = host_label(winner.host, this);
+        let loser_host = host_label(loser.host, this_host);
+        let winner_host = host_label(winner.host, this_host);
         let winner_name = winner.record.endpoint.short_name();
         let what =
             format!("{address} of {id} on {loser_host} now belongs to an endpoint on {winner_host} ({winner_name})");
 
-        // Detect two hosts that have reserved the same address range, and so have the same gateway address. The host
-        // that has lost the reservation still uses the address, but its `claims` lack the range.
+        // During a network partition, two hosts can reserve the same host subnet (a range of addresses for their
+        // containers), and so get the same gateway address. Afterwards, one host loses the reservation but still uses
+        // the address. Find that host: none of the host subnets in its `claims` contains the address.
         let host_without_subnet = [loser.host, winner.host].into_iter().find(|host| {
             let claim = host.claims.get(&vni).zip(lost_ip);
             claim.is_some_and(|(claim, ip)| !claim.subnets.keys().any(|subnet| subnet.contains(ip)))
@@ -148,20 +162,20 @@ impl<'a> Owners<'a> {
                 "both hosts took the same part of the subnet for their containers while they could not reach \
                  each other. On {}, stop all containers of the network, and start them again. If the network has \
                  `ingress`, also recreate the network while they are stopped",
-                host_label(host, this)
+                host_label(host, this_host)
             ),
             _ => format!(
                 "if the container has moved, delete it on {loser_host}; otherwise change one endpoint's address"
             ),
         };
 
-        let other_host = if loser.host.address == this.address { winner.host } else { loser.host };
+        let other_host = if loser.host.address == this_host.address { winner.host } else { loser.host };
         network_problem(vni, network, &other_host.record.name, &what, advice)
     }
 }
 
-fn host_label<'a>(host: &'a Member, this: &Member) -> &'a str {
-    if host.address == this.address { "this host" } else { &host.record.name }
+fn host_label<'a>(host: &'a Member, this_host: &Member) -> &'a str {
+    if host.address == this_host.address { "this host" } else { &host.record.name }
 }
 
 /// Assigns a sequence number ([`EndpointRecord::sequence`]) to each local endpoint. If two endpoints have the same

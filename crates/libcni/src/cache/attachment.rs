@@ -1,4 +1,7 @@
-//! An attachment (one container interface in one network), and the JSON in which Go's libcni saves it.
+//! Defines [`Attachment`] (one container interface in one network), and converts it to and from JSON.
+//!
+//! Go's libcni saves each attachment, with the result of its ADD, as a JSON file in `/var/lib/cni/results`. cnm reads
+//! and writes the same format.
 
 use std::net::IpAddr;
 
@@ -12,7 +15,7 @@ use serde_json::{Map, Value};
 use crate::configuration::saved_plugin_kinds;
 use crate::plugin_kind::PluginKind;
 
-/// The value of `kind` in the files.
+/// The name of libcni's file format. Each saved attachment has it in the JSON key `kind`.
 const KIND: &str = "cniCacheV1";
 
 /// A JSON object. It is printed with its keys in alphabetical order, like the maps of libcni.
@@ -167,7 +170,7 @@ impl Attachment {
         saved_plugin_kinds(&self.config).contains(&PluginKind::Multus)
     }
 
-    /// The IP addresses in the result.
+    /// Returns the IP addresses in the result of ADD, with their prefix lengths, like `10.1.2.3/24`.
     pub fn addresses(&self) -> Vec<&str> {
         let Some(result) = &self.result else { return Vec::new() };
         let addresses = result.get("ips").and_then(Value::as_array).into_iter().flatten().map(|ip| ip.get("address"));
@@ -176,7 +179,7 @@ impl Attachment {
         addresses.chain(legacy_addresses).flatten().filter_map(Value::as_str).collect()
     }
 
-    /// The IP addresses in the result, without prefix lengths.
+    /// Returns the IP addresses in the result of ADD, without prefix lengths.
     pub fn ips(&self) -> impl Iterator<Item = IpAddr> {
         self.addresses().into_iter().filter_map(|address| Some(address.parse::<IpNet>().ok()?.addr()))
     }

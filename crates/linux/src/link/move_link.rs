@@ -1,4 +1,4 @@
-//! Moves links between the host and the sandbox.
+//! Moves links between the host's network namespace and the sandbox (the container's network namespace).
 
 use std::os::fd::AsRawFd;
 
@@ -31,6 +31,7 @@ pub(crate) fn move_link(sockets: &mut Sockets, from: Netns, index: u32, name: &s
         let _ = sockets.send(Netns::Host, &what, |batch| netns_id::assign(batch, sandbox))?;
     }
     let moved = sockets.send(from, &what, |batch: &mut Batch| message::move_to(batch, index, target, name))?;
+    // The move can make the cached names and indexes of the host's links invalid.
     sockets.host_links.clear();
     trace.print([&what]);
     moved.map_err(|refusal| refused(what, refusal))

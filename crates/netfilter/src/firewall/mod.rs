@@ -1,10 +1,13 @@
 //! Implements the trait `Firewall` for [`HostFirewall`], by passing each intent to its backend (nftables or iptables).
+//! ADD calls `install`, CHECK calls `compare`, DEL calls `remove`, and GC calls `remove_invalid`. A repair calls
+//! `compare` and then `install`.
 //!
 //! - An *intent* is a plugin's request, such as "masquerade this subnet".
 //! - `owner` identifies the container's interface for which the plugin was called.
-//! - *Accept rules* let containers' packets through other programs' firewalls, as configured in `FirewallSettings`.
-//!
-//! The module `nftables::reference` handles the nftables rules that the CNI reference plugins have created.
+//! - *Accept rules* are rules that cnm adds to other programs' firewalls, so that they forward containers' packets.
+//!   `FirewallSettings` reads the settings for these rules from `cnm-firewall.json`.
+//! - The *reference plugins* are the CNI project's plugins, which cnm replaces. Containers that they have connected may
+//!   still be running, so `compare` and `remove` also handle their rules.
 
 pub(crate) mod host;
 mod ingress;
@@ -71,26 +74,27 @@ impl Firewall for HostFirewall {
     }
 
     fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
-        // Convert cnm's tables first if an earlier release has created them.
+        // COMPAT(0.2.0): if that release or an earlier one has created cnm's nftables tables, upgrade them first.
         self.upgrade()?;
-        // Forget the subnets and interfaces that an earlier `install` has queued for firewalld's zones, so that
-        // `add_to_zones` adds only what this call needs.
+        // `install` does not change firewalld's zones. It only fills `planned_members` with the subnets and interfaces
+        // that `add_to_zones` later adds to these zones. Discard the entries from the previous `install`.
         self.planned_members.clear();
         let intents = &self.resolve_auto_backends(intents);
         let result = self.install_intents(owner, intents);
         if has_accept_rules(intents) {
-            // Fail on an invalid `cnm-firewall.json` only here, after the rules were installed. So a repair still
-            // restores the rules that isolate networks, which do not depend on that file.
+            // Fail if `cnm-firewall.json` is invalid. This check comes after `install_intents`, so that a repair
+            // restores the rules that isolate networks even with an invalid file. These rules do not depend on it.
             FirewallSettings::read()?;
         }
 
-        // Chains from the network's earlier configuration may contradict the new rules. Finding them needs a slow dump
-        // of the nftables map `chain_users`. So search only if the configuration may have changed:
+        // If the network's configuration has changed, chains from its earlier configuration may contradict the new
+        // rules. To find such chains, cnm must dump the nftables map `chain_users`, which records who uses each chain.
+        // The dump is slow, so search only after one of these signs of a change:
         // - The new rules conflict with existing rules.
-        // - A chain has got a new entry in `chain_users`.
+        // - The network or container has started to use a chain that it did not use before.
         // - `nft -f` has loaded the chains from a saved ruleset.
         // - `compare` has found a difference.
-        // - `acceptPublishedPorts` has changed.
+        // - The existing rules were created with another value of the setting `acceptPublishedPorts`.
         let is_conflict = result.as_ref().is_err_and(|error| error.errno == EEXIST);
         let may_contradict = is_conflict
             || self.has_new_owners
@@ -111,8 +115,8 @@ impl Firewall for HostFirewall {
     }
 
     fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
-        // The network's rules may still be from an earlier release, such as 0.1.0-beta, which created fewer rules. Do
-        // not report the missing rules: the next ADD or REPAIR adds them.
+        // COMPAT(0.1.0-beta): the network's rules may still be from an old release like that one, which created fewer
+        // rules. Do not report the missing rules: the next ADD or repair adds them.
         if self.has_outdated_rules(&owner.network)? {
             return Ok(Vec::new());
         }
@@ -132,7 +136,8 @@ impl Firewall for HostFirewall {
             intents.into_iter().partition(|intent| matches!(intent, Intent::Masquerade { .. }));
         let (forwarding, mut other_intents): (Vec<Intent>, Vec<Intent>) =
             other_intents.into_iter().partition(|intent| matches!(intent, Intent::Forward(_)));
-        // Do not require the rule against router advertisements: the kernel may lack nftables for bridges.
+        // Do not check the rule that drops containers' router advertisements. That rule is optional, because the kernel
+        // may lack the nftables family `bridge`.
         other_intents.retain(|intent| *intent != Intent::DropRouterAdvertisements);
 
         let mut differences = self.compare_nftables(owner, &other_intents)?;
@@ -165,7 +170,8 @@ impl Firewall for HostFirewall {
                     errors.add(ruleset::delete_endpoint(nft, owner, known));
                     errors.add(reference::delete(nft, owner));
                 }
-                // Look for iptables rules whichever backend is configured now: the backend may have changed since ADD.
+                // Delete the iptables masquerading rules even if the configured backend is nftables, because the
+                // backend may have changed since ADD.
                 let masqueraded = collect_masqueraded(known.unwrap_or_default(), |_| true);
                 errors.add(masquerade::remove(nft, owner, &masqueraded.addresses));
                 errors.into_result()
@@ -196,10 +202,13 @@ impl Firewall for HostFirewall {
                 let mut errors = Errors::default();
                 let mut nft = errors.ok_or_store(self.nft()).flatten();
                 if let Some(nft) = &mut nft {
-                    // `upgrade` skips tables that are marked as current, but an old plugin may have added chains since.
+                    // COMPAT(0.1.0-beta): a plugin of that release or an earlier one may have created old-style chains
+                    // after the tables were upgraded. `self.upgrade()` above misses such chains, because it skips
+                    // tables that already have the current version. `upgrade_all` examines every table.
                     errors.add(nft.once_per_generation("upgrade", upgrade_all));
                     errors.add(ruleset::remove_invalid(nft, network, &tags, &backends::delete_accepts(network)));
-                    // Complete this network's pending removals from firewalld's zones.
+                    // Deleting a network's rules only marks its subnets and interfaces for removal from firewalld's
+                    // zones. Call firewalld to remove them.
                     errors.add(zones::remove_leaving(nft, network));
                     errors.add(reference::remove_invalid(nft, network, &tags));
                 }
@@ -225,14 +234,17 @@ impl Firewall for HostFirewall {
 }
 
 impl HostFirewall {
-    /// Returns the VNIs of the overlays whose control plane is not `overlay-agent`, such as EVPN.
+    /// Returns the VNIs of the overlays that `overlay-agent` does not manage, because they use another control plane,
+    /// such as EVPN.
     pub fn overlays_of_other_control_planes(&mut self) -> Result<Vec<u32>, KernelError> {
         self.upgrade()?;
         vxlan_senders::of_other_control_planes(self.required_nft()?)
     }
 
-    /// Upgrades the nftables rules and sets that cnm 0.1.0-beta has created for overlays. Only a new `overlay-agent`
-    /// calls this, at its start: until then, the old agent still writes to the old sets.
+    /// COMPAT(0.1.0-beta): upgrades the nftables rules and sets that cnm 0.1.0-beta has created for overlays.
+    ///
+    /// The old `overlay-agent` writes to the old sets for as long as it runs. So the only caller is the new agent, when
+    /// it starts.
     pub fn upgrade_overlays(&mut self) -> Result<(), KernelError> {
         self.upgrade()?;
         self.nft()?.map_or(Ok(()), |nft| overlays::upgrade(nft, overlays::Caller::OverlayAgent))
@@ -240,8 +252,8 @@ impl HostFirewall {
 
     /// Makes the firewall accept an overlay's VXLAN packets only from `hosts`.
     ///
-    /// Does nothing unless ADD has created the overlay with a changeable list of senders (`VxlanSenders::Dynamic`).
-    /// The caller does not need the host lock.
+    /// This applies only to an overlay whose hosts a control plane discovers (`VxlanSenders::Dynamic`). For any other
+    /// overlay, the call does nothing. The caller does not need the host lock.
     pub fn set_vxlan_hosts(&mut self, network: &str, port: u16, vni: u32, hosts: &[IpAddr]) -> Result<(), KernelError> {
         self.upgrade()?;
         vxlan_senders::set_hosts(self.required_nft()?, network, (port, vni), hosts)
@@ -259,12 +271,14 @@ impl HostFirewall {
         if masqueraded.addresses.is_empty() {
             return Ok(());
         }
-        // Even if iptables masquerades, nftables rules drop invalid packets and clamp the TCP MSS.
+        // The iptables backend does only the masquerading. The accompanying rules, which drop invalid packets and clamp
+        // the TCP MSS, are in nftables with either backend.
         self.install_filter_beside_iptables(owner, intents);
         masquerade::install(self.nft()?, owner, &masqueraded)
     }
 
-    /// Whether the reference plugin masquerades the attachment, by nftables or iptables.
+    /// Whether the attachment has masquerading rules in the format of the CNI reference plugins, in nftables or in
+    /// iptables.
     fn has_reference_masquerading(&mut self, owner: &Owner) -> Result<bool, KernelError> {
         let mut nft = self.nft()?;
         let by_nftables = nft.as_mut().map_or(Ok(false), |nft| reference::has_masquerading(nft, owner))?;

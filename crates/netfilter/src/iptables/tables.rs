@@ -1,12 +1,15 @@
-//! Reads and changes the rules of iptables.
+//! Reads and changes the rules of iptables, in both of its variants: `iptables-nft` and `iptables-legacy`.
 //!
-//! Changes are planned from the existing rules, then applied at once. For the nf_tables variant, cnm does both by
-//! netlink, as `iptables-nft` would. Running `iptables-save` and `iptables-restore` would cost each ADD 8 ms more CPU
-//! time, or about 25 ms with 2,000 rules in the table. cnm runs these binaries only:
+//! [`Iptables::change`] passes the existing rules ([`Tables`]) to a callback ([`Plan`]), which returns the changes to
+//! make. These changes are then applied together.
 //!
-//! - for the legacy variant, or if `iptables` is a wrapper;
-//! - to write matches that cnm does not use itself, from `conditionsV4` and `conditionsV6` of portmap;
-//! - if the kernel refuses to delete a chain, because rules of other programs jump to it. `iptables-save` finds these
+//! For `iptables-nft`, cnm reads and writes the rules directly over netlink. Running `iptables-save` and
+//! `iptables-restore` would cost each ADD 8 ms more CPU time, or about 25 ms with 2,000 rules in the table. cnm runs
+//! these two binaries only in the following cases:
+//!
+//! - The variant is `iptables-legacy`, or `iptables` is a wrapper script.
+//! - A rule has a match that cnm does not use itself, from portmap's keys `conditionsV4` and `conditionsV6`.
+//! - The kernel refuses to delete a chain, because rules of other programs jump to it. `iptables-save` finds these
 //!   jumps in every chain.
 
 use std::collections::{BTreeSet, HashSet};
@@ -57,7 +60,7 @@ impl RequiredRule {
 }
 
 impl Display for RequiredRule {
-    /// Writes the message by which CHECK reports that the rule is missing.
+    /// Formats the rule as CHECK's error message: `iptables rule … is missing`.
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         write!(f, "iptables rule -A {}{} of table {} is missing", self.chain, self.rule, self.table)
     }
@@ -72,6 +75,7 @@ pub(crate) enum Tables<'a> {
     Saved { chains: Vec<SavedChain<'a>>, rules: Vec<(&'a str, ListedRule)> },
 }
 
+/// A chain as `iptables-save` declares it, in a line like `:FORWARD DROP [0:0]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SavedChain<'a> {
     table: &'a str,
@@ -112,8 +116,10 @@ impl<'a> Tables<'a> {
         }
     }
 
-    /// Returns false if `iptables-save` shows that a base chain has neither rules nor the policy `DROP`.
-    /// `Tables::Netlink` always returns true, because only `iptables-legacy` needs the answer.
+    /// Whether a built-in chain might drop packets, because it has the policy `DROP` or at least one rule.
+    ///
+    /// Callers need this test only for `iptables-legacy`. So `Tables::Netlink` does not examine the chain, and always
+    /// returns true.
     pub(crate) fn may_drop(&self, table: &str, name: &str) -> bool {
         let Self::Saved { chains, rules } = self else { return true };
         chains.iter().any(|chain| (chain.table, chain.name, chain.policy) == (table, name, "DROP"))
@@ -144,7 +150,7 @@ impl<'a> Tables<'a> {
         }
     }
 
-    /// Returns the rules of a chain that `keep` selects; none if the chain does not exist.
+    /// Lists one chain, and returns the rules for which `keep` is true. A chain that does not exist counts as empty.
     pub(crate) fn rules(
         &mut self,
         table: &'static str,
@@ -154,7 +160,7 @@ impl<'a> Tables<'a> {
         self.list(table, Some(chain), &[], keep)
     }
 
-    /// Returns the rules of all chains of a table that `keep` selects.
+    /// Lists all chains of a table, and returns the rules for which `keep` is true.
     pub(crate) fn all_rules(
         &mut self,
         table: &'static str,
@@ -163,15 +169,16 @@ impl<'a> Tables<'a> {
         self.list(table, None, &[], keep)
     }
 
-    /// Returns the `required` rules that do not exist. Ignores comments, which differ between versions of the reference
-    /// plugins.
+    /// Returns the `required` rules that do not exist. The comparison ignores the rules' `--comment` texts, which
+    /// differ between versions of the CNI reference plugins.
     pub(crate) fn missing(&mut self, mut required: Vec<RequiredRule>) -> Result<Vec<RequiredRule>, KernelError> {
         let chains: BTreeSet<(&str, String)> = required.iter().map(|rule| (rule.table, rule.chain.clone())).collect();
         for (table, chain) in chains {
             let is_in_chain = |required: &&RequiredRule| required.table == table && required.chain == chain;
             let wanted: HashSet<Rule> =
                 required.iter().filter(is_in_chain).map(|required| required.rule.without_comments()).collect();
-            // If all wanted rules are jumps, pass their targets to `list`, which then need not parse the other rules.
+            // An optimisation: if every wanted rule is a jump, `jumps` holds the target chains. `list` can then skip
+            // all other rules without parsing them.
             let jumps: Option<Vec<&str>> = wanted.iter().map(Rule::jump).collect();
             let is_wanted = |rule: &Rule| wanted.contains(&rule.without_comments());
             let listed = self.list(table, Some(&chain), &jumps.unwrap_or_default(), &is_wanted)?;
@@ -181,7 +188,8 @@ impl<'a> Tables<'a> {
         Ok(required)
     }
 
-    /// Returns the changes that add rules, and create the chains that they need.
+    /// Returns the changes that are needed to add `rules`. If a rule's chain or jump target is missing, the changes
+    /// also create that chain.
     pub(crate) fn create(&mut self, rules: Vec<RequiredRule>) -> Result<Vec<Change>, KernelError> {
         let mut changes = Vec::new();
         let mut checked = HashSet::new();
@@ -273,8 +281,8 @@ fn insert_after(table: &'static str, chain: String, preceding: &[ListedRule], ru
     }
 }
 
-/// A callback that plans changes from the existing rules. It is called again if another program changes the rules
-/// first.
+/// A callback that gets the existing rules and returns the changes to make. It is called again if another program
+/// modifies the rules before these changes are applied.
 pub(crate) type Plan<'a> = &'a mut dyn FnMut(&mut Tables<'_>) -> Result<Vec<Change>, KernelError>;
 
 /// Reads and changes the rules of one iptables variant (nft or legacy) and address family.
@@ -290,7 +298,7 @@ impl<'a> Iptables<'a> {
         Self { program, nft: if program.variant == Variant::Nft { nft } else { None } }
     }
 
-    /// Returns the variant that the host calls `iptables` or `ip6tables`.
+    /// Uses the same variant (nft or legacy) as the host's `iptables` or `ip6tables` command.
     pub(crate) fn host_default(family: Family, nft: Option<&'a mut Nft>) -> Self {
         Self::new(Program::default(family), nft)
     }
@@ -327,8 +335,8 @@ impl<'a> Iptables<'a> {
     }
 }
 
-/// Applies the changes that `plan` returns to each iptables variant in `programs`. A failure in one variant does not
-/// stop the others.
+/// For each iptables variant in `programs`, calls `plan` and applies the returned changes. A failure in one variant
+/// does not stop the others.
 pub(crate) fn change_all(
     mut nft: Option<&mut Nft>,
     programs: &[Program],
@@ -343,7 +351,10 @@ pub(crate) fn change_all(
     errors.into_result()
 }
 
-/// Returns the variants of iptables that may have the chain, or the table if `chain` is `None`.
+/// Returns the iptables variants and address families in which `chain` may exist. If `chain` is `None`, looks for
+/// `table` instead.
+///
+/// For `iptables-legacy`, only the table's existence is checked, so the chain may still be missing there.
 pub(crate) fn find_iptables_variants(
     nft: Option<&mut Nft>,
     table: &'static str,

@@ -63,6 +63,7 @@ pub(crate) struct View {
 }
 
 impl Request<'_> {
+    /// Appends the request's netlink message to `batch`.
     pub(super) fn write(&self, batch: &mut Batch) {
         match self {
             Self::Table(table) => begin(batch, MessageType::GetTable, flags::ACK, *table),
@@ -77,6 +78,7 @@ impl Request<'_> {
         }
     }
 
+    /// Parses the message that the kernel has sent in reply to this request.
     pub(super) fn read(&self, message: &Message<'_>) -> Reply {
         match self {
             Self::Table(_) => {

@@ -1,4 +1,5 @@
-//! Writes `resolv.conf` and `nsswitch.conf` for named sandboxes. Containers get these files from their runtime instead.
+//! Writes `resolv.conf` and `nsswitch.conf` for named sandboxes, which are the network namespaces in `/run/netns`.
+//! Containers get these files from their runtime instead.
 //!
 //! `ip netns exec NAME` mounts the files in `/etc/netns/NAME` over their counterparts in `/etc`. A file that does not
 //! start with cnm's header line belongs to the user, and is never changed.
@@ -101,6 +102,8 @@ fn nsswitch_conf(host_file: &str) -> String {
     other_lines.chain(["hosts: files dns"]).map(|line| format!("{line}\n")).collect()
 }
 
+/// Writes `resolv.conf` and `nsswitch.conf` into a sandbox's directory. Skips a file that exists without cnm's header
+/// line, because it belongs to the user.
 fn write(directory: &Path, resolv_conf: &str) -> io::Result<()> {
     let mut files = vec![(RESOLV_CONF, resolv_conf.to_owned())];
     if let Ok(text) = fs::read_to_string("/etc/nsswitch.conf") {
@@ -123,6 +126,7 @@ fn write(directory: &Path, resolv_conf: &str) -> io::Result<()> {
     Ok(())
 }
 
+/// Deletes cnm's files in a sandbox's directory, and the directory too if that leaves it empty.
 fn delete(directory: &Path) -> io::Result<()> {
     let generated = generated_files(directory);
     generated.iter().try_for_each(|path| file::remove(path))?;

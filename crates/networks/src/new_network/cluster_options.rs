@@ -1,5 +1,7 @@
-//! Selects the driver options that must be the same on all hosts of an overlay. The `scope` of each entry in `OPTIONS`
-//! says whether the option is one of them.
+//! Selects and normalises the driver options (`-o KEY=VALUE`) that must be the same on all hosts of an overlay.
+//!
+//! The table `OPTIONS` describes every driver option. An entry's `scope` says whether the hosts must agree on that
+//! option.
 
 use std::collections::BTreeMap;
 

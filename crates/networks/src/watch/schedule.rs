@@ -1,5 +1,8 @@
 //! Decides when the watcher (`cnm repair --watch`) begins its next round, which is one pass of checks and repairs.
 //!
+//! An *event* is a kernel notification of a change that may have broken containers' networking. Its *kind* is a short
+//! description, like `nft changed the firewall`.
+//!
 //! A round is due shortly after an event, when a failed repair is retried, and periodically. If one kind of event keeps
 //! starting rounds that repair nothing, the rounds for that kind are delayed with an exponential back-off.
 
@@ -8,9 +11,11 @@ use std::time::{Duration, Instant};
 
 use super::events::CheckScope;
 
-/// A round waits until no event has come for this time: programs change the firewall in several steps.
+/// How long the watcher waits after the most recent event before it begins a round. Programs change the firewall in
+/// several steps, and the round should begin after the last step.
 const QUIET_TIME: Duration = Duration::from_millis(100);
-/// The longest time that a round waits for events to stop.
+/// The longest wait for `QUIET_TIME` to pass without an event, counted from the first event. It keeps a steady stream
+/// of events from postponing the round forever.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
 /// The minimum time from the start of a round that repairs something to the next round. It limits the CPU time that the
 /// watcher uses if another program keeps deleting the rules.
@@ -20,8 +25,8 @@ const PAUSE_AFTER_REPAIR: Duration = Duration::from_secs(1);
 const FIRST_BACK_OFF: Duration = Duration::from_millis(250);
 /// The longest back-off. If rounds are slow, `BACK_OFF_PER_ROUND_DURATION` raises this limit.
 const BACK_OFF_LIMIT: Duration = Duration::from_secs(8);
-/// A back-off may grow to this multiple of a round's duration, so that rounds that repair nothing take about 2 % of the
-/// time.
+/// A back-off may grow to this multiple of a round's duration. With a pause of 50 times the duration, the watcher
+/// spends about 2 % of its time on rounds that find nothing to repair.
 const BACK_OFF_PER_ROUND_DURATION: u32 = 50;
 /// How often one container of each network is checked even without an event. This finds changes by the legacy iptables,
 /// which sends no notifications.
@@ -111,9 +116,10 @@ impl Schedule {
         }
     }
 
-    /// Clears the events that a round has handled.
+    /// Clears the events that a round has handled, and updates the back-off for each kind of event among them.
     ///
-    /// With `NothingRepaired`, the back-off for each kind of these events begins or doubles. Any other outcome ends it.
+    /// If the outcome is `NothingRepaired`, the back-off is doubled, or starts at `FIRST_BACK_OFF`. After any other
+    /// outcome, the back-off is removed.
     pub(super) fn end_round(&mut self, start: Instant, end: Instant, outcome: RoundOutcome) {
         // Forget the back-off for a kind of event that has not occurred for a while.
         self.back_offs.retain(|_, back_off| start < back_off.since + back_off.pause * 2 + BACK_OFF_LIMIT);

@@ -1,7 +1,8 @@
 //! Watches NetworkPolicies, pods and namespaces in the Kubernetes API. Also creates the Kubernetes Event that warns of
 //! policies that are not enforced.
 //!
-//! All kinds are read as [`DynamicObject`], because the generated type of a Pod would make the image much larger.
+//! All objects are read as [`DynamicObject`]. Deserialising into `k8s_openapi`'s type `Pod` would make cnm's container
+//! image much larger.
 
 use std::collections::BTreeSet;
 use std::mem::take;
@@ -27,8 +28,8 @@ const PAGE_SIZE: u32 = 200;
 /// The pause before a failed watch is retried. There is no exponential backoff: after an API outage, the node would
 /// learn of new policies late, and new pods would be unprotected meanwhile.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// After a watch has failed, how long it must be free of further errors before a test request checks that the API works
-/// again.
+/// If a failed watch reports nothing for this long, the API may be working again. `wait_for_answer` then sends a test
+/// request to find out.
 const RECOVERY_TIME: Duration = Duration::from_secs(5);
 
 pub(super) type Events = BoxStream<'static, (Kind, ObjectEvent)>;
@@ -58,6 +59,8 @@ pub(super) fn watch(client: &Client, kind: Kind) -> Events {
 }
 
 impl Watch {
+    /// Waits for the next event of the watch. After a failure, returns `ObjectEvent::Recovered` if a test request
+    /// succeeds before the watch reports anything.
     async fn next(&mut self) -> Option<ObjectEvent> {
         if self.has_failed {
             sleep(RETRY_PAUSE).await;
