@@ -1,4 +1,8 @@
 //! Receives DNS queries on UDP and TCP sockets, and sends the responses.
+//!
+//! The resolver listens inside containers' network namespaces (sandboxes), and at the gateway addresses of networks.
+//! For each address, [`Sockets`] binds a UDP socket and a TCP socket, and a [`Listener`] serves them. A [`Handler`]
+//! decides whether a query is answered at once or forwarded to an upstream server.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,7 +24,7 @@ use crate::message::Transport;
 ///
 /// Firewall rules redirect the queries to this port. IANA has reserved port 253, so no other program uses it.
 pub(crate) const REDIRECTED_PORT: u16 = 253;
-/// The longest query that is received by UDP, in bytes.
+/// The maximum size of a query over UDP, in bytes.
 const MAX_UDP_QUERY: usize = 4096;
 /// How long a TCP connection stays open without a query.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,10 +65,11 @@ impl Listener {
 }
 
 impl Sockets {
-    /// Binds the sockets in the calling thread's network namespace, or reuses the previous resolver's sockets.
+    /// Binds a UDP socket and a TCP socket in the calling thread's network namespace. After an upgrade, reuses the
+    /// sockets that this process has `inherited` from the old resolver instead.
     pub(crate) fn bind(address: SocketAddr, inherited: &mut InheritedSockets) -> io::Result<Self> {
-        // TCP may have to listen at 127.0.0.1 instead of `address`. A transparent proxy in the container intercepts TCP
-        // connections to all IPv4 addresses except 127.0.0.1.
+        // If `address` is an IPv4 loopback address like 127.0.0.11:253, the TCP socket uses 127.0.0.1:253 instead. This
+        // bypasses a transparent proxy in the container, which intercepts TCP to all IPv4 addresses except 127.0.0.1.
         let tcp_address = netfilter::tcp_socket_address(address);
         let udp = match inherited.take_udp(address) {
             Some(socket) => socket,
@@ -156,6 +161,7 @@ async fn serve_connection(
     handler: &Handler,
 ) -> io::Result<()> {
     loop {
+        // Over TCP, each DNS message is preceded by its length in two bytes.
         let length = timeout(IDLE_TIMEOUT, stream.read_u16()).await??;
         let mut query = vec![0; length.into()];
         timeout(IDLE_TIMEOUT, stream.read_exact(&mut query)).await??;

@@ -136,7 +136,7 @@ pub(crate) enum Command {
     Version,
 }
 
-/// A command for networks, also with the word `network` before it, as in `docker network`.
+/// A command for networks. The word `network` is optional: `cnm network ls` is the same as `cnm ls`.
 #[derive(Debug, PartialEq, Subcommand)]
 pub(crate) enum NetworkCommand {
     /// Create a network, and print its ID
@@ -230,8 +230,8 @@ pub(crate) enum NetworkCommand {
 }
 
 impl NetworkCommand {
-    /// Whether the command changes networks or connections right from its start. The caller then requires root, and
-    /// blocks termination signals. False for `prune`, because Ctrl-C must work at its confirmation prompt.
+    /// Whether the caller must require root and block termination signals before it runs the command. True for the
+    /// commands that change networks or connections, except `prune`: Ctrl-C must work at its confirmation prompt.
     pub(crate) fn is_change(&self) -> bool {
         match self {
             Self::Create(_) | Self::Rm(_) | Self::Connect(_) | Self::Disconnect(_) | Self::Del(_) | Self::Repair(_) => {
@@ -336,7 +336,8 @@ fn redact_keys(error: clap::Error, line: &[OsString]) -> clap::Error {
     clap::Error::raw(error.kind(), token::hide_keys(error.to_string().trim_start_matches("error: ")))
 }
 
-/// Returns a shell's completion script. The script calls `cnm` for the candidates, see [`complete`].
+/// Returns the completion script for a shell. Whenever the user presses Tab, the script runs `cnm`, which prints the
+/// possible completions (see [`complete`]).
 pub(crate) fn completion(shell: Shell) -> String {
     let mut script = Vec::new();
     if let Some(completer) = Shells::builtins().completer(&shell.to_string()) {
@@ -344,8 +345,9 @@ pub(crate) fn completion(shell: Shell) -> String {
         let _ = completer.write_registration(COMPLETE_VARIABLE, "cnm", "cnm", "cnm", &mut script);
     }
     if shell == Shell::Zsh {
-        // zsh autoloads the script as the function `_cnm` at the first completion, and expects that call to return
-        // candidates already.
+        // At the first Tab, zsh loads the script as the body of the function `_cnm` and calls it. clap's script only
+        // defines and registers a completion function, so that first Tab would complete nothing. Append a line that
+        // calls clap's function in this case.
         script.extend_from_slice(b"[ \"$funcstack[1]\" != _cnm ] || _clap_dynamic_completer_cnm \"$@\"\n");
     }
     String::from_utf8_lossy(&script).into_owned()
@@ -369,7 +371,8 @@ pub(crate) fn manual_pages() -> Vec<(String, String)> {
         let mut roff = Vec::new();
         // Writing to a vector cannot fail.
         let _ = page.render(&mut roff);
-        // The last section has tables and examples. `.nf` keeps their line breaks.
+        // The section EXTRA holds the `after_help` text, with its tables and examples. Rename the section to NOTES, and
+        // keep its line breaks with the roff request `.nf`.
         let roff = String::from_utf8_lossy(&roff).replace("\n.SH EXTRA\n", "\n.SH NOTES\n.nf\n");
         pages.push((page.get_filename(), roff));
     }

@@ -1,4 +1,5 @@
-//! Parses the values of options.
+//! Parses the values of `cnm`'s command-line options. clap calls these functions as value parsers, and shows their
+//! errors to the user.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -8,7 +9,9 @@ use ipnet::IpNet;
 use libcni::cache::Object;
 use networks::new_network::Route;
 
-/// The keys and values in one argument. clap would treat a plain `Vec` as an option that can be repeated.
+/// The `KEY=VALUE` pairs in one command-line argument.
+///
+/// This alias hides the `Vec` from clap, which treats a field that is written as `Vec<…>` as a repeatable option.
 pub(crate) type KeyValues = Vec<(String, String)>;
 
 /// Parses `KEY=VALUE;KEY=VALUE`. A semicolon at the end is ignored.
@@ -96,8 +99,8 @@ pub(super) fn parse_scope(text: &str) -> Result<String, String> {
 #[error("the option is not supported: {0}")]
 pub(super) struct Unsupported(pub(super) &'static str);
 
-/// Returns the parser of an option of Docker or podman that `cnm` does not support. Every value is an error, which says
-/// what to do instead.
+/// Returns a value parser for a Docker or podman option that `cnm` does not support. The parser rejects every value.
+/// Its error contains the text `instead`, which advises the user on an alternative.
 pub(super) fn unsupported(
     instead: &'static str,
 ) -> impl Fn(&str) -> Result<Infallible, Unsupported> + Clone + Send + Sync + 'static {

@@ -25,9 +25,10 @@ pub(super) fn find_foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Err
     let mut foreign = Vec::new();
     for path in paths {
         let Ok(metadata) = path.symlink_metadata() else { continue };
-        // COMPAT(0.2.0): releases up to 0.2.0 install all plugins as hard links to one file. Copying another project's
-        // `bridge` over one link therefore turns every plugin into that `bridge`, which is not worth a backup. So skip
-        // the hard links of `UNIQUE_PLUGIN`, a plugin that only cnm installs.
+        // COMPAT(0.2.0): releases up to 0.2.0 install all plugins as hard links to one file. If somebody copies another
+        // project's `bridge` over cnm's `bridge`, that shared file is overwritten, and every plugin name runs the
+        // foreign `bridge`. Such files must not be backed up as other projects' plugins. They can be recognised because
+        // they are still hard links of `UNIQUE_PLUGIN`, a plugin that only cnm installs.
         if metadata.nlink() > 1 && is_link_of(&metadata, &path.with_file_name(UNIQUE_PLUGIN)) {
             continue;
         }
@@ -44,12 +45,13 @@ pub(super) fn find_foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Err
     Ok(foreign)
 }
 
-/// Whether `path` is a hard link of a file. Symbolic links are not followed.
+/// Whether `path` is a hard link of the file with the metadata `file`. Symbolic links are not followed.
 fn is_link_of(file: &Metadata, path: &Path) -> bool {
     path.symlink_metadata().is_ok_and(|other| (other.dev(), other.ino()) == (file.dev(), file.ino()))
 }
 
-/// Whether a plugin and its backup are the same file, as after an interrupted installation.
+/// Whether a plugin and its backup are hard links to the same file. That is the case if `cnm install` was interrupted
+/// after it had created the backup, and before it replaced the plugin.
 fn is_backed_up(plugin: &Path) -> bool {
     plugin.symlink_metadata().is_ok_and(|metadata| is_link_of(&metadata, &backup_path(plugin)))
 }

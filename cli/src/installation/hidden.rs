@@ -1,4 +1,7 @@
-//! Finds files of another installation that the shell, systemd or podman would use instead of the installed ones.
+//! Finds files that hide the files of this cnm installation, because they come earlier in a search path.
+//!
+//! For example, if cnm is installed as `/usr/bin/cnm`, the shell still runs a leftover `/usr/local/bin/cnm`. The same
+//! can happen to systemd units and to podman's network drivers.
 
 use std::path::{Path, PathBuf};
 
@@ -12,8 +15,10 @@ pub(crate) const UNIT_PATH: &str = "/etc/systemd/system:/usr/local/lib/systemd/s
 pub(crate) const DRIVER_PATH: &str =
     "/usr/local/libexec/netavark:/usr/libexec/netavark:/usr/local/lib/netavark:/usr/lib/netavark";
 
-/// Returns the files with one of the `names` that `search_path` finds before it reaches `directory`. Ignores masked
-/// units, which are symlinks to `/dev/null`.
+/// Looks for each of the file `names` in the directories that precede `directory` in `search_path`. Returns the files
+/// found there, which hide their namesakes in `directory`.
+///
+/// Only regular files and symlinks to them count. So the symlink to `/dev/null` that masks a systemd unit is ignored.
 pub(crate) fn hiding_files(search_path: &str, directory: &Path, names: &[&str]) -> Vec<PathBuf> {
     let earlier = search_path.split(':').map(Path::new).take_while(|other| !is_same_file(other, directory));
     let mut files: Vec<PathBuf> = earlier.flat_map(|other| names.iter().map(|name| other.join(name))).collect();

@@ -1,10 +1,10 @@
 //! Creates, connects, removes, prunes and repairs networks, for the command `cnm` and for the drivers of podman and
 //! Docker.
 //!
-//! Actions take their own options and return what they have done. They parse no command line, and pass warnings to
-//! the handler of their [`libcni::runtime::Runtime`]. Only [`watch`] writes a log.
+//! This crate parses no command line. Each operation takes its options as arguments, and returns what it has done.
+//! It passes warnings to the handler in the caller's [`libcni::runtime::Runtime`]. Only [`watch`] writes a log.
 //!
-//! A module imports only modules in rows below it.
+//! The modules are layered: each imports only modules that come after it in this table.
 //!
 //! | module | contents |
 //! |---|---|
@@ -15,11 +15,11 @@
 //! | [`connect`] | connects, disconnects and checks the container that the user names |
 //! | [`create`] | creates networks: settings, defaults, subnet pools, checks, and the overlays of other hosts |
 //! | [`remove`] | removes networks, prunes, uninstalls, and reverts to the reference plugins |
-//! | `held_ports` | which container has which port of the host |
+//! | `held_ports` | which container publishes each host port |
 //! | [`cni_status`] | CNI's STATUS: whether containers can be connected to a network |
 //! | [`trace`] | `cnm trace`, and the probes of `cnm status` |
 //! | [`default_drop`] | which networks and published ports are blocked by firewalls that drop by default |
-//! | [`ingress`] | lets a host without a container take part in an overlay |
+//! | [`ingress`] | sets up an overlay's links and rules on a host that has no container in the overlay |
 //! | [`engines`] | overlays that several engines share, and copies of podman's overlays |
 //! | [`cluster`] | requests to `overlay-agent`, membership, and the definitions of overlays |
 //! | [`store`] | finds the networks of CNI, podman and Docker, and the subnets in use |

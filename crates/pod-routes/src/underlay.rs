@@ -37,8 +37,8 @@ impl PodCidrOverlap {
         Problem::warning(self.message(), "give no machine in that network an address within --cluster-cidr")
     }
 
-    /// Returns the error for a `podCIDR` that is in use although it overlaps the nodes' network. cnm keeps the
-    /// `podCIDR` until the next boot, so that running pods stay connected.
+    /// Returns the error to report if the node is already using the overlapping `podCIDR`. cnm refuses such a `podCIDR`
+    /// only after the next reboot, so that running pods stay connected.
     fn to_problem(&self) -> Problem {
         Problem::error(format!("{}; cnm will refuse the podCIDR after a reboot", self.message()), ADVICE)
     }
@@ -61,15 +61,15 @@ pub(crate) struct Underlay {
 }
 
 impl Underlay {
-    /// Collects the underlay as the node `local` sees it. `assigned` lists the addresses of that node's links, each
-    /// with the link's index.
+    /// Collects the subnets and addresses that the nodes themselves use. `local` is this node. `assigned` lists the
+    /// addresses of this node's links, each with the link's index.
     pub(crate) fn new(local: &Node, nodes: &Nodes, assigned: &[(u32, IpNet)], main_routes: &[Route]) -> Self {
         let mut networks = Vec::new();
         for (_, address) in assigned {
             // Skip /32 and /128 addresses, as on tunnels, the pods' interfaces and kube-proxy's IPVS device.
             let has_subnet = address.prefix_len() < address.max_prefix_len();
-            // Skip the podCIDR's gateway address. It is no sign of a LAN: the bridge of an earlier pod network, such as
-            // flannel's cni0, may still have it.
+            // Skip the pods' gateway address (the first address of a podCIDR), or the podCIDR itself would count as a
+            // LAN. The bridge of an earlier pod network, such as flannel's cni0, may still have that address.
             let is_pod_gateway = local.pod_cidrs.iter().any(|subnet| first_address(*subnet) == Some(address.addr()));
             if has_subnet && !is_pod_gateway {
                 networks.push(address.trunc());
@@ -95,11 +95,14 @@ impl Underlay {
     }
 }
 
-/// Checks whether a `podCIDR` of this node overlaps the nodes' own network (`underlay`). The node takes the `podCIDR`'s
-/// first address as the pods' gateway, and a router may already have that address.
+/// Checks whether a `podCIDR` of this node overlaps the nodes' own network (`underlay`). An overlap is dangerous
+/// because the node takes the `podCIDR`'s first address as the pods' gateway, and a router may already have that
+/// address.
 ///
-/// If an overlapping `podCIDR` is already in use, returns a problem, so that running pods stay connected. If it is not
-/// in use yet, fails. `installed` has the `podCIDRs` in the node's installed CNI configuration.
+/// Fails for an overlapping `podCIDR` that the node does not use yet. If the node already uses it, the overlap is only
+/// returned as a `Problem`, so that the caller continues and running pods stay connected.
+///
+/// `installed` has the `podCIDRs` in the node's installed CNI configuration.
 pub(crate) fn check_pod_cidrs(
     kernel: &mut Linux,
     local: &Node,
@@ -118,7 +121,8 @@ pub(crate) fn check_pod_cidrs(
             problems.push(overlap.to_warning());
             continue;
         }
-        // The `podCIDR` is in use if the tunnel device already has the pods' gateway address.
+        // Refuse the `podCIDR` unless it is already in use. It is in use if cnm's VXLAN or WireGuard device has its
+        // first address, the pods' gateway.
         if !device::has_gateway(kernel, pod_cidr)? {
             return Err(overlap.into());
         }

@@ -1,10 +1,11 @@
-//! Runs child processes and collects their output: IPAM plugins, plugins called by `cnm`, iptables.
+//! Runs child processes and collects their output: IPAM plugins, plugins called by `cnm`, iptables. Also has helpers
+//! for the current process: its path, user id, signal mask and inherited file descriptors.
 //!
 //! Unless [`Call::outlives_parent`] is set, a child is killed when its parent ends. A child inherits only the file
 //! descriptors 0 to 2.
 //!
 //! [`run`] blocks only until the child has ended, even if input is left unread, or a grandchild keeps the output pipes
-//! open.
+//! open. To notice the child's end, it polls a pidfd (pidfd_open(2)) together with the pipes.
 
 use std::ffi::{CStr, OsStr, OsString};
 use std::io::{self, Read, Write};
@@ -119,7 +120,7 @@ impl Output {
     }
 }
 
-/// Returns the name that Go, and so the reference plugins, print for a signal.
+/// Returns a signal's name as the reference plugins print it, for example `killed` for SIGKILL. These are Go's names.
 fn signal_name(number: i32) -> String {
     match Signal::try_from(number) {
         Ok(Signal::SIGKILL) => "killed".into(),
@@ -204,13 +205,14 @@ pub(crate) fn prepare_child(parent: Option<u32>) -> io::Result<()> {
     Ok(())
 }
 
-/// Restores the default action of SIGCHLD if it is ignored.
+/// Restores the default action of SIGCHLD if the signal is ignored.
 ///
-/// A runtime that ignores SIGCHLD passes this on to the plugin. The kernel then discards the exit status of children.
+/// If a runtime ignores SIGCHLD, the plugins that it starts inherit this setting. The kernel would then discard the
+/// exit status of the plugin's children, and waiting for a child would fail.
 fn restore_sigchld() {
     let mut current = std::mem::MaybeUninit::<libc::sigaction>::zeroed();
-    // SAFETY: the first call only writes the current action into `current`, which has its type and size; zeroes are
-    // a valid value of it. The second installs the default action, which runs no code of this process.
+    // SAFETY: `sigaction` only writes the current action into `current`, which has the right type and size. All zeroes
+    // are a valid value of that type. `signal` installs the default action, which runs no code of this process.
     unsafe {
         if libc::sigaction(libc::SIGCHLD, std::ptr::null(), current.as_mut_ptr()) == 0
             && current.assume_init_ref().sa_sigaction == libc::SIG_IGN

@@ -1,7 +1,9 @@
-//! Writes the node's CNI configuration. Other programs edit this file, too: Istio and Linkerd append their plugins.
+//! Writes the node's CNI configuration. Other programs edit that file, too: Istio and Linkerd append their plugins.
 //!
-//! It also maintains the *stamp*, an empty file without which no pod gets an address. The stamp keeps a node that was
-//! reset from using its old `podCIDRs`; see `STAMP_DIRECTORY`.
+//! `kubeadm reset` leaves the configuration in place. If the node then joins a cluster again, its pods could get
+//! addresses from the old `podCIDRs`. To prevent that, this module writes the *stamp*: an empty file in a directory
+//! that `kubeadm reset` deletes. The configuration sets `host-local`'s `resolvConf` to the stamp's path, and
+//! `host-local` fails if that file is missing. So after a reset, no pod gets an address until cnm's pod has run again.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -12,22 +14,25 @@ use system::file::{self, Access};
 use crate::conflist::{self, parse_overlay_settings};
 use crate::files::{self, INSTALLED_CONFLIST};
 
-/// The directory of an empty file (the stamp) that keeps pods from getting addresses of outdated `podCIDRs`.
+/// The directory of the stamp: an empty file that `host-local` reads as its `resolvConf`, and without which it assigns
+/// no addresses.
 ///
-/// `kubeadm reset` keeps the CNI configuration with the old `podCIDRs`, but deletes this directory. The configuration
-/// names the stamp as `host-local`'s `resolvConf`, and `host-local` fails if that file is missing. So after a new join,
-/// no pod gets an address until cnm's pod has run.
+/// `kubeadm reset` deletes this directory, but keeps the CNI configuration with the old `podCIDRs`. The missing stamp
+/// ensures that no pod gets an address from these outdated `podCIDRs`.
 const STAMP_DIRECTORY: &str = "/var/lib/kubelet/cnm";
 
-/// Gives the node's CNI configuration the `wanted` values, and keeps what others have added. Does not write the file if
-/// it already has these values.
+/// Merges the configuration `wanted` into the node's CNI configuration file. Keeps the keys and plugins that other
+/// programs have added. Does not write the file if nothing changes.
 pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     let installed = files::read_installed_conflist().unwrap_or_default();
     let resolv_conf = conflist::resolv_conf(&installed);
     let has_foreign_resolv_conf = resolv_conf.is_some_and(|path| !path.starts_with(STAMP_DIRECTORY));
 
-    // Write an empty file (the stamp), and name it as `host-local`'s `resolvConf`. If `kubeadm reset` deletes the file,
-    // `host-local` fails instead of assigning addresses of the old podCIDR. Skip this in three cases:
+    // Write an empty file (the stamp), and set `host-local`'s `resolvConf` to its path. `kubeadm reset` deletes the
+    // stamp. `host-local` then fails because its `resolvConf` is missing, and so assigns no addresses of the old
+    // podCIDR.
+    //
+    // No stamp is used in three cases:
     // - Somebody else has set `resolvConf`.
     // - COMPAT(0.3.0): the stamp's directory is missing, because the manifests of earlier releases do not mount it.
     // - COMPAT(0.3.0): the network is an overlay. After a rollback, 0.3.0 would mistake the added `resolvConf` for a
@@ -47,13 +52,13 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     files::write(INSTALLED_CONFLIST, &format!("{merged:#}\n"), Access::Public)
 }
 
-/// Deletes the node's CNI configuration and the stamp.
+/// Deletes the node's CNI configuration, and the empty file that it names as `host-local`'s `resolvConf` (the stamp).
 ///
-/// Multus may keep a copy of the configuration. That copy assigns no addresses either, because `host-local` fails
+/// Multus may keep a copy of the configuration. Pods get no addresses through that copy, because `host-local` fails
 /// without the stamp.
 pub fn remove() -> anyhow::Result<()> {
     files::remove(INSTALLED_CONFLIST)?;
-    // No file has an empty name, so this deletes all stamps.
+    // No file has an empty name, so this deletes every file in `STAMP_DIRECTORY`.
     remove_stamps_except("")
 }
 
@@ -68,7 +73,8 @@ pub fn check_stamp_directory() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the name of the stamp, the empty file that confirms the `podCIDRs` in `subnets`.
+/// Returns the file name of the stamp for the `podCIDRs` in `subnets`. The stamp is the empty file that must exist
+/// before `host-local` assigns addresses from them.
 ///
 /// While the file is missing, pods fail with an error that quotes its name. So the name tells users what to wait for.
 fn stamp_name(subnets: &[&str]) -> String {

@@ -1,7 +1,8 @@
-//! `resolvConf`: copies the settings of a file like /etc/resolv.conf to the result.
+//! Implements `host-local`'s key `resolvConf`: reads the DNS settings for the CNI result from a file like
+//! /etc/resolv.conf.
 //!
 //! This parser follows the reference plugin, in which `search` lines accumulate. The crate `dns` has a separate parser
-//! that follows resolv.conf(5), in which the last line wins.
+//! that follows resolv.conf(5), in which the last `search` line wins.
 
 use std::fs::File;
 use std::io::{self, Read};

@@ -1,14 +1,16 @@
-//! cnm's tables `inet cnm` and `bridge cnm`. `docs/reference/firewall-rules.md` describes them.
+//! Manages cnm's own nftables tables, `inet cnm` and `bridge cnm`. `docs/reference/firewall-rules.md` describes them.
 //!
-//! Each firewall feature has a module that describes its sets, chains and rules. These modules serve all features:
+//! Each firewall feature, such as masquerading, has a module that declares its nftables objects: sets, chains and
+//! rules. The following modules serve all features:
 //!
-//! - `definition` has the types for the descriptions.
+//! - `definition` has the types in which the objects are declared.
 //! - `required` selects the objects that a plugin's request needs, for example a request to masquerade a subnet.
-//! - `ruleset` creates, compares and deletes these objects.
-//! - `upgrade` replaces the tables of an outdated layout.
+//! - `ruleset` creates the selected objects, compares them with the kernel's, and deletes them.
+//! - `upgrade` replaces tables that have an outdated layout.
 //!
-//! Two features update their set elements without `ruleset`: published ports (`ports`) and the senders of VXLAN packets
-//! (`vxlan_senders`). They can have so many elements that looking up each one would make ADD too slow.
+//! `ruleset` looks up each set element separately, which would make ADD too slow for large sets. So two modules update
+//! their set elements themselves: `ports` for the published ports, and `vxlan_senders` for the hosts and interfaces
+//! from which an overlay accepts VXLAN packets.
 
 mod conflict;
 pub(crate) mod definition;

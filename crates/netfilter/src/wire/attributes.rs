@@ -1,5 +1,6 @@
-//! The netlink attributes of nf_tables, with the kernel's names (`linux/netfilter/nf_tables.h`). `NFTA_TARGET_*` also
-//! serves for `NFTA_MATCH_*`, which has the same numbers.
+//! The numbers of nf_tables' netlink attributes, under the kernel's names (`linux/netfilter/nf_tables.h`).
+//!
+//! There are no constants `NFTA_MATCH_*`. They have the same numbers as `NFTA_TARGET_*`, which are used for both.
 
 pub(crate) const NFTA_LIST_ELEM: u16 = 1;
 pub(crate) const NF_NETDEV_INGRESS: u32 = 0;
@@ -134,7 +135,7 @@ pub(crate) const NFTA_TRACE_POLICY: u16 = 16;
 pub(crate) const NFTA_GEN_ID: u16 = 1;
 pub(crate) const NFTA_GEN_PROC_NAME: u16 = 3;
 
-// Values of attributes.
+// Values that attributes carry: verdicts, comparison operators, keys of `ct` and `meta`, a register and a table flag.
 pub(crate) const NF_DROP: u32 = 0;
 pub(crate) const NF_ACCEPT: u32 = 1;
 pub(crate) const NF_STOLEN: u32 = 2;
@@ -146,5 +147,6 @@ pub(crate) const NFT_META_NFTRACE: u32 = 12;
 pub(crate) const NFT_REG_VERDICT: u32 = 0;
 pub(crate) const NFT_TABLE_F_OWNER: u32 = 2;
 
-/// `linux/netfilter/nfnetlink.h`
+/// The attribute that makes the kernel refuse a batch unless the ruleset still has the given generation number
+/// (`linux/netfilter/nfnetlink.h`).
 pub(crate) const NFNL_BATCH_GENID: u16 = 1;

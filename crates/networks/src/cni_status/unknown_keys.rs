@@ -9,6 +9,8 @@ use libcni::configuration::NetworkConfig;
 use libcni::runtime::Runtime;
 
 /// Reports a warning for each key that a plugin of the network does not support. Checks the IPAM plugins, too.
+///
+/// Skips plugins that do not list their supported keys, such as the reference plugins.
 pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
     for plugin in &network.plugins {
         let keys = runtime.supported_keys(&plugin.name);

@@ -1,4 +1,8 @@
-//! The options that new networks get from `default-network-opts` in `/etc/cni/cnm.toml`.
+//! Adds default options to a new network. The administrator sets them under `default-network-opts` in
+//! `/etc/cni/cnm.toml`, for each driver.
+//!
+//! A default acts like an option that the user passes with `-o`. It is left out if the user has set the same option, or
+//! if it does not fit the user's other choices, such as `--internal`.
 
 use std::collections::BTreeMap;
 
@@ -21,9 +25,9 @@ type OptionValues = BTreeMap<String, String>;
 pub struct Choices {
     /// The network's driver.
     pub driver: Driver,
-    /// `--internal`.
+    /// Whether the network is internal (`--internal`).
     pub internal: bool,
-    /// `--ipam-driver dhcp`.
+    /// Whether the containers get their addresses by DHCP (`--ipam-driver dhcp`).
     pub dhcp: bool,
     /// The IPAM plugin's configuration, if that plugin is neither `host-local` nor `dhcp`.
     pub other_ipam: Option<Value>,
@@ -81,7 +85,8 @@ impl Choices {
     }
 }
 
-/// The options from `default-network-opts` that were added to a new network.
+/// The default options from `/etc/cni/cnm.toml` that were added to a new network. They are remembered so that an error
+/// message can say where an option comes from.
 #[derive(Debug)]
 pub struct Defaults {
     driver: Driver,
@@ -102,6 +107,8 @@ impl Defaults {
             None => choices.driver != Driver::UnmanagedBridge && !options.contains_key(name),
         });
 
+        // Drop the defaults whose entry in `CONDITIONS` is not met. A condition may depend on another default, so it is
+        // evaluated on the defaults and the user's options together.
         let combined: OptionValues = defaults.clone().into_iter().chain(options.clone()).collect();
         defaults.retain(|name, _| {
             let condition = CONDITIONS.iter().find(|(first, _)| names_of(name).is_some_and(|names| names[0] == *first));
@@ -113,10 +120,10 @@ impl Defaults {
 
     /// Reads a new network's default options from `/etc/cni/cnm.toml`.
     ///
-    /// An overlay that exists already must keep its settings. So if an overlay's name is in use, in the cluster or on
-    /// this host, only these defaults apply:
+    /// If the network is an overlay whose `name` already exists in the cluster or on this host, the defaults must not
+    /// change the existing overlay's settings. In that case, all defaults are ignored except:
     /// - options that may differ between hosts, such as `underlay`;
-    /// - `encrypted`, so that a host whose file demands encryption fails to join an unencrypted overlay.
+    /// - `encrypted`, so that a host whose `cnm.toml` demands encryption fails to join an unencrypted overlay.
     ///
     /// # Errors
     /// If the file is not valid.

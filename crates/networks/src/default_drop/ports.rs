@@ -26,8 +26,8 @@ const MAX_PORTS_IN_MESSAGE: usize = 20;
 /// reported the port.
 pub(crate) const UNKNOWN_PORT: u16 = 0;
 
-/// The published ports that are open and closed in another program's firewall chain. The chain's policy or catch-all
-/// rule drops forwarded packets.
+/// A chain of another program's firewall that drops forwarded packets by default, by its policy or a catch-all rule.
+/// Lists which published ports cnm has opened in the chain, and which stay closed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct ChainPorts {
     /// The names of the chain and its table, for messages.
@@ -39,12 +39,12 @@ pub struct ChainPorts {
     /// other rules can still refuse a packet. Each port is serialised like `8080/tcp`.
     #[serde(serialize_with = "serialize_ports")]
     pub open: Vec<Redirection>,
-    /// The published ports for which cnm adds no accept rule. They are reachable only if the chain's own rules allow
-    /// it.
+    /// The published ports for which cnm adds no accept rule. They are reachable only if one of the firewall's own
+    /// rules allows them.
     #[serde(serialize_with = "serialize_ports")]
     pub closed: Vec<Redirection>,
-    /// The open ports that `"acceptPublishedPorts": false` would close. This excludes the ports of Kubernetes' pod
-    /// network, on which the key has no effect.
+    /// The ports in `open` that the user could close by setting `"acceptPublishedPorts": false`. The ports of
+    /// Kubernetes pods are not among them, because that setting has no effect on the pod network.
     #[serde(skip)]
     closable: Vec<Redirection>,
 }
@@ -53,9 +53,6 @@ pub struct ChainPorts {
 /// published ports for which cnm has added an accept rule (`open`), and the rest (`closed`).
 ///
 /// Omits firewalld's chains, the tables in the setting `forbiddenTables`, and the kill switches of VPNs.
-///
-/// # Errors
-/// If the rules or the host's settings cannot be read.
 pub fn default_drop_chains() -> Result<Vec<ChainPorts>, Error> {
     let mut firewall = HostFirewall::new(linux::is_own_address);
     let chains_per_family = firewall.default_drop_chains()?;
@@ -100,11 +97,12 @@ fn read_pod_addresses() -> BTreeSet<IpAddr> {
     saved.attachments.iter().flat_map(Attachment::ips).collect()
 }
 
-/// Returns the published ports whose packets the host forwards to containers.
+/// Returns the published ports whose packets the host forwards to containers. Each port's `target` is one of these:
 ///
-/// - If a local container publishes the port, `target` is the container's address and port.
-/// - If only containers on other hosts publish the port (an overlay's option `ingress`), `target` has the address
-///   240.0.0.0. It stands for 240.0.0.0/4, the range of DNAT targets for remote containers.
+/// - If a local container publishes the port: the container's address and port.
+/// - If only containers on other hosts publish the port, through an overlay's routing mesh: 240.0.0.0 and the container
+///   port. The routing mesh redirects such connections to stand-in addresses in 240.0.0.0/4, so the first address of
+///   that range is used for all remote containers.
 pub(crate) fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirection>, Error> {
     let mut ports = firewall.redirections()?;
     let local: BTreeSet<(Protocol, u16)> = ports.iter().map(|port| (port.protocol, port.port)).collect();
@@ -122,8 +120,8 @@ pub(crate) fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirec
     Ok(ports)
 }
 
-/// Maps (IP protocol number, host port) to the container port, for the ports that all hosts of an overlay publish. The
-/// map is empty if `overlay-agent` does not answer.
+/// Asks `overlay-agent` for the ports that are published through a routing mesh (`ingress`). Returns a map from
+/// (IP protocol number, host port) to the container port. The map is empty if the agent does not answer.
 fn ingress_container_ports() -> BTreeMap<(u8, u16), u16> {
     let Ok(status) = agent::ask::<Status>(&Request::Status {}) else { return BTreeMap::new() };
     let endpoints = status.networks.iter().flat_map(|network| &network.endpoints);
@@ -138,9 +136,6 @@ pub(crate) fn ports_left_to_ufw(chains: &[ChainPorts]) -> Vec<Redirection> {
 
 /// Returns a message with the `ufw route allow` commands that open these containers' published ports. The message is
 /// empty if no port needs such a command.
-///
-/// # Errors
-/// If the rules or the host's settings cannot be read.
 pub fn ufw_advice_for(attachments: &[Attachment]) -> Result<String, Error> {
     let addresses: BTreeSet<_> = attachments.iter().flat_map(Attachment::ips).collect();
     let mut ports = ports_left_to_ufw(&default_drop_chains()?);
@@ -190,7 +185,7 @@ pub(crate) fn ufw_commands(ports: &[Redirection]) -> String {
 }
 
 impl ChainPorts {
-    /// Whether the packets of any published port pass through this chain.
+    /// Whether this firewall chain filters the packets of at least one published port, be it open or closed.
     pub fn has_ports(&self) -> bool {
         !self.open.is_empty() || !self.closed.is_empty()
     }

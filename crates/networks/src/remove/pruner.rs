@@ -103,8 +103,8 @@ pub(crate) struct Pruner<'a> {
     options: &'a PruneOptions,
     /// The saved attachments of the network.
     attachments: Vec<Attachment>,
-    /// The container interfaces that the kernel shows in this network. They include containers whose runtime saves its
-    /// CNI results where cnm does not look.
+    /// The network's endpoints (container interfaces) that exist in the kernel. An endpoint is listed even if its
+    /// runtime saves CNI results in a directory that cnm does not read.
     connected: Vec<Owner>,
     locator: Locator,
 }
@@ -141,8 +141,9 @@ impl<'a> Pruner<'a> {
         let mut report = Report::new(&network.name);
         let mut errors = self.detach_stale(&mut report);
         for attachment in self.unsaved_attachments() {
-            // cnm cannot call DEL for a container without a saved CNI result. `--all` can disconnect it only through
-            // GC, and only if the network's main plugin is one of cnm's.
+            // Without a saved CNI result, cnm cannot call DEL for this container. With `--all`, GC disconnects it
+            // instead, provided that the network's main plugin is one of cnm's. In all other cases, the container is
+            // kept.
             let is_removed = self.options.all
                 && !self.must_keep(&attachment)
                 && self.runtime.for_network(network).is_own_plugin(&network.main_plugin().name);
@@ -152,9 +153,9 @@ impl<'a> Pruner<'a> {
             return report.or_errors(&errors);
         }
 
-        // Without `--all`, skip GC if a container's id is unknown: `cni.dev/valid-attachments` could not list the
-        // container, so GC would release its addresses. This happens if a reference plugin has connected the container
-        // and no result was saved. Only cnm's plugins write the id into the link's alias.
+        // A container's id is unknown if a reference plugin has connected the container and no result was saved: only
+        // cnm's plugins write the id into the alias of the host's veth. Such a container cannot be listed in
+        // `cni.dev/valid-attachments`, so GC would release its addresses. Skip GC, unless the user has given `--all`.
         if let Some(link) = unknown::find_veth(self.runtime, network, &self.attachments)?
             && !self.options.all
         {
@@ -181,8 +182,8 @@ impl<'a> Pruner<'a> {
     /// Calls the GC of a network's plugins. Adds the called and skipped plugins to the report, and returns the errors.
     fn call_gc(&self, network: &NetworkConfig, valid_attachments: &[Value], report: &mut Report) -> Vec<Error> {
         let mut errors = Vec::new();
-        // `CNI_PATH` may have both cnm's and another project's plugin of one name. Prefer cnm's if the network needs
-        // it.
+        // `CNI_PATH` may have two plugins of the same name: cnm's and another project's. Prefer cnm's plugins if the
+        // network is an overlay or uses keys that only cnm supports.
         let runtime = &self.runtime.for_network(network);
         let mut notes = Vec::new();
         for plugin in &network.plugins {
@@ -266,7 +267,8 @@ impl<'a> Pruner<'a> {
     }
 
     fn detach(&self, attachment: &Attachment) -> Result<(), Error> {
-        // Correct or clear an outdated namespace path, so that DEL cannot delete another container's links.
+        // The saved namespace path may meanwhile lead to another container, whose links DEL would then delete. So
+        // correct or clear the path if it is outdated.
         let resolved = self.locator.resolve(attachment);
         let _lock = lock(&resolved.netns)?;
         detach(self.runtime, &resolved)

@@ -19,10 +19,11 @@ use system::message::and_more;
 
 use super::findings::{Findings, network_problem};
 
-/// Reports the keys of a network that would be ignored because a container runtime finds another project's plugin first
-/// in `CNI_PATH`.
+/// Reports the cnm-specific keys in a network's configuration that would have no effect on new containers. That happens
+/// if another project's plugin of the same name comes before cnm's in `CNI_PATH`, so that a runtime executes it.
 pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, network: &NetworkConfig) {
-    // Skip the networks whose plugins may not come from this process's `CNI_PATH`:
+    // The check assumes that the runtime looks up plugins in the same `CNI_PATH` as this process. Skip the networks for
+    // which that may be untrue:
     // - A network that is known only from a saved result: its runtime may use another plugin directory.
     // - A network of podman or Docker: cnm itself chooses and calls the plugins for these engines.
     if network.is_from_cached_result || matches!(network.metadata.origin, Origin::Podman | Origin::Docker) {

@@ -1,11 +1,11 @@
-//! Finds out whether the pods of other nodes can be reached.
+//! Finds out whether the pods of other nodes can be reached, by pinging those nodes.
 //!
-//! A ping from this node's gateway address to another node's gateway address takes the same path as pods' packets.
-//! Each round pings the next few nodes, and again every address that has not replied. The pings have the full MTU
-//! of the pods.
+//! Each node has a *gateway address*: the first address of its `podCIDR`. A ping from this node's gateway address to
+//! another node's gateway address takes the same path as pods' packets. The pings are as large as the pods' MTU, so
+//! they also reveal a path whose MTU is too small.
 //!
-//! A round is one iteration of the daemon's reconciliation loop. A node's gateway address is the first address of its
-//! `podCIDR`.
+//! The daemon sends one *round* of pings in each iteration of its reconciliation loop. A round pings the next few nodes
+//! in turn (the *sample*), and also the addresses that have not replied in the previous round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -27,7 +27,7 @@ const MAX_REPEATED_TARGETS: usize = 64;
 /// After this number of rounds without a reply, a node counts as unreachable.
 const UNREACHABLE_AFTER_MISSES: u8 = 4;
 
-/// The gateway address of another node.
+/// An address to ping: the first address of another node's `podCIDR`, which is the gateway of that node's pods.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct ProbeTarget {
     node: String,
@@ -53,9 +53,10 @@ pub(crate) struct Probes {
     replied_only_to_small: BTreeSet<IpAddr>,
     /// For each address family, the address of one other node that has answered the latest pings.
     pub(crate) reachable: Vec<IpAddr>,
-    /// The ICMP identifier of the current round.
+    /// A counter that grows with each call of [`Probes::run`]. That call's pings carry it as their ICMP identifier.
     round: u16,
-    /// Whether another node has ever replied, or this node has been alone in the cluster.
+    /// Whether another node has ever replied to a ping, or there was once no node to ping. While this is false, cnm's
+    /// pod is unready.
     has_been_connected: bool,
 }
 
@@ -137,8 +138,8 @@ impl Probes {
             }
         }
 
-        // Keep cnm's pod unready until the first reply. Otherwise a cut-off node would be ready during the first
-        // rounds, before any target has missed enough pings to count as unreachable.
+        // Until the first reply arrives, report a critical problem, which keeps cnm's pod unready. Otherwise the pod on
+        // a cut-off node would be ready at first, because a node counts as unreachable only after several missed pings.
         self.has_been_connected |= sample.is_empty() || !replied.is_empty();
         if !self.has_been_connected && !problems.iter().any(Problem::is_critical) {
             problems.push(Problem::critical(
@@ -149,6 +150,8 @@ impl Probes {
         problems
     }
 
+    /// Updates `misses` after a round of pings. Forgets the targets that have replied, and adds the targets in `sample`
+    /// that have not. Then counts one more miss for every target in `misses`.
     fn count_misses(&mut self, sample: &[ProbeTarget], replied: &BTreeSet<IpAddr>) {
         self.misses.retain(|target, _| !replied.contains(&target.gateway));
         for target in sample {
@@ -183,8 +186,10 @@ fn targets_of(name: &str, wiring: &Wiring, nodes: &Nodes) -> Vec<ProbeTarget> {
     targets
 }
 
-/// Returns the severity of unanswered pings. They are critical, which makes cnm's pod unready, only if most pinged
-/// nodes have not replied. Otherwise one broken node would make cnm's pods on all other nodes unready.
+/// Returns the severity of unanswered pings: `Critical` if most of the pinged nodes have not replied, else `Error`.
+///
+/// A critical problem makes cnm's pod unready. If a single missing reply were critical, one broken node would make
+/// cnm's pods on all other nodes unready.
 fn severity(pinged: &[&ProbeTarget], replied: &BTreeSet<IpAddr>) -> Severity {
     let replies = pinged.iter().filter(|target| replied.contains(&target.gateway)).count();
     if replies * 2 < pinged.len() { Severity::Critical } else { Severity::Error }

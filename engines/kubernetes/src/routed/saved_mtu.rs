@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::conflist;
 
-/// `ptp` lists the two ends of its veth pair first in a result.
+/// How many interfaces in a saved CNI result get the new MTU: the two ends of the veth pair, which `ptp` lists first.
 const VETH_ENDS: usize = 2;
 
 /// Returns a copy of the attachment whose saved configuration and result have the MTU `mtu`. Returns `None` if the MTU

@@ -1,8 +1,12 @@
 //! Plans the iptables rules that publish the ports of one container address. The [parent module](super) shows an
 //! example.
 //!
-//! Each container has a chain `CNI-DN-<hash>` per network, with its DNAT rules. The container's *jumps* are the rules
-//! in `CNI-HOSTPORT-DNAT` that lead to this chain.
+//! For each of its networks, a container has a chain `CNI-DN-<hash>` with its DNAT rules. The container's *jumps* are
+//! the rules in the shared chain `CNI-HOSTPORT-DNAT` that match its host ports and lead to its chain.
+//!
+//! The order of the jumps matters if several chains publish the same host port, because the first matching jump wins.
+//! That happens when one container publishes a port on several networks, or when a container waits for a port that
+//! another container still publishes. [`Planner::install`] chooses the order.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
@@ -22,8 +26,10 @@ use crate::redirection::{HostPort, Redirection};
 /// How many ports the match `multiport` accepts.
 const MAX_MULTIPORT_PORTS: usize = 15;
 
-/// The rule comment that records that a port is published through a network in which the container has no default
-/// route.
+/// The comment on a rule in a container's DNAT chain if the chain's network gives the container no default route.
+///
+/// When the container publishes the same port on a further network, ADD looks for this comment to decide which network
+/// serves outside clients.
 pub(super) const NO_DEFAULT_ROUTE: &str = "CNI portfwd no default route";
 
 /// Plans the iptables rules for the published ports of one container address.
@@ -49,12 +55,15 @@ impl<'a> Planner<'a> {
         let Publication { mark, masquerade, .. } = self.publication;
         let mut rules = Vec::new();
         if !self.family.is_v6() && *masquerade != Hairpin::Off {
+            // Drop packets with a loopback source or destination unless they arrive on `lo`. The kernel would normally
+            // drop them itself, but `portmap` sets `route_localnet` so that published ports work at 127.0.0.1.
             let comment = comment("CNI portfwd loopback addresses do not come by wire");
             rules.extend(["-d", "-s"].map(|option| {
                 RequiredRule::first(RAW, "PREROUTING", &format!("{option} 127.0.0.0/8 ! -i lo {comment} -j DROP"))
             }));
         }
-        // If `externalSetMarkChain` is configured, skip these rules: another program marks and masquerades the packets.
+        // Add the rules for hairpin NAT: `CNI-HOSTPORT-SETMARK` marks a packet, and `CNI-HOSTPORT-MASQ` masquerades the
+        // marked packets. If `externalSetMarkChain` is configured, another program's rules do both.
         if let SetMark::Bit(bit) = mark
             && *masquerade != Hairpin::Off
         {
@@ -72,7 +81,8 @@ impl<'a> Planner<'a> {
         rules
     }
 
-    /// Returns the rules of the container's chain.
+    /// Returns the rules of the container's chain `CNI-DN-<hash>`. For each port, they mark the packets that need
+    /// masquerading, and then apply DNAT.
     fn container_rules(&self) -> Vec<RequiredRule> {
         let Publication { target, masquerade, mark, .. } = self.publication;
         let set_mark = match mark {
@@ -91,8 +101,9 @@ impl<'a> Planner<'a> {
         let mut rules = Vec::new();
         let mut has_loopback_rule = false;
         for port in self.ports() {
-            // The loopback rule exempts addresses like 127.0.0.53 from DNAT. A port's hostIP may be such an address, so
-            // put the rule after the ports with a hostIP, which are sorted first.
+            // `loopback_rule` returns from the chain for destinations like 127.0.0.53, so that they get no DNAT. But a
+            // port whose `hostIP` is such an address must still work. The ports with a `hostIP` come first in the list,
+            // so insert the rule after them, before the first port without a `hostIP`.
             if port.address().is_none() && !has_loopback_rule {
                 rules.push(self.loopback_rule());
                 has_loopback_rule = true;
@@ -103,17 +114,19 @@ impl<'a> Planner<'a> {
             let target = SocketAddr::new(target.addr(), port.target_port);
             rules.push(format!("{packets} -j DNAT --to-destination {target}"));
         }
-        // If this network gives the container no default route, record that by adding the loopback rule, whose
-        // comment is then `NO_DEFAULT_ROUTE`. When the container joins another network, ADD reads the comment to decide
-        // which network serves outside clients.
+        // If this network gives the container no default route, a later ADD must be able to see that in the chain, to
+        // decide which network serves outside clients. `loopback_rule` carries this information in its comment
+        // (`NO_DEFAULT_ROUTE`). So add that rule even if no port has needed it.
         if !self.publication.has_default_route && !has_loopback_rule {
             rules.push(self.loopback_rule());
         }
         rules.iter().map(|rule| RequiredRule::last(NAT, &self.chain, rule)).collect()
     }
 
-    /// Returns the rule that exempts loopback addresses other than 127.0.0.1, so that a host service like the resolver
-    /// at 127.0.0.53 stays reachable.
+    /// Returns the RETURN rule that exempts loopback destinations from DNAT: 127.0.0.2 to 127.255.255.255, or `::1`.
+    /// A host service like the DNS server at 127.0.0.53 then stays reachable even if a container publishes its port.
+    ///
+    /// If the network gives the container no default route, the rule's comment is [`NO_DEFAULT_ROUTE`].
     fn loopback_rule(&self) -> String {
         let addresses =
             if self.family.is_v6() { "-d ::1/128" } else { "-m iprange --dst-range 127.0.0.2-127.255.255.255" };
@@ -122,8 +135,11 @@ impl<'a> Planner<'a> {
         format!("{} {addresses} -j RETURN", comment(reason))
     }
 
-    /// Returns the rules that jump to the container's chain: for each protocol, up to 15 ports in each rule. Like the
-    /// reference plugin, they contain the ports of both families.
+    /// Returns the rules in `CNI-HOSTPORT-DNAT` that jump to the container's chain. Each rule matches up to 15 host
+    /// ports of one protocol.
+    ///
+    /// As with the reference plugin, the rules list all of the container's host ports, including ports whose `hostIP`
+    /// is of the other address family.
     fn jumps(&self) -> Vec<RequiredRule> {
         let comment = comment_with_ellipsis(&format!("dnat {}", self.owner.iptables_comment()));
         let is_plain = |word: &str| word.chars().all(|c| c.is_ascii_alphanumeric() || "!-_./:,@=+%".contains(c));
@@ -178,10 +194,11 @@ impl<'a> Planner<'a> {
 
         let mut rules = tables.missing(self.shared_rules())?;
         rules.extend(self.container_rules());
-        // Outside clients should reach the container through the network with its default route, because the responses
-        // leave that way. The first matching jump in `CNI-HOSTPORT-DNAT` wins. So put this network's jump first if:
-        // - the container publishes the port on several networks, of which only this one has a default route, and
-        // - no other container has the port. Such a container would lose its clients.
+        // If the container publishes a port on several networks, outside clients should reach it through the network
+        // that has the container's default route, because the responses leave that way. The first matching jump in
+        // `CNI-HOSTPORT-DNAT` wins. So put this network's jumps first if it is the only one of these networks with a
+        // default route. Do not do so if another container also publishes the port: that container would lose its
+        // clients.
         let takes_precedence = has_default_route
             && !existing.is_used_by_other_container
             && !existing.redirections.is_empty()
@@ -197,10 +214,12 @@ impl<'a> Planner<'a> {
             }
         }
 
-        // If the container publishes the port on several networks, each client must reach the container's address in
-        // the client's own network. Jumps with `-i <interface>` at the top of `CNI-HOSTPORT-DNAT` ensure that.
-        // - If this network has no default route, add the jumps in advance: a later network's jump may be put first.
-        // - If another container has the port, add no jumps: they would take that container's clients.
+        // If the container publishes a port on several networks, a client in one of them must reach the container's
+        // address in that same network. So add copies of the jumps that match only this network's host interface
+        // (`-i <interface>`), at the top of `CNI-HOSTPORT-DNAT`.
+        // - If this network has no default route, add the copies even while it is the container's only network. A
+        //   network that is connected later may put its jumps first, and would then capture this network's clients.
+        // - If another container also publishes the port, add no copies: they would capture that container's clients.
         let is_one_of_several = !existing.redirections.is_empty() || !has_default_route;
         if let Some(device) = &self.publication.device
             && is_one_of_several
@@ -217,11 +236,13 @@ impl<'a> Planner<'a> {
         Ok((changes, existing.redirections))
     }
 
-    /// Finds the rules that publish the same ports on the container's other networks.
+    /// Finds the existing rules for the host ports that this container wants to publish. They belong to the container's
+    /// other networks, or to other containers.
     ///
     /// Fails if another container already publishes one of the ports, except in two cases:
     ///
-    /// - `Publication::may_wait` is set: this container gets the port when the other container is deleted.
+    /// - `Publication::may_wait` allows this container to wait for the port. It takes over the port when the other
+    ///   container is deleted.
     /// - One of the two containers limits its ports with `conditionsV4` or `conditionsV6`.
     fn find_existing_ports(&self, tables: &mut Tables<'_>) -> Result<ExistingPorts, KernelError> {
         let mut wanted: HashMap<HostPort, Vec<&PublishedPort>> = HashMap::new();
@@ -237,7 +258,8 @@ impl<'a> Planner<'a> {
         };
         let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| rule.matches.iter().any(is_wanted))?;
 
-        // Collect the other `CNI-DN-…` chains that publish one of the wanted ports.
+        // Group the jumps for the requested host ports by their target, a `CNI-DN-<hash>` chain. Skip this container's
+        // chain for this network.
         let mut chains: BTreeMap<&str, ChainJumps<'_>> = BTreeMap::new();
         for rule in jumps.iter().map(|jump| &jump.rule) {
             if let Some(chain) = rule.jump().filter(|chain| *chain != self.chain) {
@@ -247,6 +269,7 @@ impl<'a> Planner<'a> {
             }
         }
 
+        // A jump's comment ends with a container id. That id shows whether the chain belongs to this container.
         let container_suffix = format!("id: {:?}", self.owner.container);
         let mut existing = ExistingPorts::default();
         for (chain, ChainJumps { owner_comment, has_unconditional }) in chains {
@@ -305,9 +328,9 @@ impl<'a> Planner<'a> {
 
 /// A summary of the rules in `CNI-HOSTPORT-DNAT` that jump to one container's chain.
 struct ChainJumps<'a> {
-    /// The first jump's comment, which names the network and the container.
+    /// The iptables comment of the first rule that jumps to the chain. It names the chain's network and container.
     owner_comment: &'a str,
-    /// Whether one of the jumps matches on the ports alone.
+    /// Whether at least one rule that jumps to the chain matches packets only by their protocol and destination port.
     has_unconditional: bool,
 }
 
@@ -316,16 +339,17 @@ struct ChainJumps<'a> {
 struct ExistingPorts {
     /// The DNAT targets that the same host ports have in the container's other networks.
     redirections: Vec<Redirection>,
-    /// Whether one of the container's other networks gives it a default route.
+    /// Whether the container has a default route through another network on which it publishes the same host ports.
     has_default_route: bool,
     /// Whether another container already publishes one of the requested host ports. That container must keep the port,
     /// so new jumps in `CNI-HOSTPORT-DNAT` must come after its jump.
     is_used_by_other_container: bool,
-    /// The rules in `CNI-HOSTPORT-DNAT` that match clients from the container's other networks, by `-i <interface>`.
+    /// The rules in `CNI-HOSTPORT-DNAT` that have `-i <interface>` and jump to the container's chains for its other
+    /// networks. They send the clients in each of those networks to the container's address in the same network.
     interface_jumps: Vec<ListedRule>,
 }
 
-/// Whether a rule of [`HOSTPORT_DNAT`] has no conditions besides the ports.
+/// Whether a rule in `CNI-HOSTPORT-DNAT` matches packets only by their protocol and destination port.
 fn is_unconditional(rule: &Rule) -> bool {
     let Rule { source, destination, in_interface, out_interface, matches, .. } = rule;
     (source, destination, in_interface, out_interface) == (&None, &None, &None, &None)
