@@ -5,7 +5,10 @@ use std::io;
 use caps::{CapSet, Capability, CapsHashSet};
 use nix::sys::prctl;
 
-/// The capabilities that the resolver keeps. A new binary that it executes after an upgrade cannot have more.
+/// The capabilities that the resolver keeps.
+///
+/// After an upgrade, the running resolver executes the new binary, which cannot regain a dropped capability. So a
+/// capability that is added to this list is missing until the resolver is started afresh.
 const NEEDED: [Capability; 5] = [
     // To enter network namespaces.
     Capability::CAP_SYS_ADMIN,

@@ -26,7 +26,8 @@ pub(crate) fn hosts(networks: &[GraphNetwork], status: &Status, length: Length) 
 fn describe_other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Status, length: Length) -> GraphHost {
     let details = vec![host.address.ip().to_string(), round_trip(host)];
     let mut graph_host = GraphHost { name: host.name.clone(), details, ..GraphHost::default() };
-    // A problem with a VNI (VXLAN network id) concerns one overlay. A problem without a VNI concerns the whole host.
+    // A problem without a VNI (VXLAN network id) concerns the whole host, so attach it to the host. A problem with a
+    // VNI concerns one overlay, and becomes a broken path in the loop below.
     let problems = || status.problems.iter().filter(|problem| problem.host.as_ref() == Some(&host.name));
     graph_host.problems.extend(problems().filter(|problem| problem.vni.is_none()).map(|problem| problem.msg.clone()));
 

@@ -1,4 +1,11 @@
-//! Go templates of `--format`, as in Docker and podman.
+//! Implements the option `--format`, which takes a Go template, as in Docker and podman.
+//!
+//! Docker applies a template to Go structs, which have methods. cnm applies it to JSON objects, with the template
+//! engine `gotmpl`. To make Docker's templates work, this module rewrites method calls to function calls before it
+//! parses a template, and adds Docker's template functions.
+//!
+//! A table's heading row comes from the same template. It is applied to an object in which each field's value is the
+//! column title, such as `{"Name": "NAME"}`.
 
 mod fields;
 mod time;
@@ -15,7 +22,7 @@ pub(crate) use time::go_time;
 
 /// The field that holds a network's labels. Templates call it as a function: `{{.Label "KEY"}}`.
 pub(crate) const LABEL: &str = "Label";
-/// The beginning of a format whose output has aligned columns and headings.
+/// The keyword that selects output with headings and aligned columns, as in `--format 'table {{.Name}}'`.
 const TABLE: &str = "table";
 /// The fields that Docker's `table` prints.
 const DEFAULT_COLUMNS: &str = "{{.ID}}\t{{.Name}}\t{{.Driver}}\t{{.Scope}}";
@@ -25,6 +32,7 @@ const REPLACEMENTS: [(&str, &str); 4] = [
     (r"((?:\$\w*)?\.Created)\.Unix\b", "(timeUnix $1)"),
     (r"((?:\$\w*)?\.Created)\.Format\b", "timeFormat $1"),
     (r"json\s+((?:\$\w*)?\.Created)\b", "json (timeRFC3339 $1)"),
+    // Print `{{.ConfigFrom}}` as Go prints a struct with one field: the value in braces.
     (r"(\{\{-?\s*)((?:\$\w*)?\.ConfigFrom)(\s*-?\}\})", r#"${1}printf "{%s}" $2.Network$3"#),
 ];
 
@@ -39,7 +47,12 @@ pub(crate) struct Format {
 }
 
 impl Format {
-    /// Parses a format: a Go template, `json`, or `table` and a template whose columns are separated by `\t`.
+    /// Parses the value of `--format`, which is one of:
+    ///
+    /// - a Go template;
+    /// - `json`, which is short for `{{json .}}`;
+    /// - `table`, for the default columns;
+    /// - `table TEMPLATE`, where `\t` separates the template's columns.
     pub(crate) fn parse(text: &str) -> Result<Self, Error> {
         let (text, is_table) = match text.strip_prefix(TABLE) {
             Some("") => (DEFAULT_COLUMNS, true),
@@ -79,6 +92,7 @@ impl Format {
         Ok(style.columns(&split(&headings), &lines.iter().map(split).collect::<Vec<_>>()))
     }
 
+    /// Applies the template to one object.
     fn line(&self, object: &Value) -> Result<String, Error> {
         let mut object = object.clone();
         // Add the fields that Docker's Go struct has but its JSON lacks, such as `ID` for `Id`.
@@ -90,8 +104,9 @@ impl Format {
             Arc::make_mut(fields).insert(LABEL.into(), label_function(labels));
         }
         let line = match self.strict.execute_to_string(&data) {
-            // A missing key that begins with an upper-case letter looks like a misspelt Go field, and stays an error.
-            // Any other key may be an optional map entry, like a label, so print `<no value>` for it.
+            // Go's field names begin with an upper-case letter, so a missing `.Nme` is probably a typo, and stays an
+            // error. Any other missing key may be an optional map entry, as in `.Labels.team`: print `<no value>` for
+            // it.
             Err(TemplateError::MissingKey { key }) if !key.starts_with(char::is_uppercase) => {
                 self.lenient.execute_to_string(&data)
             }
@@ -148,8 +163,8 @@ fn add_functions(template: Template) -> Template {
         .func("title", string_function(title))
         .func("timeRFC3339", string_function(time::rfc3339))
         .func("timeUnix", |arguments| {
-            // The template also renders a table's heading row. There, the argument is a column title instead of a time,
-            // so return it unchanged. Formatting with an empty layout only tests whether the argument is a time.
+            // In a table's heading row, the argument is a column title instead of a time, and must stay unchanged.
+            // `time::format` is called only to tell the two apart: it returns `None` unless its input is a time.
             let created = argument(arguments, 0);
             let is_time = time::format(&created.to_string(), "").is_some();
             Ok(if is_time { GoValue::Int(time::unix_seconds(&created.to_string())) } else { created })
@@ -202,6 +217,7 @@ fn title(text: &str) -> String {
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }
 
+/// Converts a template value to JSON, for the template function `json`.
 fn json(value: &GoValue) -> Value {
     match value {
         GoValue::Bool(value) => (*value).into(),

@@ -1,5 +1,8 @@
-//! Reuses one process for many calls of the same cnm plugin ([`BATCH_ARGUMENT`]). Otherwise a command that visits every
-//! container would spend most of its time starting processes.
+//! Reuses one process for many calls of the same cnm plugin. Otherwise a command that visits every container would
+//! spend most of its time starting processes.
+//!
+//! A plugin that is started with `--batch` ([`BATCH_ARGUMENT`]) keeps running, and answers one request after another on
+//! its stdin and stdout.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -14,7 +17,7 @@ use system::process::Call;
 
 use crate::published_ports::CurrentNetworks;
 
-/// The running plugin processes and the cached lookups that the plugin calls of one command share.
+/// The state that is kept between plugin calls during one `cnm` command: running plugin processes, and cached lookups.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     /// The networks' current configurations. CHECK and cnm's own verb REPAIR take `acceptPublishedPorts` from them,
@@ -66,7 +69,8 @@ fn start(program: &Path) -> Option<Coprocess> {
     }
 
     let call = Call { arguments: &[BATCH_ARGUMENT], ..Call::new(program) };
-    // Test the argument in a run without requests: a plugin that supports it exits successfully.
+    // Find out whether the plugin supports `--batch`: run it once with that argument and no requests. If it does, it
+    // exits successfully.
     let probe = system::process::run(&call).ok()?;
     if !probe.status.success() {
         return None;

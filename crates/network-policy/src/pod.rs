@@ -69,6 +69,7 @@ impl Pod {
             return None;
         }
 
+        // An init container with `restartPolicy: Always` is a sidecar. It keeps running, so its named ports count, too.
         let sidecars = items(&spec["initContainers"]).filter(|container| container["restartPolicy"] == "Always");
         let ports = items(&spec["containers"]).chain(sidecars).flat_map(|container| items(&container["ports"]));
         let uid = object.annotations().get(STATIC_POD_UID).cloned().or(object.uid()).unwrap_or_default();
@@ -93,6 +94,7 @@ pub(crate) fn parse_port(number: &Value) -> Option<u16> {
     number.as_u64()?.try_into().ok()
 }
 
+/// Parses the `protocol` field of a port. A missing field means TCP, as in Kubernetes.
 pub(crate) fn parse_protocol(name: &Value) -> Option<Protocol> {
     match name.as_str() {
         None | Some("TCP") => Some(Protocol::Tcp),

@@ -1,8 +1,10 @@
-//! Chooses the path from this node to another node.
+//! Chooses how this Kubernetes node reaches the pods of another node, a *peer*: through a tunnel, or by a direct route.
+//!
+//! Each node describes itself in an annotation on its Node object, its *advertisement*. The advertisement has the
+//! node's mode (`vxlan`, `direct`, `wireguard` or `overlay`), and the data that this mode needs, such as a WireGuard
+//! key.
 //!
 //! Both nodes of a pair choose the same path, because strict `rp_filter` drops replies that arrive by another link.
-//!
-//! An advertisement is the content of cnm's annotation on a Node: the node's mode, and the data that this mode needs.
 
 use std::net::IpAddr;
 
@@ -16,7 +18,7 @@ use crate::node::{Advertisement, Mode, Node, TUNNEL_ADDRESS_ANNOTATION};
 /// The path of the packets to another node's `podCIDR`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Path {
-    /// Through the tunnel.
+    /// Through the VXLAN or WireGuard tunnel between the nodes.
     Tunnel,
     /// Without a tunnel. The node is on the same link, and this address is the next hop.
     Direct(IpAddr),
@@ -40,8 +42,10 @@ pub struct Peer {
     pub(crate) mac: Mac,
     /// The peer's WireGuard key. `None` in other modes.
     pub(crate) public_key: Option<PublicKey>,
-    /// Why the peer cannot be reached. If this node may be at fault, the problem is critical: it makes cnm's pod on
-    /// this node unready.
+    /// Why the peer cannot be reached, or `None` if it can.
+    ///
+    /// The problem is critical if this node may be the misconfigured one, for example if both nodes have the same
+    /// address. A critical problem makes cnm's pod on this node unready.
     pub(crate) obstacle: Option<Problem>,
 }
 
@@ -111,7 +115,8 @@ impl Peer {
         self.address.into_iter().chain(reported_address)
     }
 
-    /// Whether two peers have the same address, key or `podCIDR`, and so share an entry in the kernel.
+    /// Whether two peers have the same address, WireGuard key or `podCIDR`. Both then need the same entry in the
+    /// kernel, such as an nftables set element, a WireGuard peer or a route.
     pub(crate) fn shares_entry_with(&self, other: &Self) -> bool {
         let shares_address = self.node_addresses().any(|address| other.node_addresses().any(|other| other == address));
         let shares_key = self.public_key.is_some() && self.public_key == other.public_key;
@@ -169,6 +174,7 @@ fn find_address_conflict(local: &Node, name: &str, remote: &Node, tunnel_address
     None
 }
 
+/// Returns a problem if this node's mode cannot work with the mode of the node `name`.
 fn find_mode_conflict(local_mode: Mode, name: &str, remote: &Advertisement) -> Option<Problem> {
     // `vxlan` and `direct` work together, because `direct` falls back to VXLAN.
     let is_compatible = match remote.mode {

@@ -1,5 +1,5 @@
-//! Describes how this node is connected to the cluster: its peers, its CNI configuration, and what its firewall rules
-//! depend on.
+//! Describes how this Kubernetes node is connected to the cluster: the other nodes (its *peers*), its CNI
+//! configuration, and what its firewall rules depend on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,8 @@ use crate::entries::Links;
 use crate::node::Advertisement;
 use crate::peer::{Path, Peer};
 
-/// How this node is connected to the cluster, as the router has configured it in the kernel.
+/// How this node is connected to the cluster. [`Router`](crate::Router) returns this description after it has written
+/// the node's links, routes and firewall rules to the kernel.
 #[derive(Debug)]
 pub struct Wiring {
     /// The `podCIDRs` of this node.

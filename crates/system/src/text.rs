@@ -19,6 +19,7 @@ fn decode(bytes: Vec<u8>) -> String {
         [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(u16::from_le_bytes),
         [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(u16::from_be_bytes),
         _ => {
+            // Read invalid UTF-8 as Latin-1, in which each byte is its own code point.
             String::from_utf8(bytes).unwrap_or_else(|error| error.as_bytes().iter().copied().map(char::from).collect())
         }
     };
@@ -37,6 +38,7 @@ pub fn parse_typed<T, E>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> Re
 /// Converts no-break spaces and typographic quotes to ASCII, and CR and CRLF to LF. Removes invisible characters.
 fn to_plain(text: &str) -> String {
     let plain = |character: char| match character {
+        // Zero-width characters, direction marks, the byte order mark and the soft hyphen.
         '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' | '\u{ad}' => None,
         '“' | '”' | '„' => Some('"'),
         '‘' | '’' => Some('\''),

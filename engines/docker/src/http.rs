@@ -1,4 +1,5 @@
-//! Minimal HTTP for Docker's driver calls and for Docker's API. Each connection carries one request and one response.
+//! A minimal HTTP server and client on Unix sockets. The server side answers Docker's calls to cnm's network driver.
+//! The client side queries Docker's API. Each connection carries one request and one response.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -54,6 +55,7 @@ pub(crate) fn send_get(socket: &str, path: &str, timeout: Duration) -> io::Resul
     Ok(connection)
 }
 
+/// Reads an HTTP response. Returns the JSON body for status 200, `None` for status 404, and an error otherwise.
 pub(crate) fn parse_response(reader: &mut impl BufRead) -> io::Result<Option<Value>> {
     let (line, _) = read_head(reader)?;
     match line.split(' ').nth(1) {

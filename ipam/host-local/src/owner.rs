@@ -1,6 +1,9 @@
-//! The content of a reservation's file, in the reference plugin's format: which attachment has the address.
+//! Formats and parses the content of a reservation file.
+//!
+//! `host-local` reserves an address by creating a file that is named after the address. The file names the address's
+//! *owner*: a container id and an interface name. The format is the same as in the reference plugin.
 
-/// What the reference plugin writes between container id and interface name.
+/// The separator between the container id and the interface name in a reservation file, as in the reference plugin.
 const SEPARATOR: &str = "\r\n";
 
 /// The attachment that an address is reserved for.
@@ -24,14 +27,17 @@ impl Owner {
     }
 }
 
-/// The parsed content of a reservation's file.
+/// The parsed content of a reservation file, the file that `host-local` creates for each reserved address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reservation<'a> {
-    /// The file is empty or contains NUL, because its writer was killed or the power failed. The address is free.
+    /// The reservation file is empty or contains NUL bytes, because its writer was killed or the power failed. The
+    /// address is free.
     Incomplete,
-    /// The address is reserved for a container's interface. `ifname` is empty if the file has only a container id.
+    /// The address is reserved for a container's interface. `ifname` is empty if the reservation file has only a
+    /// container id.
     Container { id: &'a str, ifname: &'a str },
-    /// The file has other content, such as an administrator's note. The address is never released.
+    /// The reservation file names no container, but has other text, such as an administrator's note. The address is
+    /// never released.
     Other,
 }
 

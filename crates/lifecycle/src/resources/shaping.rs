@@ -51,8 +51,9 @@ pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), 
 
 /// Corrects the name of the ifb device in the result of ADD.
 ///
-/// The plugin assumes a name that is derived from the network and the container id. If the container has two interfaces
-/// in the network, the second ifb device has another name ([`Owner::second_ifb_name`]).
+/// The plugin `bandwidth` always reports the usual name, a hash of the network name and the container id. But if a
+/// container has two interfaces in one network, the second ifb device gets a different name
+/// ([`Owner::second_ifb_name`]).
 pub(crate) fn correct_ifb_name(kernel: &mut dyn Kernel, result: &mut AddResult, owner: &Owner) -> Result<(), Error> {
     let usual = owner.ifb_name();
     let is_ifb = |link: &&mut Interface| link.sandbox.is_empty() && link.name == usual;
@@ -85,7 +86,8 @@ fn plan_changes(shaping: &Shaping, host_veth: u32, ifb: Option<&Ifb>) -> Vec<Cha
     let on_link = |link: u32| move |change: QdiscChange| Change::Qdisc(LinkName::Index(link), change);
     let mut changes = Vec::new();
     if let (Some(limit), Some(ifb)) = (shaping.egress, ifb) {
-        // The alias names the attachment, and lists no IP addresses (`&[]`).
+        // Write the attachment's identity into the ifb device's alias (`ip link set … alias`). An alias can also list
+        // IP addresses, but this one needs none.
         let alias = shaping.owner.alias(&[]);
         changes.push(Change::Alias(LinkName::Index(ifb.index), alias));
         changes.extend(
@@ -211,7 +213,8 @@ pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error
     failures.into_result()
 }
 
-/// Returns the index of the host's veth, found by cnm's name for it or through its peer in the sandbox.
+/// Returns the index of the host's end of the veth pair. First tries the name that cnm gives to that link. If there is
+/// no such link, looks for the peer of the container's interface.
 fn find_host_veth_index(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<u32>, Error> {
     if let Some(host_veth) = kernel.link(Netns::Host, &LinkName::Name(owner.host_link()))? {
         return Ok(Some(host_veth.index));

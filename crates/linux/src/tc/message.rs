@@ -1,4 +1,5 @@
-//! Constants and requests that have the same form for all queueing disciplines, classes and filters.
+//! The common parts of rtnetlink's traffic control (tc) messages: the kernel's constants, the message header, and the
+//! requests that have the same form for all kinds of queueing disciplines (qdiscs) or actions.
 
 use netlink::{Batch, flags};
 use nix::libc::{RTM_GETQDISC, RTM_NEWACTION, RTM_NEWQDISC, TCA_KIND};

@@ -1,7 +1,10 @@
-//! Installs, compares and deletes published ports in both backends, including the reference plugin's rules.
+//! Installs, compares and deletes the rules for published ports, with either backend: nftables or iptables. Also
+//! recognises and deletes the rules that the reference plugin `portmap` has written before cnm replaced it.
 //!
-//! The backends are nftables and iptables. An `Owner` is an attachment, and a `Publication` lists the published ports
-//! of one of its addresses. A `Redirection` is the DNAT of one host port, such as 8080/udp to 10.0.0.2:80.
+//! - An [`Intent`] is a plugin's request to the firewall.
+//! - An [`Owner`] identifies an attachment: one container interface in one network.
+//! - A [`Publication`] lists the ports to publish for one of the attachment's addresses.
+//! - A [`Redirection`] is the DNAT of one host port, such as 8080/udp to 10.0.0.2:80.
 
 use std::collections::HashSet;
 
@@ -26,7 +29,7 @@ fn publications(intents: &[Intent], backend: Backend) -> Vec<&Publication> {
     publications.collect()
 }
 
-/// Whether a plugin requests to publish any port with the iptables backend.
+/// Whether `intents` include a request to publish ports with the iptables backend.
 pub(super) fn has_iptables_ports(intents: &[Intent]) -> bool {
     !publications(intents, Backend::Iptables).is_empty()
 }
@@ -38,12 +41,13 @@ impl HostFirewall {
         if !by_nftables.is_empty() {
             let nft = self.required_nft()?;
             for publication in by_nftables.iter().filter(|publication| publication.ingress) {
-                // Fail unless the network has `"ingress": true`, which a port on all hosts of an overlay needs.
+                // These ports are to be published on all hosts of an overlay. That needs `"ingress": true` in the
+                // network's configuration.
                 check_ingress_enabled(nft, publication)?;
             }
 
-            // Several containers can publish the same host port. `install` returns the redirections of all of them, so
-            // that `delete_misdirected` keeps their connections.
+            // Other containers may publish the same host ports, and their conntrack entries must survive
+            // `delete_misdirected` below. So `valid_redirections` includes those containers' redirections.
             let valid_redirections = nftables::ports::install(nft, owner, &by_nftables)
                 .map_err(|error| explain_missing_feature(error, nft))?;
             // Add the rules for ports with portmap's `conditionsV4` or `conditionsV6`.
@@ -97,8 +101,8 @@ impl HostFirewall {
 
         for publication in publications(intents, Backend::Iptables) {
             let missing = iptables::host_ports::compare(self.nft()?, owner, publication)?;
-            // Missing iptables rules are no fault if nftables publishes the ports: nftables may have been the host's
-            // default backend when the container was connected.
+            // Missing iptables rules are no fault if nftables publishes the ports instead. The default backend depends
+            // on the state of the host, so it may have changed since the container was connected.
             if !missing.is_empty() && !self.is_published_by_nftables(owner, publication)? {
                 differences.extend(missing);
             }
@@ -125,8 +129,10 @@ impl HostFirewall {
         errors.into_result()
     }
 
-    /// Deletes the published ports of `network`'s attachments that are not in `valid` (GC). An iptables rule identifies
-    /// only the container, not the attachment, so it is kept if its container id is in `containers`.
+    /// For GC: deletes the published ports of all attachments of `network`, except the attachments in `valid`.
+    ///
+    /// `containers` has the container ids of the valid attachments. The iptables backend needs them, because its rules
+    /// name only the container, not the attachment.
     pub(super) fn remove_invalid_ports(
         &mut self,
         network: &str,

@@ -1,7 +1,7 @@
 //! Checks that the host has the IP addresses that a network configures for source NAT and for published ports.
 //!
-//! The plugins leave out this check on purpose. A floating IP address may be on another host for a while, and a failed
-//! CHECK would make the runtime replace the containers.
+//! cnm makes this check when it creates or examines a network. The plugins leave it out of CHECK on purpose: a floating
+//! IP address may be on another host for a while, and a failed CHECK would make the runtime replace the containers.
 
 use std::net::IpAddr;
 
@@ -52,6 +52,7 @@ fn check_address(
         let msg = format!("{key}: this host does not have the address {address}, so {effect}");
         let error = Error::new(Code::LimitedConnectivity, msg)
             .with_details("add the address to an interface, or create the network with an address from `ip address`");
+        // If the user has set the key through an option of the network, name that option in the message.
         return Err(replace_key_with_option(error, &network.metadata.options, None));
     }
     Ok(())

@@ -59,8 +59,11 @@ pub(crate) fn check_host_ports(
     Ok(())
 }
 
-/// Returns an address at which a process listens on a port that is to be published at `host_ip`. If `host_ip` is `None`
-/// or a wildcard, tests all [`published_addresses`], but ignores port 53 of the `resolver_addresses`.
+/// Looks for a process whose socket conflicts with publishing `port` at `host_ip`. Returns the address at which the
+/// port is in use.
+///
+/// If `host_ip` is `None` or a wildcard, all [`published_addresses`] are tested. In that case, port 53 does not count
+/// as used at `resolver_addresses`, where the listener may be cnm's own DNS server.
 fn find_listener(
     protocol: &str,
     host_ip: Option<IpAddr>,
@@ -104,7 +107,7 @@ fn is_port_in_use(protocol: &str, ip: IpAddr, port: u16) -> bool {
 fn published_addresses() -> Result<Vec<IpAddr>, Error> {
     let mut host = Linux::open(None)?;
     let mut addresses = vec![Ipv4Addr::LOCALHOST.into()];
-    // The master index 0 lists all links.
+    // The argument 0 selects all links, instead of only the ports of one master device.
     for link in host.links(Netns::Host, 0)? {
         addresses.extend(host.addresses(Netns::Host, link.index)?.iter().map(|address| address.addr()));
     }

@@ -3,6 +3,9 @@
 //!
 //! For each attachment (one container interface in one network), the plugins' CHECK compares the kernel's state with
 //! the saved result of ADD. A plugin that finds a difference is called with REPAIR, a command that cnm adds to CNI.
+//!
+//! `cnm repair` also restores the routing mesh (`ingress`) of overlays. In a routing mesh, every host publishes the
+//! containers' ports, even a host that has no container in the overlay.
 
 mod dhcp_lease;
 pub(crate) mod follow_podman;
@@ -40,15 +43,15 @@ pub enum Outcome {
     NotChecked(String),
     /// Another program has disconnected the container meanwhile.
     Disconnected,
-    /// These differences were repaired, or would be in a dry run.
+    /// These differences were found and repaired. In a dry run, they were only found.
     Repaired(Vec<Error>),
     /// The repair failed with these errors. If only one plugin has failed, the network's other plugins may still have
     /// repaired their part.
     Failed(Vec<Error>),
 }
 
-/// Calls CHECK and REPAIR for each attachment of the network with this name, or of all networks. The outcomes are in
-/// the order of the saved results.
+/// Checks and repairs the attachments of `network`, or of all networks if it is `None`. Returns each attachment with
+/// its outcome, in the order of [`Runtime::attachments`].
 ///
 /// # Errors
 /// If the attachments cannot be read, or the links and rules of an overlay with `ingress` cannot be created.
@@ -79,17 +82,17 @@ pub(crate) fn repair_attachments(
 ) -> Vec<Outcome> {
     // For speed, reuse one process per plugin for all calls.
     let runtime = &runtime.batched();
-    // COMPAT(0.1.0-beta): that version's firewall rules have an older layout, which only REPAIR converts. CHECK accepts
-    // the old layout, so force a REPAIR for these networks. List them before repairing anything: the first container's
-    // REPAIR makes its whole network look converted.
+    // COMPAT(0.2.0): find the networks whose firewall rules come from that release or an earlier one. CHECK accepts
+    // those rules without converting them, so all containers of these networks get a REPAIR below. Make the list before
+    // repairing anything: after the first container's REPAIR, its whole network looks converted.
     let outdated = if mode == RepairMode::Differences { outdated_networks(attachments) } else { HashSet::new() };
 
     // If several containers publish the same host port, the oldest one must get the port back. So the newer containers
     // are repaired last, one at a time.
     let later_publishers = held_ports::later_publishers(runtime, attachments);
     let mut order: Vec<usize> = (0..attachments.len()).filter(|index| !later_publishers.contains(index)).collect();
-    // Begin with one container of each network, because its repair restores the links and rules that all share. That
-    // container gets the key `false`, which sorts first.
+    // Move the first container of each network to the front, because its repair restores the links and rules that the
+    // whole network shares. The sort key is `false` only for these containers, and `false` sorts first.
     let mut seen_networks = HashSet::new();
     order.sort_by_cached_key(|&index| !seen_networks.insert(&attachments[index].network));
 
@@ -98,7 +101,8 @@ pub(crate) fn repair_attachments(
         let attachment = &attachments[index];
         let mode = if outdated.contains(attachment.network.as_str()) { RepairMode::Everything } else { mode };
         match repair_attachment(runtime, &locator, attachment, host_attachments, mode) {
-            // The saved result is gone, so a concurrent DEL has caused whatever CHECK found.
+            // A DEL has removed the attachment during the repair. That explains any differences or errors, so ignore
+            // them.
             _ if !runtime.cache.contains(attachment) => Outcome::Disconnected,
             Ok(report) => report.into(),
             Err(error) => Outcome::Failed(vec![error]),
@@ -107,6 +111,7 @@ pub(crate) fn repair_attachments(
     let mut outcomes = parallel::visit(runtime, &order, repair_one);
     outcomes.extend(later_publishers.iter().map(|index| repair_one(runtime, index)));
 
+    // Return the outcomes in the order of `attachments`.
     let mut outcomes: Vec<(usize, Outcome)> = order.into_iter().chain(later_publishers).zip(outcomes).collect();
     outcomes.sort_by_key(|(index, _)| *index);
     outcomes.into_iter().map(|(_, outcome)| outcome).collect()
@@ -128,7 +133,7 @@ impl From<RepairReport> for Outcome {
     }
 }
 
-/// Returns the networks whose firewall rules still have the layout of 0.1.0-alpha or 0.1.0-beta.
+/// COMPAT(0.2.0): returns the networks whose firewall rules still come from that release or an earlier one.
 fn outdated_networks(attachments: &[Attachment]) -> HashSet<&str> {
     let mut networks: HashSet<&str> = attachments.iter().map(|attachment| attachment.network.as_str()).collect();
     // Ignore errors: if the rules cannot be read, the plugins report that during the repair.
@@ -138,12 +143,14 @@ fn outdated_networks(attachments: &[Attachment]) -> HashSet<&str> {
     networks
 }
 
-/// Sends the cluster the missing *definitions* of local overlays: the settings that all hosts must share.
+/// Advertises the overlays of this host whose definition `overlay-agent` lacks. A *definition* consists of the settings
+/// that must be the same on all hosts of the cluster.
 ///
-/// A definition is missing if the overlay was created while `overlay-agent` was not running, or by an earlier cnm.
+/// The agent lacks the definition if the overlay was created while the agent was not running, or by cnm before 0.3.0.
 fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
     let mut missed_overlays = store::read_networks(runtime)?.networks;
-    // Of the networks created by cnm, podman or Docker, keep the overlays whose definition the agent has not saved.
+    // Select the overlays that use `overlay-agent`, but whose options the agent has not saved. Skip networks that were
+    // not created by cnm, podman or Docker.
     missed_overlays.retain(|network| {
         network.metadata.origin != Origin::Other
             && definitions::is_agent_overlay(network)
@@ -191,8 +198,8 @@ fn repair_attachment(
 ) -> Result<RepairReport, Error> {
     // Find the container's network namespace and interface in the kernel.
     let endpoint = locator.locate(listed_attachment);
-    // If a container's interface is missing, `cnm repair --watch` (`HostOnly`) changes nothing, and needs no lock.
-    // Locking would create a lock file, even on a host whose containers do not use cnm's plugins.
+    // Lock the sandbox, unless nothing will be changed: `cnm repair --watch` (`HostOnly`) does not restore a missing
+    // interface. A needless lock would create a lock file, even on a host whose containers do not use cnm's plugins.
     let is_only_reported = mode == RepairMode::HostOnly && endpoint.link_state == LinkState::Missing;
     let lock = if is_only_reported { None } else { lock(&endpoint.netns)? };
     let Some(attachment) = runtime.cache.read_again(listed_attachment) else {
@@ -223,8 +230,8 @@ fn repair_attachment(
         report.differences.insert(0, lease_change);
     }
 
-    // Reorder the default routes only if cnm manages the interface (`Marked`: it has cnm's name or alias). The
-    // namespace must also still be at its saved path, because `GatewayOrder` opens that path.
+    // Reorder the default routes only if cnm manages the interface, which `LinkState::Marked` indicates. The namespace
+    // must also still be at the path in the saved result, because `GatewayOrder` opens that path.
     let can_reorder = endpoint.link_state == LinkState::Marked && endpoint.netns == attachment.netns;
     let is_repaired = report.not_checked.is_none() && report.errors.is_empty() && !report.is_disconnected;
     if mode != RepairMode::HostOnly && can_reorder && is_repaired {
@@ -236,8 +243,8 @@ fn repair_attachment(
 
 /// Puts a sandbox's default routes back into the order that `--gw-priority` has set.
 ///
-/// `differences` holds the faults that the plugins have found. A wrong order is added to that list only if the plugins
-/// have found no fault.
+/// `differences` lists the faults that the plugins have found. If that list is empty and the order is wrong, the wrong
+/// order is added as a fault. If the plugins have found faults, the routes are reordered without a further entry.
 fn repair_gateway_order(
     runtime: &Runtime,
     attachment: &Attachment,
@@ -256,8 +263,8 @@ fn repair_gateway_order(
     if differences.is_empty() {
         differences.extend(order.find_difference()?);
     }
-    // Reorder the routes after any repair, because the plugins add a restored default route after all other default
-    // routes.
+    // Any repair can disturb the order, because a plugin that restores a default route puts it last. So reorder the
+    // routes whenever a difference was found.
     if mode == RepairMode::DryRun || differences.is_empty() { Ok(()) } else { order.apply() }
 }
 
@@ -270,7 +277,8 @@ pub fn advice(locator: &Locator, attachment: &Attachment) -> String {
     if firewall_settings::FirewallSettings::read().is_err() {
         return format!("correct {}, and repeat the repair", firewall_settings::FILE);
     }
-    // `cnm connect` and cnitool give sandboxes ids with this prefix. Other ids are taken to be a runtime's containers.
+    // The container ids that `cnm connect` and cnitool generate begin with `cnitool-`. Assume that any other id belongs
+    // to a runtime's container, which a restart connects again.
     if !container_id.starts_with("cnitool-") {
         return "restart the container".into();
     }

@@ -1,6 +1,10 @@
-//! For `cnm status`, asks the kernel how it routes the packets of containers, like `ip route get`.
+//! For `cnm status`, asks the kernel how it routes the packets of containers, like `ip route get`. No packet is sent.
 //!
 //! Checking that cnm's routes exist is not enough: another program's routes or policy rules can take precedence.
+//!
+//! Each container address whose gateway is this host ([`RoutedAddress`]) is checked in three directions: from the host
+//! to the container, from the container to the Internet, and back from the Internet. The *gateway link* is the host's
+//! link that has the gateway address, usually the bridge.
 
 use cni::Error;
 use libcni::cache::Attachment;
@@ -56,12 +60,11 @@ impl HostRouting<'_> {
     /// The fault's message is printed after "CONTAINER may be cut off:".
     fn examine(&mut self, attachment: &Attachment) -> Result<Option<Error>, Error> {
         for routed in routed_addresses(self.host, attachment) {
-            // Check the route from the host itself to the container, unless the gateway's link is in a VRF (has a
-            // master). The host's own packets do not use a VRF's routing table.
+            // Check the route from the host itself to the container. Skip this if the link with the gateway address has
+            // a master, which means that it is in a VRF: the host's own packets do not use a VRF's routing table.
             if routed.gateway_link.master == 0 {
-                // Test two packets that the host itself sends (input link `lo`, given with index 0): one without a
-                // source address, and one from the gateway address. Only the second packet reveals a policy rule that
-                // matches the containers' subnet as source.
+                // Look up the route twice: without a source address, and with the gateway address as the source. Only
+                // the second lookup reveals a policy rule that matches packets from the containers' subnet.
                 for from in [None, Some(Source::local(routed.gateway))] {
                     if let Some(error) =
                         self.examine_inbound(&routed, Packet { to: routed.address.addr(), from, mark: 0 })?
@@ -108,8 +111,8 @@ impl HostRouting<'_> {
         ))))
     }
 
-    /// Returns a fault if the host does not forward a container's packet to the Internet, or the reply to the
-    /// container.
+    /// Checks that the host forwards a container's packets to the Internet, and forwards the replies back to the
+    /// container. Returns the first fault.
     fn examine_forwarding(&mut self, routed: &RoutedAddress<'_>) -> Result<Option<Error>, Error> {
         let address = routed.address.addr();
         let gateway_link = routed.gateway_link;
@@ -158,6 +161,7 @@ impl HostRouting<'_> {
         )
     }
 
+    /// Describes a packet's route for a message, together with the policy rule that selects the route's table.
     fn describe(&mut self, packet: Packet<'_>, route: &ChosenRoute) -> Result<String, Error> {
         let link = self.host.links.get(&route.links[0]).map_or("?", |link| &link.name);
         Ok(self.table.describe(packet, route, link)?)

@@ -20,6 +20,8 @@ pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, attach
             continue;
         }
         let Ok(saved) = NetworkConfig::from_saved(&attachment.config, &runtime.config_dir) else { continue };
+        // Skip the attachment if it uses the built-in network after all, if its saved configuration names a different
+        // network, or if its container is gone.
         let uses_built_in = same_name.is_some_and(|built_in| has_same_bridge(built_in, &saved));
         if uses_built_in || saved.name != attachment.network || locator.netns_state(attachment) == NetnsState::Deleted {
             continue;

@@ -1,5 +1,7 @@
-//! Finds the settings for the mode `overlay`, in which all pods share one `vxlan-overlay` network. A cluster that was
-//! installed with cnm 0.2.0 keeps this mode until the operator changes `MODE` in cnm's Kubernetes manifest.
+//! Finds the settings for the mode `overlay`, in which all pods share one `vxlan-overlay` network.
+//!
+//! COMPAT(0.2.0): a cluster that was installed with that release keeps this mode until the operator changes `MODE` in
+//! cnm's Kubernetes manifest.
 
 pub mod network;
 pub mod nodes;
@@ -12,8 +14,8 @@ use crate::settings::Settings;
 /// Returns the overlay's settings for a new node. They come from the other nodes' annotations, and the manifest's
 /// `settings` override them.
 ///
-/// `None` means that the new node must not use the overlay: the manifest sets no `MODE`, and some node has a mode other
-/// than `overlay`.
+/// Returns `None` if the cluster has moved on from the overlay: the manifest sets no `MODE`, and some node already has
+/// a mode other than `overlay`. The new node then uses the routed pod network instead.
 ///
 /// # Errors
 /// If no node has advertised the overlay's settings in its annotations yet, and the manifest sets no `POD_SUBNETS`.

@@ -1,4 +1,7 @@
-//! Tests of the whole crate with real files, and what they have in common.
+//! Tests that run the whole crate on real files. The submodules have the tests, and this file has their helpers.
+//!
+//! A network's directory has one *reservation* file for each reserved address. The *index* is a cache file beside the
+//! directory, which saves reading all these files.
 
 mod add_tests;
 mod fault_tests;
@@ -55,7 +58,7 @@ pub(crate) fn store<F: FileSystem>(data_dir: &Path, files: F) -> Store<F> {
     Store { files, paths, boot: Boot::at(1_000_000_000_000_000_000), find_lan_user: |_| Ok(None) }
 }
 
-/// Reads the reservations of network `net`, by file name.
+/// Reads the reservation files of the network `net`. Returns a map from each file's name (the address) to its content.
 pub(crate) fn reservations(data_dir: &Path) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     let Ok(entries) = fs::read_dir(data_dir.join("net")) else { return found };
@@ -69,7 +72,8 @@ pub(crate) fn reservations(data_dir: &Path) -> BTreeMap<String, String> {
     found
 }
 
-/// Whether the next process would use the index. If so, asserts that it equals a rebuilt index.
+/// Whether the next plugin call would trust the index, the cache file that lists the reserved addresses of the network
+/// `net`. If so, also asserts that the index matches the reservation files.
 pub(crate) fn is_index_used(data_dir: &Path) -> bool {
     let store = store(data_dir, HostFiles);
     let Ok(directory) = store.files.stat(&store.paths.directory) else { return false };
@@ -78,7 +82,8 @@ pub(crate) fn is_index_used(data_dir: &Path) -> bool {
     let (mut new, errors) = store.retain(&mut |_, _| true).expect("readable");
     assert!(errors.is_empty(), "{errors:?}");
     let is_same = index.entries() == new.entries();
-    // A damaged index may differ from the files. `Index::open` does not detect a damaged page; reading the page does.
+    // Only a damaged index may differ from the files. `Index::open` does not read the whole index, so `is_damaged` is
+    // reliable only after the call of `entries` above.
     assert!(is_same || index.is_damaged, "the index differs from the files");
     !index.is_damaged
 }

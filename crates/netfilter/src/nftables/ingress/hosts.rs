@@ -1,11 +1,15 @@
 //! Sends a container's responses back to the host at which the client's connection has entered the cluster.
 //!
-//! In the routing mesh, a client may connect to host A while the container runs on host B. The responses must return
-//! through A, because only A can undo its DNAT.
+//! In the routing mesh, a client may connect to host 1 while the container runs on host 2. The responses must return
+//! through host 1, because only that host can undo its DNAT. Host 2 finds the way back without any state per
+//! connection:
 //!
-//! Each host has its own alias address for the container, called an ingress address. A forwards the connection to A's
-//! alias, so the responses have that alias as their source. B maps the source address to A's MAC address, and needs no
-//! state per connection.
+//! 1. Each host has its own range of *ingress addresses*, such as 240.16.0.0/12. It assigns one of them to each
+//!    container on another host, and uses that address as the target of its DNAT.
+//! 2. NAT rules inside the container translate the ingress address to the container's real address, and back. So the
+//!    responses leave the container with host 1's ingress address as their source.
+//! 3. On host 2, this module's rule looks up the source address in a map, and sets the destination MAC address to the
+//!    address of host 1.
 
 use std::collections::HashMap;
 
@@ -20,10 +24,11 @@ use crate::wire::{
 
 /// The map that sends a container's response back to the host that has forwarded the client's connection.
 ///
-/// Each host forwards to its own range of alias addresses, so a response's source address identifies the host.
+/// Each host forwards connections by DNAT to addresses from its own range, such as 240.16.0.0/12. A response has such
+/// an address as its source, which therefore identifies the host.
 ///
 /// - Key: the link group (`IFLA_GROUP`) of the overlay's veths, and the host's address range.
-/// - Value: the host's MAC address in the overlay.
+/// - Value: the MAC address of the host's gateway interface in the overlay.
 static HOSTS4: Set = hosts("ingress_hosts4", &[DataType::Group, DataType::Ipv4]);
 static HOSTS6: Set = hosts("ingress_hosts6", &[DataType::Group, DataType::Ipv6]);
 
@@ -31,6 +36,7 @@ const fn hosts(name: &'static str, key: &'static [DataType]) -> Set {
     Set { table: BRIDGE, name, key, value: Value::Data(&[DataType::Ether]), intervals: true, anonymous_id: 0 }
 }
 
+/// The two maps, and the chain that applies them to the packets that enter a bridge.
 pub(crate) static BASE: Base = Base {
     table: BRIDGE,
     sets: &[&HOSTS4, &HOSTS6],
@@ -60,17 +66,19 @@ fn rule(family: Family) -> Rule {
             Expression::Lookup(hosts),
             Expression::SetPayload { field: Selector::ETHER_DADDR, checksum: None },
         ])
+        // Send the container's response to the host that has done the DNAT, because only that host can undo it.
         .comment("answers go to the host that has redirected the connection")
 }
 
-/// A host of an overlay.
+/// A host in an overlay's routing mesh, with the data that is needed to send containers' responses back to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IngressHost {
-    /// The group of the overlay's links ([`model::network_group`]).
+    /// The link group (`IFLA_GROUP`) of the overlay's veths, which identifies the overlay ([`model::network_group`]).
     pub group: u32,
-    /// The host's range of ingress addresses: its aliases for containers on other hosts.
+    /// The host's range of ingress addresses, such as 240.16.0.0/12. To forward a connection to a container on another
+    /// host, the host does DNAT to an address from this range.
     pub addresses: IpNet,
-    /// The host's MAC address in the overlay.
+    /// The MAC address of the host's gateway interface in the overlay.
     pub mac: Mac,
 }
 
@@ -83,8 +91,11 @@ impl IngressHost {
     }
 }
 
-/// Replaces the content of the maps `ingress_hosts4` and `ingress_hosts6`, for all overlays at once. Does nothing if no
-/// ADD has created the chain that uses these maps.
+/// Writes `hosts` to the maps `ingress_hosts4` and `ingress_hosts6`, which send a container's response back to the host
+/// that has forwarded the connection.
+///
+/// All other elements are deleted, so `hosts` must cover all overlays. Does nothing if no ADD has created the chain
+/// that uses these maps.
 pub(crate) fn set(nft: &mut Nft, hosts: &[IngressHost]) -> Result<(), KernelError> {
     let mut is_complete = false;
     while !is_complete {

@@ -1,14 +1,22 @@
-//! Upgrades cnm's tables from an outdated layout: 1 (0.1.0-alpha and 0.1.0-beta), 2 (0.1.0) or 3 (0.2.0).
-//!
-//! A layout is a version of a table's chains, sets and rules. Since layout 2, the name of an empty chain records the
-//! version, as in `layout-4`.
+//! Upgrades the nftables tables that an earlier release of cnm has created.
 //!
 //! The old rules stay in the kernel when cnm's binary is replaced, and running containers depend on them. The first
 //! call that changes the firewall upgrades each table in one transaction, so no packet sees a partial ruleset.
 //!
-//! The upgrade from layout 1 keeps the sets of published ports, and replaces cnm's other sets and its chains. The chain
-//! for a bridge or subnet (a `SharedChain`) is rebuilt from the chain's name. The module `compatible` handles the
-//! layouts 2 and 3.
+//! The format of a table's chains, sets and rules is called its *layout*. Layouts are numbered independently of
+//! releases. Since layout 2, a table states its layout in the name of an empty chain, such as `layout-4`.
+//!
+//! - Layout 1 (cnm 0.1.0-alpha and 0.1.0-beta) is upgraded in this file. The sets of published ports stay. cnm's other
+//!   sets and its chains are deleted and created again.
+//! - Layout 2 (cnm 0.1.0) and layout 3 (cnm 0.2.0) are upgraded by the module `compatible`.
+//! - Layout 4 is the current layout.
+//!
+//! The upgrade needs no network configuration, because it recreates two kinds of objects from their names:
+//!
+//! - A [`Base`] is the part of a firewall feature, such as masquerading, that exists once per host: its sets, and the
+//!   chains that look packets up in them.
+//! - A [`SharedChain`] has the rules for one bridge or subnet. Its name, such as `ipmasq-cni0-10.1.2.0/24`, determines
+//!   these rules. The networks and endpoints that need the chain are its *owners*.
 
 mod compatible;
 pub(crate) mod overlays;
@@ -34,8 +42,8 @@ use crate::nftables::required::{BASES, KINDS, RequiredObjects};
 use crate::nftables::vxlan::Overlay;
 use crate::wire::{DataType, Element, Key, ListedChain, Nft, Reply, Request, Set, Step, Table, Value};
 
-/// The name prefix of the empty chain that states a table's layout version, as in `layout-4`. Layout 1 has no such
-/// chain.
+/// The name prefix of the empty chain that states a table's layout (the format of its ruleset), as in `layout-4`.
+/// Releases before 0.1.0 create no such chain.
 const VERSION_PREFIX: &str = "layout-";
 
 /// The chain with which cnm 0.2.0 and older (table layouts 1 to 3) drop packets with forged loopback addresses. The
@@ -55,7 +63,8 @@ static LAYOUT_1_CHAINS: [(Table, &str, &Base); 7] = [
     (BRIDGE, "prerouting", &spoof_check::BASE),
 ];
 
-/// The chain name prefixes that cnm used before 0.1.0, each with the current kind of per-bridge or per-subnet chain.
+/// The name prefixes of the per-bridge and per-subnet chains before cnm 0.1.0. Each entry pairs an old prefix with the
+/// kind of chain that replaces it.
 static LAYOUT_1_KINDS: [(&str, &ChainKind); 9] = [
     ("outside-", &masquerade::SUBNET),
     ("internal-", &isolation::INTERNAL),
@@ -72,9 +81,10 @@ static LAYOUT_1_KINDS: [(&str, &ChainKind); 9] = [
 /// these maps.
 const LAYOUT_1_OWNERS: [&str; 4] = ["masq_members", "guard_members", "apart_members", "firewall_members"];
 
-/// The sets that had other names before cnm 0.1.0: the table, the old name, and the set to copy the elements to.
+/// The sets that had other names before cnm 0.1.0. Each entry is (table, old name, new set).
 ///
-/// `None` means that nothing is copied, because the elements are rebuilt from the per-bridge and per-subnet chains.
+/// The upgrade copies the old set's elements to the new set. If the new set is `None`, nothing is copied: such elements
+/// are derived from the names of the per-bridge and per-subnet chains.
 static LAYOUT_1_SETS: [(Table, &str, Option<&Set>); 18] = [
     (INET, "masq4", None),
     (INET, "masq6", None),
@@ -96,7 +106,7 @@ static LAYOUT_1_SETS: [(Table, &str, Option<&Set>); 18] = [
     (BRIDGE, "ports", Some(spoof_check::SETS[1])),
 ];
 
-/// The sets in which layout 1 lists each container address that cnm has added to a firewalld zone.
+/// The sets in which cnm before 0.1.0 lists the container addresses that it has added to a firewalld zone.
 static LAYOUT_1_FIREWALLD_SETS: [Set; 2] = [set("zoned4", &[DataType::Ipv4]), set("zoned6", &[DataType::Ipv6])];
 
 /// The requests that show whether cnm's tables exist, and whether they have the current layout.
@@ -122,19 +132,20 @@ pub(crate) fn has_outdated_rules(nft: &mut Nft, network: &str) -> Result<bool, K
     Ok(outdated.any(|chain_owner| OwnerTag::read(&chain_owner.comment).is_some_and(|tag| tag.network == network)))
 }
 
-/// Whether `cnm upgrade` still has to choose the host's firewall settings after an upgrade from a cnm before 0.4.0.
+/// Whether this host was set up by a release before 0.4.0, and `cnm upgrade` has not yet chosen its firewall settings.
 ///
-/// The comment of `table inet cnm` shows whether such a version has created the table. The kernel never changes a
-/// table's comment.
+/// Since 0.4.0, published ports on a host with ufw need either ufw rules or the setting `acceptPublishedPorts`.
+/// `cnm upgrade` decides whether to write that setting, and then creates the file [`UPGRADE_STAMP`].
 #[must_use]
 pub fn is_settings_upgrade_pending() -> bool {
     let Ok((_, view)) = Nft::open(&[Request::Table(INET)]) else { return false };
-    // Since 0.4.0, the comment ends with "made by cnm 0.4.0 or newer". `cnm upgrade` creates the file `UPGRADE_STAMP`.
+    // The table's comment shows which release has created the table, because the kernel never changes that comment. It
+    // ends with "made by cnm" before 0.4.0, and with "made by cnm 0.4.0 or newer" since then.
     let is_old = matches!(&view.replies[0], Reply::Table { comment, .. } if comment.ends_with("made by cnm"));
     is_old && !Path::new(UPGRADE_STAMP).exists()
 }
 
-/// Upgrades all of cnm's tables, even if they have the current version. A plugin of 0.1.0-alpha or 0.1.0-beta that was
+/// Upgrades all of cnm's tables, even if they are marked as up to date. A plugin of 0.1.0-alpha or 0.1.0-beta that was
 /// still running may have created old chains after the last upgrade.
 pub(crate) fn upgrade_all(nft: &mut Nft) -> Result<(), KernelError> {
     let exist = nft.ask(&TABLES.map(Request::Table))?.replies;
@@ -145,8 +156,9 @@ pub(crate) fn upgrade_all(nft: &mut Nft) -> Result<(), KernelError> {
 /// Replaces the outdated chains and sets in one transaction: packets pass either the old rules or the new ones.
 pub(crate) fn upgrade(nft: &mut Nft, table: Table) -> Result<(), KernelError> {
     if table == INET {
-        // Upgrade the VXLAN rules of 0.1.0-beta. `Caller::Other` postpones that if an overlay uses `overlay-agent`,
-        // because the old agent may still write to the old sets.
+        // Upgrade the VXLAN rules of 0.1.0-beta, unless an overlay uses `overlay-agent`. The old agent may still be
+        // writing to the old sets, so only the new agent may replace them. `Caller::Other` says that this call does not
+        // come from the new agent's start.
         overlays::upgrade(nft, overlays::Caller::Other)?;
     }
 
@@ -154,6 +166,7 @@ pub(crate) fn upgrade(nft: &mut Nft, table: Table) -> Result<(), KernelError> {
         let generation = nft.generation()?;
         let mut upgrade = Upgrade::default();
         upgrade.select_chains(nft, table)?;
+        // A table of layout 2 or later is changed in place. Only layout 1 needs its chains and sets replaced.
         if upgrade.has_compatible_version && !upgrade.has_layout_1_names {
             // Another process may have upgraded the table meanwhile.
             let steps = if upgrade.has_current_version { Vec::new() } else { compatible::plan(nft, table)? };
@@ -165,12 +178,13 @@ pub(crate) fn upgrade(nft: &mut Nft, table: Table) -> Result<(), KernelError> {
     })
 }
 
-/// Parses the name that a shared chain has in layout 1.
+/// Parses the name that a per-bridge or per-subnet chain has before cnm 0.1.0, such as `internal-cni0`.
 fn parse_layout_1_name(name: &str) -> Option<SharedChain> {
     let (rest, kind) = LAYOUT_1_KINDS.iter().find_map(|(prefix, kind)| Some((name.strip_prefix(prefix)?, kind)))?;
     SharedChain::parse(&format!("{}-{rest}", kind.prefix), &KINDS)
 }
 
+/// Parses the name of a per-bridge or per-subnet chain, in the current format or in the format before cnm 0.1.0.
 fn parse_name(name: &str) -> Option<SharedChain> {
     SharedChain::parse(name, &KINDS).or_else(|| parse_layout_1_name(name))
 }
@@ -178,9 +192,10 @@ fn parse_name(name: &str) -> Option<SharedChain> {
 /// The plan for replacing a table's content: the old objects to delete, and the new objects to create.
 #[derive(Default)]
 struct Upgrade {
-    /// Whether the table has the empty chain `layout-N` whose number is the current version of cnm's ruleset.
+    /// Whether the table has the empty marker chain of the current layout ([`VERSION`]).
     has_current_version: bool,
-    /// Whether the table has the empty marker chain `layout-2` (cnm 0.1.0) or `layout-3` (cnm 0.2.0).
+    /// Whether the table has the empty marker chain `layout-2` (cnm 0.1.0) or `layout-3` (cnm 0.2.0). An up-to-date
+    /// table has these chains, too.
     has_compatible_version: bool,
     /// Whether a chain still has a name that only cnm before 0.1.0 uses.
     has_layout_1_names: bool,
@@ -188,15 +203,18 @@ struct Upgrade {
     old_chains: Vec<String>,
     /// The names of the sets to delete.
     old_sets: Vec<String>,
-    /// The chains, sets and set elements to create. `plan` later adds the verdict map elements that jump to the chains.
+    /// The chains, sets and set elements to create. Elements that follow from a chain's name, such as the map entry
+    /// that sends a bridge's packets to that chain, are not listed: `plan` derives them.
     new: RequiredObjects,
     /// The overlays whose VXLAN filter chains stay, but get new rules.
     overlays: Vec<Overlay>,
 }
 
 impl Upgrade {
-    /// Selects the chains to replace. Keeps other programs' chains, and the chains that cnm creates empty for the
-    /// administrator or another module to fill ([`Base::empty_chains`]).
+    /// Selects the chains of `table` that must be replaced.
+    ///
+    /// Other programs' chains stay. So do cnm's chains whose rules are added separately ([`Base::empty_chains`]), such
+    /// as `admin` for the administrator's rules.
     fn select_chains(&mut self, nft: &mut Nft, table: Table) -> Result<(), KernelError> {
         let bases = BASES.iter().filter(|base| base.table == table);
         let current: HashMap<String, &'static Base> =
@@ -218,7 +236,7 @@ impl Upgrade {
             if let Some(base) = current.get(&name).copied().or(renamed.map(|(.., base)| *base)) {
                 self.new.add_base(base);
             } else if parse_name(&name).is_none() && !name.starts_with(VERSION_PREFIX) && name != LOOPBACK_CHAIN {
-                // Keep the chain: the administrator, another program or another module writes its rules.
+                // Keep a chain whose rules the upgrade cannot recreate, such as `admin` or another program's chain.
                 continue;
             }
             self.has_layout_1_names |= renamed.is_some() || parse_layout_1_name(&name).is_some();
@@ -227,8 +245,10 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Selects the sets to replace. Other programs' sets stay, and so do the sets of published ports, which may have
-    /// thousands of elements.
+    /// Selects the sets of `table` that must be replaced, and collects the elements for the new sets.
+    ///
+    /// Other programs' sets are left alone. So are the sets of published ports, if possible, because they may have
+    /// thousands of elements to copy.
     fn select_sets(&mut self, nft: &mut Nft, table: Table) -> Result<(), KernelError> {
         for (name, existing_type) in nft.sets(table)? {
             let current = BASES.iter().flat_map(|base| base.sets).find(|set| set.table == table && set.name == name);
@@ -244,17 +264,19 @@ impl Upgrade {
                 if let Some(base) = BASES.iter().find(|base| base.sets.contains(&set)) {
                     self.new.add_base(base);
                 }
-                // Keep a set of published ports if its name and type are unchanged.
+                // A set of published ports needs no replacement if its name and type are the same in the current
+                // layout.
                 if port_maps::BASE.sets.contains(&set) && set.name == name && set.stored_type() == existing_type {
                     continue;
                 }
-                // Do not copy a verdict map's elements. They jump to the per-bridge and per-subnet chains, and `plan`
-                // generates them again with these chains.
+                // Copy the elements to the new set, unless it is a verdict map. A verdict map's elements jump to the
+                // per-bridge and per-subnet chains, and `plan` derives them from the new chains.
                 if set.value != Value::Verdict {
                     self.new.elements.append(&mut nft.elements_of(&name, set)?);
                 }
             } else if renamed.is_none() {
-                // Keep a set that the upgrade does not know, such as another program's set or an overlay's senders.
+                // Keep a set that the upgrade does not know. It may belong to another program, or list the hosts that
+                // may send VXLAN packets to an overlay.
                 continue;
             }
             self.old_sets.push(name);
@@ -262,19 +284,22 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Converts layout 1's list of the container addresses that cnm has added to firewalld zones.
+    /// Converts the set elements in which cnm before 0.1.0 lists the container addresses that it has added to firewalld
+    /// zones.
     ///
-    /// In the current layout, DEL removes an address from its zone when it deletes the address's empty `accept-…`
-    /// chain. So each address gets such a chain.
+    /// The current release records such an address as an empty chain whose name begins with `accept-` and contains the
+    /// address. When DEL deletes that chain, it also removes the address from its zone. So this function plans one such
+    /// chain for each address.
     fn convert_addresses(&mut self, elements: Vec<Element>) {
         for element in elements {
             let Some(tag) = OwnerTag::read(&element.comment) else { continue };
             let Ok(address) = element.set.show_key(&element.key).parse::<IpAddr>() else { continue };
 
-            // Make the next ADD add the address to its firewalld zone again. ADD skips that step only if the set
-            // `firewalld_subnets` lists the address with the handle of firewalld's table. No table has the handle 0.
+            // The set `firewalld_subnets` records that an address is in a firewalld zone. Each element includes the
+            // handle of firewalld's nftables table, and counts only while that table has this handle. Write the handle
+            // 0, which no table has, so that the next ADD adds the address to its zone again.
             self.new.elements.push(records::zone_member_element(0, &Member::Source(address.into())));
-            // Layout 1 does not record the address's interface, so the name is empty.
+            // Pass an empty interface name, because the old set does not record the address's interface.
             let chain = SharedChain::of_subnet(&records::ACCEPT, "", address.into());
             self.new
                 .elements
@@ -290,22 +315,24 @@ impl Upgrade {
         }
     }
 
-    /// Converts the elements that record which network needs which shared chain. The new elements' comments flag the
-    /// networks as outdated, because they may lack rules that 0.1.0 and later releases create.
+    /// Converts the map elements that record which network or endpoint needs which per-bridge or per-subnet chain.
+    ///
+    /// These networks may lack rules that only 0.1.0 and later releases create. So the words "from an older version"
+    /// are inserted into each element's comment, where [`has_outdated_rules`] finds them.
     fn convert_owners(&mut self, owners: Vec<Element>) {
         for chain_owner in owners {
             let Some(chain) = chain_owner.target().and_then(parse_name) else { continue };
             // The first 8 bytes of the key are the hash of the network or endpoint that needs the chain.
             let hash = Key::default().bytes(&chain_owner.key[..8]);
             let new = chain.owner_element(hash, OwnerTag::outdated_comment(&chain_owner.comment));
-            // `has_writer_mark` is false if `nft -f` has restored the set element from a saved ruleset. Copy the flag,
-            // so that cnm can still tell restored elements from the elements that it has written itself.
+            // cnm marks the elements that it writes, to tell them from elements that `nft -f` has restored from a saved
+            // ruleset. Mark the new element only if the old element was marked.
             self.new.elements.push(Element { has_writer_mark: chain_owner.has_writer_mark, ..new });
             self.add_chain(chain);
         }
     }
 
-    /// Returns the steps of the transaction.
+    /// Returns the steps of the nftables transaction that deletes the old chains and sets, and creates the new ones.
     fn plan(self, nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError> {
         let Self { old_chains, old_sets, new: RequiredObjects { bases, chains, elements }, overlays, .. } = self;
         let mut steps = Vec::new();
