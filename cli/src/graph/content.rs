@@ -12,7 +12,8 @@ const MAX_CONTAINERS: usize = 20;
 #[serde(rename_all = "camelCase")]
 pub(crate) struct GraphNetwork {
     pub(crate) name: String,
-    /// Docker's name of the driver. Empty if the network's file was deleted.
+    /// The network's driver, as Docker names it, such as `bridge` or `overlay`. Empty if the network's configuration
+    /// file was deleted.
     pub(crate) driver: String,
     pub(crate) subnets: Vec<String>,
     pub(crate) containers: Vec<Container>,

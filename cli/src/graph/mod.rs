@@ -1,4 +1,5 @@
-//! The picture of `cnm graph`. [`text`] and [`svg`] draw it.
+//! Draws the diagram of networks and containers that `cnm graph` shows: as [`text`] for terminals, or as an [`svg`]
+//! image.
 
 pub(crate) mod cluster;
 mod content;

@@ -143,7 +143,7 @@ fn encode(batch: &mut Batch, change: &Change, index: u32) {
         Change::QueueLength(_, packets) => link::set(batch, index, IFLA_TXQLEN, &packets.to_ne_bytes()),
         Change::Mac(_, mac) => link::set(batch, index, IFLA_ADDRESS, &mac.0),
         Change::Mtu(_, mtu) => link::set(batch, index, IFLA_MTU, &mtu.to_ne_bytes()),
-        // Without a NUL at the end: the kernel would count it as a part of the alias.
+        // Send the alias without a terminating NUL byte, because the kernel would count the NUL as part of the alias.
         Change::Alias(_, alias) => link::set(batch, index, IFLA_IFALIAS, alias.as_bytes()),
         Change::Rename(_, name) => link::rename(batch, index, name),
         Change::Group(_, group) => link::set(batch, index, IFLA_GROUP, &group.to_ne_bytes()),

@@ -1,5 +1,7 @@
-//! Asks the IPv6 routers of a link for their advertisements. `cnm repair` does this after it has made an uplink accept
-//! advertisements, so that the host gets its IPv6 routes at once.
+//! Sends an IPv6 router solicitation, which asks the routers on a link to send their advertisements.
+//!
+//! `cnm repair` sends one after it has configured an uplink to accept router advertisements. The host then gets its
+//! IPv6 routes at once.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddrV6};

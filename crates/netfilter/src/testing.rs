@@ -1,4 +1,4 @@
-//! Helper of the unit tests that need nf_tables.
+//! A helper for the unit tests that need the kernel's nf_tables.
 
 use nix::sched::{CloneFlags, unshare};
 

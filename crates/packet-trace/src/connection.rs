@@ -28,14 +28,14 @@ use crate::steps::{StepList, format_address};
 /// How long to wait for a packet that stays inside the host. After one second, a server would retransmit its SYN-ACK,
 /// and the trace would see the reply twice.
 const LOCAL_TIMEOUT: Duration = Duration::from_millis(500);
-/// How much longer the trace waits for a packet that has left by a link. ARP and neighbour discovery take 3 seconds to
-/// give up.
+/// How long to keep waiting after [`LOCAL_TIMEOUT`] if the packet was last seen going out on a link. ARP and neighbour
+/// discovery take 3 seconds to give up.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The connection to trace.
 #[derive(Debug, Clone)]
 pub struct Request<'a> {
-    /// The client.
+    /// Where the connection comes from: this host, one of its containers, or another machine.
     pub source: Source,
     /// The server's address and port. The port is 0 for ICMP.
     pub destination: SocketAddr,
@@ -91,6 +91,8 @@ pub fn trace(host: &Namespace, request: &Request<'_>) -> Result<Report, Error> {
     let probe = Probe { protocol, source: (source, port).into(), destination, id: random(), number: 0, size };
     let mut sender = Client { host, origin, arrival, probe };
 
+    // If no container has the destination address, the destination may be a published port. Find the container to which
+    // NAT redirects the probe, so that its namespace is traced, too.
     let redirected_server = if server.is_none() { request.open_server(sender.find_destination()?)? } else { None };
     let mut namespaces = vec![host];
     namespaces.extend([&client, &server, &redirected_server].into_iter().flatten());
@@ -100,9 +102,9 @@ pub fn trace(host: &Namespace, request: &Request<'_>) -> Result<Report, Error> {
 /// The sending side of a traced connection.
 struct Client<'a> {
     host: &'a Namespace,
-    /// The namespace that sends the probe if `arrival` is `None`. Otherwise the probe imitates a packet from another
-    /// machine, and is injected at the interface in `arrival`.
+    /// The namespace of the client container, or else the host's. The probe is sent from here, unless `arrival` is set.
     origin: &'a Namespace,
+    /// Where to inject the probe if it imitates a packet from another machine. `None` if the client is on this host.
     arrival: Option<Arrival<'a>>,
     probe: Probe,
 }
@@ -120,16 +122,18 @@ impl Client<'_> {
     /// traced, too. To find the address, it sends a scout: an extra probe that is dropped after the host's firewall.
     fn find_destination(&mut self) -> Result<IpAddr, Error> {
         let scout = Probe { id: random(), ..self.probe };
-        // The signatures are the byte patterns by which the trace recognises the extra probe and the replies to it.
+        // Trace only the scout and the packets that it causes. `signatures` returns the byte patterns that identify
+        // them.
         let mut session = Session::new(scout.signatures());
-        // While the probe is wrapped in VXLAN, let it pass: the host must unwrap it before NAT can apply. Drop all
+        // While the scout is wrapped in VXLAN, let it pass: the host must unwrap it before NAT can apply. Drop all
         // other traced packets before they leave the host or reach a socket.
         session.watch(self.host, &|signature| match signature.role {
             Role::Request if signature.is_tunnelled => Stop::Never,
             _ => Stop::BeforeDelivery,
         })?;
         if let Some(arrival) = &self.arrival {
-            // The packet borrows another machine's address. Keep TCP resets and ICMP errors from reaching that machine.
+            // The scout has another machine's source address. Keep TCP resets and ICMP errors from going to that
+            // machine, which has sent nothing.
             session.drop_rejections_at(arrival.namespace, arrival.entrance.link());
         }
 
@@ -139,8 +143,8 @@ impl Client<'_> {
         session.wait(timeout, &|session| session.path(Role::Request).last().is_some_and(Hop::is_dropped))?;
 
         let path = session.path(Role::Request);
-        // If the extra probe `scout` was not dropped, it may have opened a connection. Give the real probe another
-        // source port, so that it starts a new connection.
+        // The scout has the same addresses and ports as the real probe. If the scout was not dropped, it may have
+        // opened a connection. Change the real probe's source port, so that it starts a new connection.
         if !path.last().is_some_and(Hop::is_dropped) && scout.protocol != Protocol::Icmp {
             self.probe.source.set_port(scout.source.port() + 1);
         }
@@ -177,8 +181,9 @@ impl Client<'_> {
             diagnosis.reply_hops = session.path(Role::Reply);
         }
 
-        // Close the connection while the tracer's nftables rules still exist. Otherwise the server would retransmit its
-        // SYN-ACK, and nothing would keep it from reaching a machine whose address the probe has borrowed.
+        // Close the connection before `session` is dropped, or else the server would retransmit its SYN-ACK. If the
+        // probe has another machine's source address, only the session's nftables rules keep a SYN-ACK from going to
+        // that machine.
         self.close(namespaces, &diagnosis.request_hops);
 
         let mut steps = StepList::new(request.containers, request.lists_rules, self.first_step());
@@ -191,11 +196,13 @@ impl Client<'_> {
         Ok(Report { steps: steps.into_steps(), cause: diagnosis.find_cause()?, blind: session.blind_spots, departure })
     }
 
+    /// Starts to trace the probe and its replies in each of the `namespaces`.
     fn watch<'n>(&self, namespaces: &[&'n Namespace]) -> Result<Session<'n>, Error> {
         let mut session = Session::new(self.probe.signatures());
         for &namespace in namespaces {
             let arrival = self.arrival.as_ref().filter(|arrival| std::ptr::eq(arrival.namespace, namespace));
-            // If the packet borrows another machine's address, `stop_for` drops the replies before they leave.
+            // An injected probe has another machine's source address, so the replies are addressed to that machine.
+            // `stop_for` makes the tracer drop them in the namespace where the probe is injected.
             session
                 .watch(namespace, &|signature| arrival.map_or(Stop::Never, |arrival| arrival.stop_for(signature)))?;
         }

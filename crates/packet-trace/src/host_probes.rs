@@ -1,9 +1,10 @@
 //! Sends the test packets (probes) of `cnm status`. They are injected at one of the host's links, and dropped after the
 //! host's last firewall rule, so that no container or other machine gets them.
 //!
-//! The probes show whether published ports can be reached, and whether containers can reach other machines. Temporary
-//! nftables chains (the tracer) report a probe at each netfilter hook, and drop it at the end. Each such sighting is a
-//! `Hop`.
+//! The probes show whether published ports can be reached, and whether containers can reach other machines. The
+//! *tracer*, a set of temporary nftables chains, reports a probe at each netfilter hook, and drops it at the end. Each
+//! report is a `Hop`, and the hops of one packet are its *path*. An `Entrance` is the link at which a probe is
+//! injected.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -50,15 +51,18 @@ pub enum Observation {
 /// Sends probes through the host's firewalls, one after the other.
 pub struct HostProbes<'a> {
     host: &'a Namespace,
-    /// Injects the probes. It is declared before `session`, so that Rust drops it first: the session's nftables
-    /// rules must keep probes from leaving the host as long as the injector exists.
+    /// Injects the probes. This field must come before `session`, because Rust drops fields in order. Dropping
+    /// `session` deletes the nftables rules that keep probes from leaving the host, so the injector must be gone by
+    /// then.
     injector: Injector,
     session: Session<'a>,
     /// The host's neighbour and FDB entries.
     neighbour_entries: Vec<ListedEntry>,
     /// The indexes of the links at which a probe has vanished before the firewall. They get no further probes.
     silent_links: Vec<u32>,
+    /// A random number that every probe carries, so that the tracer can tell probes from other traffic.
     id: u32,
+    /// How many probes have been created. Each probe carries the current count as its serial number.
     probe_count: u16,
 }
 
@@ -83,7 +87,8 @@ impl<'a> HostProbes<'a> {
                 let probe = Probe { protocol, source: any, destination: any, id, number: 0, size: 0 };
                 for signature in probe.signatures() {
                     // Skip the patterns for VXLAN packets, because probes are dropped before they enter a tunnel. Also
-                    // skip the pattern that contains the dummy probe's address.
+                    // skip the pattern that matches by destination address: it has the dummy probe's address (0.0.0.0
+                    // or ::), which no real probe uses.
                     let is_needed = !signature.is_tunnelled && signature.pattern.destination.is_none();
                     if is_needed && !signatures.contains(&signature) {
                         signatures.push(signature);
@@ -147,8 +152,8 @@ impl<'a> HostProbes<'a> {
         let mut conntrack = Conntrack::open()?;
         conntrack.create_tcp(connection, exit.headers.source)?;
         let reply_loss = self.probe_reply(container, probe, exit);
-        // Deleting the conntrack entry fails if the entry has expired or was flushed during the test. A firewall may
-        // then have dropped the reply only because the entry was missing, so report no fault.
+        // Clean up the conntrack entry. If that fails, the entry has expired or was flushed during the test. A firewall
+        // may then have dropped the reply only because the entry was missing, so report no fault.
         let is_conclusive = conntrack.delete_one(connection).is_ok();
         if is_conclusive { reply_loss } else { Ok(None) }
     }
@@ -157,8 +162,9 @@ impl<'a> HostProbes<'a> {
     /// the probe's output link, and the probe's headers after NAT.
     fn probe_reply(&mut self, container: Entrance<'_>, probe: Probe, exit: Checkpoint) -> Result<Option<Cause>, Error> {
         let Some(device) = self.host.links.get(&exit.output) else { return Ok(None) };
-        // The caller has sent the probe once, and only then created its conntrack entry. Send the probe again, so that
-        // firewall rules can set their `ct mark` on the entry.
+        // Firewall rules may set a `ct mark` on a connection when they see its request. The conntrack entry lacks that
+        // mark, because `probe_outbound` has created the entry after the request had passed. So send the request a
+        // second time.
         self.inject(container, &probe, Role::Request, &probe.request())?;
 
         let uplink = Entrance::of_machine(self.host, &self.neighbour_entries, device, probe.destination.ip())?;
@@ -183,8 +189,8 @@ impl<'a> HostProbes<'a> {
         })
     }
 
-    /// Whether the link with the index `output` leads away from `link`. The links that lead to `link` are `link`
-    /// itself, its bridge, and the other ports of that bridge.
+    /// Whether a packet that is sent out on the link with the index `output` cannot reach `link`. A packet can reach
+    /// `link` if `output` is `link` itself, its bridge, or another port of that bridge.
     fn leads_away(&self, output: u32, link: &Link) -> bool {
         let segment = |link: &Link| if link.master == 0 { link.index } else { link.master };
         self.host
@@ -215,8 +221,8 @@ impl<'a> HostProbes<'a> {
         packet: &[u8],
     ) -> Result<Vec<Hop<'a>>, Error> {
         let name = &entrance.device.name;
-        // Keep the probe out of the queues of rate limits. A queued probe could outlast the temporary nftables chains
-        // that must drop it, and would then reach a real server.
+        // Avoid links with a rate limit, because they queue packets. A probe could wait in the queue until the tracer's
+        // nftables chains are deleted. Nothing would then drop the probe, and it would reach a real server.
         let entrance = entrance.avoid_queues(self.host)?;
         let entrance =
             entrance.ok_or_else(|| Error::internal(format!("not probed, because {name} has a rate limit")))?;
@@ -243,6 +249,7 @@ impl<'a> HostProbes<'a> {
         Ok(path(&self.session))
     }
 
+    /// Concludes from a packet's `path` whether the packet has passed the host's firewalls, or else why it was lost.
     fn observe(&self, entrance: Entrance<'_>, probe: Probe, path: &[Hop<'_>]) -> Result<Observation, Error> {
         // `is_stopped` means that the tracer has dropped the probe, after the probe has passed all firewalls.
         if let Some(last) = path.last().filter(|hop| hop.checkpoint.is_stopped) {
@@ -263,9 +270,9 @@ impl<'a> HostProbes<'a> {
             icmp_error_hops: Vec::new(),
         };
         let mut cause = diagnosis.explain_loss(path)?;
-        // If the probe has vanished between two netfilter hooks, real packets may still pass. For example, an IPsec
-        // policy drops the injected, unencrypted reply, but accepts a real one. So report `Unknown`, because `Untraced`
-        // would count as a fault of this host.
+        // Do not blame the host if the probe has vanished between two netfilter hooks, because real packets may still
+        // pass. For example, an IPsec policy drops the injected, unencrypted reply, but accepts a real one. The kind
+        // `Untraced` counts as a fault of this host, so change it to `Unknown`.
         if cause.kind == CauseKind::Untraced && path.last().is_some_and(|hop| hop.checkpoint.position == Position::Last)
         {
             cause.kind = CauseKind::Unknown;

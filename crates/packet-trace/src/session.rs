@@ -39,8 +39,9 @@ impl<'a> Session<'a> {
 
     /// Begins to trace a network namespace.
     ///
-    /// Some packets must not be delivered, such as the reply to a probe that borrows another machine's source address.
-    /// For each kind of packet, `stop` says whether and where the tracer drops it.
+    /// The tracer can also drop the packets that it traces: `stop` says for each kind of packet whether and where. For
+    /// example, if a probe has another machine's source address, the reply must be dropped before it goes to that
+    /// machine.
     pub(crate) fn watch(&mut self, namespace: &'a Namespace, stop: &dyn Fn(&Signature) -> Stop) -> Result<(), Error> {
         let patterns =
             self.signatures.iter().map(|signature| Pattern { stop: stop(signature), ..signature.pattern.clone() });
@@ -63,8 +64,9 @@ impl<'a> Session<'a> {
     /// If the probe borrows another machine's source address, they would go to that machine, which has sent nothing.
     pub(crate) fn drop_rejections_at(&mut self, namespace: &Namespace, link: &Link) {
         if let Some(traced) = self.traced.iter_mut().find(|traced| std::ptr::eq(traced.namespace, namespace)) {
-            // Ignore the error of a kernel without the egress hook. A TCP reset or ICMP error may then leave the link.
-            // That is harmless: the receiver knows no such connection, and discards the packet.
+            // Ignore the error that occurs if the kernel has no netfilter egress hook. The TCP resets and ICMP errors
+            // of `reject` rules are then sent out after all. That is harmless: their receiver knows no such connection,
+            // and discards them.
             let _ = traced.tracer.stop_at_egress(&link.name);
         }
     }
@@ -124,7 +126,8 @@ impl<'a> Session<'a> {
             if namespace.is_host() {
                 on_host = hops;
             } else {
-                // A container may be both sender and receiver. The hops from prerouting on belong to the arrival.
+                // The same container may both send and receive the packet, so split its hops in two. The first hop at
+                // the prerouting hook is where the container begins to receive the packet.
                 let arrival = hops.iter().position(|hop| hop.checkpoint.hook == HookPoint::Prerouting);
                 received.extend(hops.split_off(arrival.unwrap_or(hops.len())));
                 sent.extend(hops);

@@ -1,11 +1,16 @@
 //! Finds out for which container Docker requests an address, so that the container gets its earlier address back.
 //!
-//! Since Docker 29, `RequestAddress` has the container's name. With earlier versions, the driver finds the container by
-//! elimination. dockerd locks a container while connecting it, and `docker inspect` blocks on that lock. So the driver
-//! inspects the *candidates*, the network's stopped and recently disconnected containers, and rules out each candidate
-//! whose inspection returns.
+//! Since Docker 29, the IPAM call `RequestAddress` includes the container's name. With earlier versions, cnm's driver
+//! finds the container by elimination:
 //!
-//! A `Holder` is host-local's record of which container had an address last.
+//! 1. The *candidates* are the network's stopped and recently disconnected containers.
+//! 2. The driver inspects all candidates at once, as `docker inspect` does.
+//! 3. dockerd locks a container while connecting it to a network, and an inspection waits for that lock. So each
+//!    candidate whose inspection returns is ruled out.
+//!
+//! If several candidates remain, or if Docker's API is unavailable, the driver guesses.
+//!
+//! A `Holder` is the record in which the IPAM plugin `host-local` remembers which container had an address last.
 
 use std::sync::mpsc;
 use std::thread;
@@ -25,15 +30,19 @@ const ENDPOINT_NAME: &str = "com.docker.network.endpoint.name";
 /// The timeout for listing a network's containers through Docker's API. If it expires, the driver guesses which
 /// container is requesting an address.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long `docker inspect` may take before the container counts as locked, which means that dockerd is connecting it.
-/// The driver waits this long only if several containers are locked at once.
+/// How long to wait for `docker inspect` of a container. If Docker has not responded by then, the driver assumes that
+/// dockerd has locked the container to connect it to a network.
+///
+/// The driver stops waiting once a single inspection is outstanding, so this timeout expires only if several containers
+/// are locked at once.
 const INSPECT_TIMEOUT: Duration = Duration::from_millis(250);
-/// How much longer than all other inspections the last one must take before its container counts as locked.
+/// How long to wait for the last outstanding `docker inspect`, after all others have returned. If it does not return in
+/// this time, the driver concludes that dockerd has locked that container to connect it to a network.
 const CONFIRMATION_TIME: Duration = Duration::from_millis(30);
 /// How many of a network's stopped containers, newest first, are inspected to find the container that is starting.
 const MAX_STOPPED: usize = 32;
-/// How many recently disconnected containers are inspected to find the container that requests an address. The list of
-/// stopped containers misses the ones that still run after `docker network disconnect`.
+/// How many of the containers that have most recently left the network are inspected, in addition to the stopped
+/// containers. After `docker network disconnect`, a container keeps running, so it is not among the stopped ones.
 const MAX_DISCONNECTED: usize = 8;
 
 /// What the driver knows about the container for which Docker requests an address.
@@ -43,9 +52,11 @@ pub(crate) enum Requester {
     Named(Identity),
     /// The container has a static address, so its identity does not matter.
     Static,
-    /// The container is one of these, or has no earlier address.
+    /// The candidates that the driver could not rule out. The requesting container is one of them, unless it has no
+    /// earlier address to get back.
     OneOf(Vec<Identity>),
-    /// Docker's API is unavailable, usually because dockerd is starting.
+    /// The driver knows nothing about the container, because Docker's API is unavailable. Usually dockerd is still
+    /// starting.
     Unknown,
 }
 
@@ -88,8 +99,9 @@ impl Requester {
             Self::OneOf(_) | Self::Unknown => {}
         }
 
-        // A wrong guess gives one container's address to another. So guess only among the addresses whose request named
-        // neither a container nor an address (`Anonymous`). This leaves out static addresses, and the addresses of
+        // The container is not known for certain, so guess it from the last holders of the free addresses. A wrong
+        // guess gives one container's address to another. To limit the harm, consider only addresses that Docker had
+        // requested in the same way as this one (`Anonymous`). This protects static addresses, and the addresses of
         // podman's containers in the same network.
         let holders = earlier_holders_in(network, subnet)?;
         let guessable = holders.iter().filter(|holder| holder.request_kind == RequestKind::Anonymous);
@@ -100,12 +112,14 @@ impl Requester {
             // dockerd is probably starting, and then starts only the containers that have a restart policy.
             possible.retain(|holder| holder.has_restart_policy);
         }
-        // The guess is trusted only if dockerd is starting, and at most one container is possible.
+        // The first container in `possible` is the guess. Trust the guess only if dockerd is probably starting
+        // (`Unknown`) and `possible` has no second container.
         let is_guess_trusted = self == Self::Unknown && possible.len() <= 1;
 
-        // If the guess may be wrong, give all `possible` containers new IPv6 addresses. A wrong guess changes a
-        // container's IPv4 address, and the MAC address derived from it. If the container kept its IPv6 address, its
-        // neighbours would still send to the cached old MAC address.
+        // After a wrong guess, containers get different IPv4 addresses, and so different MAC addresses, which are
+        // derived from the IPv4 addresses. A container that kept its IPv6 address would then be unreachable over IPv6,
+        // because its neighbours have cached the old MAC address. So if the guess is not trusted, give new IPv6
+        // addresses to all containers in `possible`.
         if !is_guess_trusted {
             host_local::forget_ipv6_holders(network, &possible)?;
         }
@@ -122,8 +136,8 @@ fn earlier_holders_in(network: &str, subnet: IpNet) -> Result<Vec<Holder>, Error
 
 /// Returns the containers that Docker may be connecting to a network at this moment.
 ///
-/// `holders` lists the free addresses with their last containers. The search ends early if no remaining candidate is in
-/// that list, because there is then no address to give back.
+/// `holders` lists the free addresses, each with the container that had it last. The search serves only to give a
+/// container its earlier address back. So it ends early if none of the remaining candidates appears in `holders`.
 fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Identity>, Error> {
     let network_id = &network.metadata.id;
     let start = Instant::now();
@@ -135,7 +149,8 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
             candidates.push(identity.clone());
         }
     }
-    // A container with a static address would have requested that address.
+    // Rule out the containers that last had a static address. Such a container would request its address again, but the
+    // current request is for any address.
     candidates.retain(|candidate| {
         let latest = holders.iter().find(|holder| candidate.matches(&holder.identity));
         latest.is_none_or(|holder| holder.request_kind != RequestKind::Static)
@@ -145,7 +160,8 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
         return Ok(candidates);
     }
 
-    // A slow listing shows that the host is busy, so the inspection of an unlocked container will be slow, too.
+    // Extend the timeout in proportion to the time that Docker took to list the stopped containers. On a busy host,
+    // even the inspection of an unlocked container is slow.
     let unlocked_ids = inspect_all(&candidates, INSPECT_TIMEOUT + start.elapsed() * 5)?;
     while candidates.len() > 1
         && candidates.iter().any(has_reusable_address)
@@ -154,12 +170,13 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
         candidates.retain(|candidate| candidate.id != id);
     }
 
-    // Rule out the containers that already have an address in this network. Their inspections may still block, because
-    // dockerd holds a container's lock until the container runs.
+    // Rule out the containers that already have an address in this network. The inspections may not have ruled them
+    // out, because dockerd keeps a container locked after connecting it, until the container runs.
     let endpoints = api::network(network_id, LIST_TIMEOUT)?.unwrap_or_default().containers;
     candidates.retain(|candidate| endpoints.values().all(|endpoint| endpoint.name != candidate.name));
-    // Also rule out the candidates whose inspection has returned in the meantime. This may leave no candidate:
-    // `docker network connect` can request an address for a running container that never was a candidate.
+    // Wait briefly for the outstanding inspections, and rule out each container whose inspection returns. Even the last
+    // candidate may be ruled out: the request can come from `docker network connect` for a running container that was
+    // never a candidate.
     while candidates.iter().any(has_reusable_address)
         && let Ok(id) = unlocked_ids.recv_timeout(CONFIRMATION_TIME)
     {

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 /// How long a new process may need to install its handler for SIGHUP. An earlier SIGHUP would end the process.
 const START_TIME: Duration = Duration::from_secs(3);
 
-/// A daemon that may be running. It writes to the log of the container.
+/// A child process of `cnm-kubernetes`, either running or stopped. Its output goes to the container's log.
 pub struct Daemon {
     command: &'static [&'static str],
     /// Additional variables for the daemon's environment.
@@ -84,7 +84,7 @@ pub async fn run_command(binary: &str, arguments: &[&str]) -> anyhow::Result<Str
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// The last failure of a step that is tried again and again.
+/// Remembers the last error of an operation that is retried in a loop, so that a repeated error is logged only once.
 #[derive(Default)]
 pub struct LastFailure(Option<String>);
 

@@ -26,18 +26,21 @@ pub(crate) struct Conf {
     pub(crate) resolv_conf: Option<PathBuf>,
     /// The static addresses that the runtime or the user requests, without duplicates.
     pub(crate) requested: Vec<Address>,
-    /// Where the search for a free address continues after ADD has reserved a static address.
+    /// Whether a static address affects the choice of the next dynamic address.
     ///
-    /// By default, it continues after the static address. With the configuration key `cnm.dev/keep-next-address`, which
-    /// cnm's podman and Docker drivers set, the position does not change.
+    /// `host-local` assigns addresses round-robin. By default, if ADD reserves the static address 10.1.2.50, the next
+    /// search for a free address begins at 10.1.2.51. With the configuration key `cnm.dev/keep-next-address`, the next
+    /// search begins where it would have begun without that ADD. cnm's podman and Docker drivers set this key.
     pub(crate) next_search: NextSearch,
     /// Detects addresses that are in use without a reservation, for example by the host or its router.
     pub(crate) find_lan_user: FindLanUser,
 }
 
 impl Conf {
-    /// Reads `ipam`, `runtimeConfig`, `args.cni` and `CNI_ARGS`. Validates them in the reference plugin's order, so
-    /// that a configuration with several mistakes gets the same error from both plugins.
+    /// Reads `ipam`, `runtimeConfig`, `args.cni` and `CNI_ARGS`.
+    ///
+    /// The checks run in the same order as in the CNI project's own `host-local`. So if a configuration has several
+    /// mistakes, cnm reports the same one as that plugin.
     pub(crate) fn parse(request: &Request) -> Result<Self, Error> {
         let ipam = ipam_of(request)?;
         let runtime = request.runtime_config()?;
@@ -78,8 +81,8 @@ impl Conf {
     }
 }
 
-/// Removes `ipam.auxiliaryAddresses`, the addresses that other machines use, from the range sets. Fails if the
-/// container has `requested` one of these addresses.
+/// Removes the addresses in `ipam.auxiliaryAddresses`, which other machines use, from the range sets. Fails if one of
+/// them is also in `requested`, the static addresses that the container asks for.
 fn exclude_auxiliary_addresses(ipam: &Node<'_>, sets: &mut [RangeSet], requested: &[Address]) -> Result<(), Error> {
     let Some(addresses) = ipam.object("auxiliaryAddresses")? else { return Ok(()) };
     for (name, entry) in addresses.entries()? {

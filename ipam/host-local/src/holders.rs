@@ -13,7 +13,7 @@ use crate::address::Address;
 use crate::file_system::FileSystem;
 use crate::locked_store::LockedStore;
 
-/// For how many released addresses a network remembers the last container.
+/// The maximum number of released addresses that a network remembers, each with the container that had it last.
 pub(crate) const MAX_RELEASED: usize = 1000;
 /// The maximum length of a saved container id or name, in characters. Longer values are truncated.
 const MAX_WORD: usize = 255;
@@ -69,9 +69,9 @@ impl Identity {
 
 /// How a runtime has requested an address.
 ///
-/// Docker before version 29 does not say which container needs an address, so cnm's Docker driver may have to guess. A
-/// wrong guess gives one container's address to another, so the driver considers only addresses whose last request was
-/// `Anonymous`, too.
+/// cnm's Docker driver needs this for Docker before version 29, which does not say for which container it requests an
+/// address. The driver may then have to guess the container, and a wrong guess gives one container's address to
+/// another. To limit the harm, the driver guesses only among the addresses that are recorded as `Anonymous`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestKind {
     /// The runtime has identified the container.
@@ -160,8 +160,9 @@ impl Holders {
         self.reserve(address, identity, request_kind);
     }
 
-    /// Records that DEL releases an address. Keeps the container that ADD has recorded for the address. If there is
-    /// none, for example because an older cnm version ran the ADD, records `identity`.
+    /// Marks an address as released by DEL. The container that was recorded when the address was reserved remains its
+    /// last holder. `identity` is used only if there is no such record, for example because an older cnm version ran
+    /// the ADD.
     pub(crate) fn release(&mut self, address: Address, identity: &Identity) {
         let address = IpAddr::from(address);
         let holder = match self.remove(address) {

@@ -1,8 +1,11 @@
 //! Decides, from what all hosts advertise, which containers get the connections to each ingress port of this host.
 //!
-//! An ingress port is a port that every host of the overlay publishes. An ingress address is a virtual IP address that
-//! a host assigns to a remote container. The host DNATs load-balanced connections to that address, so that the replies
-//! return through the same host without SNAT.
+//! An *ingress port* is a port that every host of the overlay publishes. Its *targets* are the containers, on any host,
+//! to which this host load-balances the port's connections.
+//!
+//! This host does not DNAT a connection to a remote container's own address, but to an *ingress address*: an alias for
+//! the container, from a range that only this host uses. The container's replies have the alias as their source. From
+//! that source, the container's host can tell that the replies must go back through this host. So no SNAT is needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -28,7 +31,8 @@ pub(super) struct IngressNetwork<'a> {
     pub(super) link: u32,
     pub(super) local: &'a LocalNetwork,
     pub(super) remote: &'a RemoteNetwork,
-    /// The saved endpoints of hosts that have been unreachable for a short time.
+    /// The last known endpoints of the hosts that have recently become unreachable. They are remembered so that open
+    /// connections survive a short outage.
     pub(super) unreachable: RemoteNetwork,
 }
 
@@ -43,8 +47,8 @@ impl IngressNetwork<'_> {
         endpoints.flat_map(|remote| &remote.endpoint.ports).map(|port| (self.vni, port.target.ip()))
     }
 
-    /// Returns the target containers of each ingress port. `addresses` has the ingress addresses of the remote
-    /// containers.
+    /// Returns the target containers of each ingress port. `addresses` maps each remote container to its ingress
+    /// address: the alias to which this host DNATs the container's connections.
     fn ports(&self, addresses: &BTreeMap<ContainerAddress, IpAddr>) -> BTreeMap<(Protocol, u16), PortTargets> {
         let mut ports: BTreeMap<_, BTreeMap<SocketAddr, Readiness>> = BTreeMap::new();
         let mut add_target = |port: &IngressPort, address: IpAddr, readiness| {
@@ -71,8 +75,11 @@ impl IngressNetwork<'_> {
         ports.into_iter().map(|(port, containers)| (port, select_targets(&self.device, &containers))).collect()
     }
 
-    /// Returns each other host's gateway MAC address and its range of DNAT targets (ingress addresses). The bridge
-    /// needs both to send a container's reply back to the host that received the connection.
+    /// Returns, for each other host, the MAC address of its gateway interface, and its range of ingress addresses (its
+    /// aliases for remote containers).
+    ///
+    /// If another host has forwarded a connection to a local container, the replies have a source address from that
+    /// host's range. The bridge uses the range to recognise these replies, and sends them to that host's MAC address.
     fn hosts(&self) -> impl Iterator<Item = IngressHost> {
         let group = network_group(self.name());
         let gateways = [self.remote, &self.unreachable].into_iter().flat_map(|network| {
@@ -89,6 +96,7 @@ impl IngressNetwork<'_> {
     fn ports_to_probe(&self) -> BTreeSet<SocketAddr> {
         let is_tcp = |port: &&IngressPort| port.protocol == Protocol::Tcp.number();
         let remote = self.remote.endpoints.values().map(|remote| &remote.endpoint);
+        // Count the containers that serve each port. The key is the port number, and whether the target is IPv6.
         let mut containers: BTreeMap<(u16, bool), usize> = BTreeMap::new();
         for port in self.local.endpoints.values().chain(remote).flat_map(|endpoint| &endpoint.ports).filter(is_tcp) {
             *containers.entry((port.port, port.target.is_ipv6())).or_default() += 1;
@@ -136,8 +144,8 @@ fn select_targets(device: &str, containers: &BTreeMap<SocketAddr, Readiness>) ->
         let containers = containers.iter().filter(|(target, _)| Family::of(target.ip()) == family);
         let Some(best) = containers.clone().map(|(_, readiness)| *readiness).min() else { continue };
         let reachable = containers.clone().filter(|(_, readiness)| **readiness != Readiness::Unreachable);
-        // With `retries`, the firewall drops the first TCP reset of a refusing container, so that the client repeats
-        // its SYN. That helps only if another container can take the connection.
+        // `retries` gives a refused connection a second try: the firewall drops the container's TCP reset, so the
+        // client repeats its SYN. Enable it only if another container could take the connection.
         port.retries |= best < Readiness::Closed && reachable.count() > 1;
 
         // Containers in `standby` and `unreachable` keep their open connections, but get no new connections.
@@ -178,8 +186,10 @@ pub(super) fn hosts(networks: &[IngressNetwork<'_>]) -> Vec<IngressHost> {
     hosts
 }
 
-/// Returns this host's ingress ports with their targets, and a problem for each port conflict. `addresses` has the
-/// ingress addresses of remote containers, and `held` has all ports that local containers publish.
+/// Returns this host's ingress ports with their targets, and a problem for each port conflict.
+///
+/// `addresses` maps each remote container to its ingress address: the alias to which this host DNATs the container's
+/// connections. `held` lists all host ports that local containers publish, with or without ingress.
 ///
 /// A port that a local container publishes without ingress stays with that container. If two networks publish the same
 /// port, the network with containers on this host wins, or else the network with the lower VNI.
@@ -195,7 +205,8 @@ pub(super) fn ports(
     let mut by_port: BTreeMap<(Protocol, u16), Vec<&HeldPort>> = BTreeMap::new();
     held.iter().for_each(|mapping| by_port.entry((mapping.protocol, mapping.port)).or_default().push(mapping));
     let local_mappings = |port| by_port.get(&port).into_iter().flatten();
-    // The loop below gives each port to its first candidate. Networks without reachable containers sort last.
+    // If several networks publish the same port, the loop below gives it to the network that sorts first. Prefer a
+    // network that has targets for the port, then one whose local containers publish it, then the lower VNI.
     candidates.sort_by_cached_key(|(network, port, targets)| {
         let is_local = local_mappings(*port).any(|mapping| mapping.ingress && mapping.device == network.device);
         (targets.targets.is_empty(), !is_local, network.vni)

@@ -64,8 +64,8 @@ pub(crate) struct Flow {
     source: IpAddr,
     /// The address to which the first packet was sent, before DNAT.
     pub(crate) destination: IpAddr,
-    /// The source of the reply packets: `destination` without DNAT, or else the endpoint to which the connection is
-    /// redirected.
+    /// The source of the reply packets. With DNAT, this is the address and port to which the connection is redirected.
+    /// Without DNAT, it equals the destination of the first packet.
     pub(crate) reply_source: SocketAddr,
     /// Whether a packet has come back.
     pub(crate) has_reply: bool,
@@ -78,6 +78,7 @@ pub(crate) struct Flow {
     zone: Option<Vec<u8>>,
 }
 
+/// Returns the `struct nfgenmsg` with which a request for this address family begins.
 const fn header(family: Family) -> [u8; HEADER] {
     [nfproto(family), 0, 0, 0]
 }
@@ -97,8 +98,9 @@ impl Conntrack {
 
     /// Returns the connections whose first packet was sent to one of these ports.
     ///
-    /// A request takes milliseconds even if the conntrack table is empty, so all ports share one request. The kernel
-    /// (since 5.8) can filter by only one port, so this function filters the replies itself.
+    /// A dump of the conntrack table takes milliseconds even if the table is empty, so a single dump serves all ports.
+    /// The kernel (since 5.8) can filter a dump by one port, but not by several. So this function also checks the port
+    /// of each connection that the kernel returns.
     pub(crate) fn flows(
         &mut self,
         family: Family,
@@ -128,7 +130,7 @@ impl Conntrack {
         let collect =
             |flows: &mut Vec<Flow>, message: Message<'_>| flows.extend(parse_flow(&message).filter(is_wanted));
         match self.socket.dump(write_request, collect) {
-            // The kernel cannot list connections (no CONFIG_NF_CT_NETLINK).
+            // EINVAL means that the kernel was built without `CONFIG_NF_CT_NETLINK`, and cannot list connections.
             Err(refusal) if refusal.errno == EINVAL => Ok(Vec::new()),
             flows => flows.map_err(|refusal| refused(format!("list the tracked {protocol} connections"), refusal)),
         }

@@ -1,11 +1,15 @@
 //! Types that describe the contents of cnm's nftables tables. Each firewall feature, such as masquerading, declares its
 //! sets and chains with them. The module `ruleset` creates, compares and deletes these objects in the kernel.
 //!
-//! - A [`Base`] has a feature's sets, maps and base chains. The base chains look each packet up in the sets and maps.
-//! - A [`SharedChain`] has the rules for one bridge or subnet. Elements in the base's maps send packets to it.
+//! - A [`Base`] is the part of a feature that exists once per host: its sets and maps, and the chains that are attached
+//!   to netfilter hooks. These chains look each packet up in the sets and maps.
+//! - A [`SharedChain`] has the rules for one bridge or subnet. Elements in the maps of a `Base` send packets to it.
 //! - The map [`CHAIN_OWNERS`] acts as a reference count, and sees no packets. Each network that needs a shared chain
 //!   adds an element that refers to the chain. The kernel refuses to delete the chain while such an element exists.
-//! - Any other set element belongs to one endpoint, and its comment begins with the endpoint's [`OwnerTag`].
+//! - If a set element belongs to a single endpoint, its comment begins with the endpoint's [`OwnerTag`].
+//!
+//! Methods like [`Chain::create`] do not change the kernel. They return [`Step`]s: the operations of an nftables
+//! transaction, which the caller commits.
 //!
 //! Deleting is slow: closing the netlink socket afterwards takes 10 to 20 ms, because the kernel waits for an RCU grace
 //! period. So rules belong to networks rather than endpoints wherever possible, and most DELs delete nothing.
@@ -27,12 +31,13 @@ pub(crate) const BRIDGE: Table = Table { family: TableFamily::Bridge, name: "cnm
 /// Any change of a chain, a set or a rule needs a new number. Otherwise hosts with running containers keep the old
 /// rules. If the change affects what `overlay-agent` writes, also increase [`model::FIREWALL_LAYOUT`].
 pub(crate) const VERSION: &str = "layout-4";
-/// The layout versions of earlier cnm releases that can still work with the current tables.
+/// COMPAT(0.2.0): the values of [`VERSION`] in cnm 0.1.0 and 0.2.0. Both releases can work with the current tables.
 ///
-/// The tables keep an empty chain for each of these versions: an old process that found its version chain missing would
-/// consider the tables outdated, and replace them.
+/// An old binary checks whether it can use a table by looking for an empty chain that is named after its own layout
+/// version. If that chain were missing, the binary would consider the table outdated, and replace it. So the tables
+/// keep an empty chain with each of these names.
 pub(super) const COMPATIBLE_VERSIONS: [&str; 2] = ["layout-2", "layout-3"];
-/// The comment of both tables.
+/// The comment on the tables `inet cnm` and `bridge cnm`.
 pub(super) const TABLE_COMMENT: &str = "container networks; made by cnm 0.4.0 or newer";
 
 /// Returns the steps that create one of cnm's tables, and the empty chains that state its layout version (`layout-4`).
@@ -58,8 +63,11 @@ pub(super) fn look_up_output(v4: &'static Set, v6: &'static Set, comment: &str) 
     [(Family::V4, v4), (Family::V6, v6)].map(rule).to_vec()
 }
 
-/// Records the owners of each shared chain: the networks and endpoints that need the chain. No rule uses this map. The
-/// key is a hash of the owner followed by a hash of the chain's name.
+/// The map that records the owners of each shared chain: the networks and endpoints that need the chain. No rule uses
+/// this map.
+///
+/// A key consists of two 8-byte hashes: one of the owner, and one of the chain's name. Each hash fills two of the key's
+/// four 32-bit fields.
 pub(crate) static CHAIN_OWNERS: Set = map("chain_users", &[DataType::Mark; 4]);
 
 /// The desired state of a chain.
@@ -107,8 +115,8 @@ pub(crate) fn have_all_rules(chains: &[Chain], replies: &[Reply]) -> bool {
 /// The part of a firewall feature, such as masquerading, that exists once per host: its sets, and the chains that look
 /// packets up in them.
 ///
-/// The first endpoint that needs a base creates it in one transaction. A base is never deleted, because deleting a base
-/// chain delays the next transaction by about 10 ms.
+/// The ADD of the first endpoint that needs the feature creates all these objects in one transaction. They are never
+/// deleted, because deleting a chain that is attached to a hook delays the next transaction by about 10 ms.
 #[derive(Debug)]
 pub(crate) struct Base {
     pub(crate) table: Table,
@@ -135,14 +143,15 @@ pub(crate) struct ChainKind {
     /// `//<argument>` for each argument.
     pub(crate) prefix: &'static str,
     pub(crate) scope: Scope,
+    /// The sets and chains that must exist once per host, so that packets reach the chains of this kind.
     pub(crate) base: &'static Base,
     pub(crate) rules: fn(&SharedChain) -> Vec<Rule>,
     /// Returns the set elements that direct packets to the chain. They are created and deleted with the chain.
     pub(crate) elements: fn(&SharedChain) -> Vec<Element>,
     /// What the chain does, for errors. `{device}` stands for the interface.
     pub(crate) purpose: &'static str,
-    /// The error message if one of the `elements` already jumps to another chain. `{other}` stands for that chain, and
-    /// `{networks}` for the networks that use it.
+    /// The error message for a conflict: one of the chain's map elements cannot be added, because the map already sends
+    /// that key to another chain. `{other}` stands for the other chain, and `{networks}` for the networks that use it.
     pub(crate) conflict: &'static str,
 }
 
@@ -192,7 +201,8 @@ impl SharedChain {
         self.arguments.iter().fold(name, |name, argument| format!("{name}{ARGUMENT_SEPARATOR}{}", escape(argument)))
     }
 
-    /// Parses the name of a chain of one of these kinds. `None` for other chains.
+    /// Parses a chain name that [`Self::name`] has produced. Returns `None` if the name is malformed, or if the chain's
+    /// kind is not in `kinds`.
     pub(crate) fn parse(name: &str, kinds: &[&'static ChainKind]) -> Option<Self> {
         let kind =
             kinds.iter().find(|kind| name.strip_prefix(kind.prefix).is_some_and(|rest| rest.starts_with('-')))?;
@@ -220,7 +230,8 @@ impl SharedChain {
         (self.kind.elements)(self)
     }
 
-    /// Returns an element whose key is the chain's interface. In a verdict map, the element jumps to the chain.
+    /// Returns an element for `set`, with the interface name `self.device` as its key. If `set` is a verdict map, the
+    /// element jumps to this chain.
     pub(crate) fn device_element(&self, set: &'static Set) -> Element {
         let verdict = (set.value == Value::Verdict).then(|| Verdict::Jump(self.name()));
         Element { verdict, ..Element::new(set, Key::default().ifname(&self.device)) }
@@ -233,16 +244,18 @@ impl SharedChain {
 
     /// Returns the element of [`CHAIN_OWNERS`] that keeps this chain from being deleted while one endpoint needs it.
     ///
-    /// This is for networks whose main plugin, like `bridge`, comes from another project. Such a plugin would never
-    /// delete an element for the whole network, as cnm's main plugins do when the last endpoint leaves.
+    /// Normally the whole network owns a chain, and the cnm plugin that creates the containers' interfaces releases the
+    /// chain when the last endpoint leaves. If another project's plugin creates the interfaces, no plugin would release
+    /// the chain. In that case, each endpoint is an owner itself.
     pub(crate) fn endpoint_owner_element(&self, owner: &Owner) -> Element {
         self.owner_element(hash_to_key(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
     }
 
     /// Returns the element of [`CHAIN_OWNERS`] for the network or endpoint with this 8-byte hash.
     ///
-    /// The element gets the writer mark: private user data that is lost when a ruleset is saved and restored with
-    /// `nft -f`. A missing mark thus tells cnm that the chain may date from an older configuration of the network.
+    /// The element carries private user data (`has_writer_mark`), which is lost if the ruleset is saved and then
+    /// restored with `nft -f`. So if cnm later finds the element without this data, the chain may have come from a
+    /// saved ruleset, and may not match the network's current configuration.
     pub(crate) fn owner_element(&self, hash: Key, comment: String) -> Element {
         let name = self.name();
         let key = hash.bytes(&hash_to_key(&OwnerTag::short_hash(&name)).into_bytes());
@@ -265,7 +278,8 @@ pub(crate) fn hash_to_key(digits: &str) -> Key {
 /// The separator before each argument in a chain's name. [`escape`] never produces it.
 const ARGUMENT_SEPARATOR: &str = "//";
 
-/// Encodes an interface name or an argument for a chain name. A special byte becomes `/` and two hexadecimal digits.
+/// Escapes `text`, such as an interface name, so that it can be part of a chain's name. Letters, digits, `-`, `_` and
+/// `.` stay. Any other byte becomes `/` and two hexadecimal digits: `br+0` becomes `br/2b0`.
 fn escape(text: &str) -> String {
     let escape_byte = |byte: u8| match byte {
         b'-' | b'_' | b'.' => char::from(byte).to_string(),

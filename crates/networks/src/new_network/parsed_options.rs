@@ -1,4 +1,8 @@
-//! Translates a new network's `-o KEY=VALUE` options to configuration keys, according to the table in `options`.
+//! Translates a new network's `-o KEY=VALUE` options to keys in the configuration of its CNI plugins.
+//!
+//! The table [`OPTIONS`] lists the known options. Each entry has a [`Setting`], which says what the option changes: a
+//! key of the driver's plugin (such as `bridge`), a key of a chained plugin (such as `portmap`), or something that cnm
+//! handles itself.
 
 use std::collections::BTreeMap;
 
@@ -30,10 +34,10 @@ pub struct ParsedOptions {
     pub host_prefix: Option<u8>,
 }
 
-/// Parses the options of a network with this driver.
+/// Parses the `-o KEY=VALUE` options of a new network. Which options exist depends on the network's `driver`.
 ///
 /// # Errors
-/// If the driver does not have an option, or its value has the wrong type.
+/// If an option is unknown or unsupported for the driver, or if its value is invalid.
 pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Result<ParsedOptions, NetworkError> {
     let mut parsed = ParsedOptions {
         keys: Map::new(),
@@ -67,11 +71,13 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
                     .extend(to_plugin_key(*setting, value).map_err(context)?);
             }
             ReadByCnm => {
-                // These options set no key of a plugin. Parse them only to report invalid values.
+                // This option is not passed to any plugin: cnm reads it elsewhere. Parse it here only to report an
+                // invalid value.
                 driver.with_mode(options)?;
                 families(options)?;
                 if name == INTERFACE_PREFIX {
-                    // Validate the first interface name with this prefix, like `net0`.
+                    // The value is a prefix for interface names: `net` gives `net0`, `net1` and so on. Check that it
+                    // gives a valid name.
                     cni::validate_ifname(&format!("{value}0")).map_err(context)?;
                 }
             }
@@ -114,8 +120,9 @@ fn add_bursts(limits: &mut Map<String, Value>) {
     }
 }
 
-/// Converts an option's value to a plugin's configuration key and JSON value. Returns `None` if the setting does not
-/// map directly to a key.
+/// Returns the key and the JSON value that an option adds to a plugin's configuration. `setting` has the key's name and
+/// type, and `value` is the string that the user has given. Returns `None` if `setting` is a variant without a key of
+/// its own, such as `Isolate`.
 fn to_plugin_key(setting: Setting, value: &str) -> Result<Option<(String, Value)>, Error> {
     let (key, value) = match setting {
         Flag(key) => (key, json!(parse_flag(value)?)),

@@ -13,8 +13,8 @@ use model::{Kernel, Netns};
 use crate::store::docker::{self, DockerNetwork};
 use crate::store::podman;
 
-/// The shortest prefix with which a route's destination counts as a used subnet. Shorter prefixes are default routes or
-/// their replacements, like a VPN's route to 0.0.0.0/1.
+/// The minimum prefix length of a route whose destination counts as a used subnet. A route with a shorter prefix is a
+/// default route or stands in for one, like a VPN's route to 0.0.0.0/1.
 const MIN_ROUTE_PREFIX: u8 = 4;
 
 /// A subnet that a network or the host already uses, so a new network must not overlap it.
@@ -52,7 +52,8 @@ pub fn of_networks(networks: &[NetworkConfig], directory: &Path) -> Vec<UsedSubn
     }
 
     for (_, network) in docker::read_all() {
-        // Skip Docker networks whose names are known: `networks` contains them, so they were added above.
+        // Docker gives cnm's driver only a network's id, and the driver fetches the name later. A network that already
+        // has its name is in `networks`, and was added above. So add only the nameless ones.
         let Some(DockerNetwork { id, subnets, .. }) = network.ok().filter(|network| network.name.is_none()) else {
             continue;
         };
@@ -70,15 +71,12 @@ fn read_subdirectories(directory: &Path) -> Vec<NetworkConfig> {
 }
 
 /// The subnets of the host's addresses and routes.
-///
-/// # Errors
-/// If a netlink request fails.
 pub fn of_host() -> Result<Vec<UsedSubnet>, Error> {
     let mut host = Linux::open(None)?;
     let addresses = host.all_addresses(Netns::Host)?;
     let mut used = Vec::new();
-    // The argument 0 lists all links. Skip those that have a master: a bridge's ports have neither addresses nor
-    // routes, and a VRF's links use another routing table.
+    // List all links (`master` 0 means no filter), and skip the links that have a master. A bridge's ports have neither
+    // addresses nor routes, and a VRF's links use another routing table.
     for link in host.links(Netns::Host, 0)?.into_iter().filter(|link| link.master == 0) {
         for (_, address) in addresses.iter().filter(|(index, _)| *index == link.index) {
             used.push(UsedSubnet { subnet: address.trunc(), user: format!("address {address} of {}", link.name) });

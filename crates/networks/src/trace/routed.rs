@@ -14,7 +14,7 @@ use model::interface::is_default_route;
 use model::{Family, Link};
 use packet_trace::{Cause, CauseKind, Namespace};
 
-/// An address of a container whose gateway is the host.
+/// A container's IP address for which this host is the gateway.
 pub(crate) struct RoutedAddress<'a> {
     pub(crate) address: IpNet,
     pub(crate) gateway: IpAddr,
@@ -25,7 +25,7 @@ pub(crate) struct RoutedAddress<'a> {
     pub(crate) has_default_route: bool,
 }
 
-/// Returns the addresses of a container whose gateway is this host.
+/// Returns the IP addresses of `attachment` for which this host is the gateway.
 pub(crate) fn routed_addresses<'a>(host: &'a Namespace, attachment: &Attachment) -> Vec<RoutedAddress<'a>> {
     let Some(Ok(result)) = attachment.result.as_ref().map(|result| parse_result(result, Version::V1_0_0)) else {
         return Vec::new();
@@ -61,6 +61,7 @@ pub(super) fn examine_output(host: &Namespace, attachment: &Attachment, output: 
     Some(Cause::new(CauseKind::Routing, text))
 }
 
+/// Returns the host's end of the attachment's veth pair.
 fn find_veth<'a>(host: &'a Namespace, attachment: &Attachment) -> Option<&'a Link> {
     let names = Vec::from_iter(recorded_veths(attachment));
     host.links.values().find(|link| names.contains(&link.name.as_str()))

@@ -1,4 +1,4 @@
-//! Rules as text, in the form that `iptables-save` prints and `iptables-restore` reads.
+//! Converts an iptables [`Rule`] from and to the text that `iptables-save` prints and `iptables-restore` reads.
 
 use std::borrow::Cow;
 use std::fmt::{self, Display, Formatter};
@@ -30,7 +30,8 @@ impl Rule {
         match (name, values) {
             ("-s", [net]) => self.source = Some(Condition { is_negated, value: net.parse().ok()? }),
             ("-d", [net]) => self.destination = Some(Condition { is_negated, value: net.parse().ok()? }),
-            // An interface name that ends with `+` is a wildcard: `cni+` matches all names with the prefix `cni`.
+            // Treat a wildcard such as `cni+` as an unknown option, so that it is not mistaken for the name of one
+            // interface.
             ("-i" | "-o", [interface]) if interface.ends_with('+') => return None,
             ("-i", [interface]) => self.in_interface = Some(Condition { is_negated, value: (*interface).to_owned() }),
             ("-o", [interface]) => self.out_interface = Some(Condition { is_negated, value: (*interface).to_owned() }),
@@ -82,7 +83,8 @@ impl Target {
                 let (value, mask) = parse_mark(mark)?;
                 Self::SetMark(value, mask)
             }
-            // These targets may come without options, and must not be mistaken for chain names.
+            // `-j LOG`, `-j NFLOG` and `-j REJECT` look like jumps to chains, but are built-in targets. Treat them as
+            // unknown targets, before the next arm takes them for chain names.
             ["LOG" | "NFLOG" | "REJECT"] => return None,
             [chain] => Self::Jump((*chain).to_owned()),
             _ => return None,
@@ -99,6 +101,7 @@ fn parse_mark(text: &str) -> Option<(u32, u32)> {
 
 /// A word in the text of an iptables rule. A negated option such as `! -s` counts as one word.
 struct Word<'a> {
+    /// The word as it appears in the rule, including any quotation marks and escapes.
     written: &'a str,
     /// The word without quotation marks and escapes.
     value: Cow<'a, str>,
@@ -132,7 +135,9 @@ fn split_words(text: &str) -> Vec<Word<'_>> {
     words
 }
 
-/// Parses a quoted string, starting after its opening quote. Returns its length including both quotes, and its value
+/// Parses a string in double quotes. `quoted` is the input that follows the opening quote.
+///
+/// Returns the number of bytes that the string occupies in the rule, counting both quotes, and the string's value
 /// without backslash escapes.
 fn unquote(quoted: &str) -> (usize, Cow<'_, str>) {
     let mut value = String::new();

@@ -1,15 +1,24 @@
 //! The rules for ingress ports: ports that all hosts of an overlay publish, as in Docker's routing mesh.
 //!
-//! A host forwards a connection to a container on another host by DNAT to an ingress address. That is an alias for the
-//! container (from 240.0.0.0/4 for IPv4), which only the forwarding host uses.
+//! A host that receives a connection to such a port may forward it to a container on another host. The forwarding host
+//! does not DNAT to the container's own address, but to an *ingress address*: an alias for the container (from
+//! 240.0.0.0/4 for IPv4). Each host has its own aliases, so the source address of a reply shows through which host the
+//! reply must return.
 //!
-//! - This module defines the rules that filter packets to ingress addresses ([`Intent::Ingress`](model::Intent)). ADD
-//!   creates these rules.
-//! - `hosts` sends a container's responses back to the forwarding host. ADD creates the rules, and `overlay-agent`
-//!   fills in the list of hosts.
+//! This file defines three groups of rules:
+//!
+//! - [`BASE`] and [`ADDRESSES`] keep machines outside the overlay from sending directly to ingress addresses. ADD
+//!   creates these rules (see [`Intent::Ingress`](model::Intent)).
+//! - [`LOCAL_PORTS_BASE`] lets load balancing take precedence over Docker's own DNAT rules.
+//! - [`RETRY_BASE`] gives a connection a second try if a container refuses it.
+//!
+//! The submodules do the rest:
+//!
+//! - `hosts` sends a container's replies back to the forwarding host. ADD creates the rules, and `overlay-agent` fills
+//!   in the list of hosts.
 //! - `targets` lists the containers behind each port, and `chains` builds the rules that load-balance between them.
-//! - `ports` writes the load-balancing rules to the kernel for `overlay-agent`. It also creates the fixed chains of
-//!   [`LOCAL_PORTS_BASE`] and [`RETRY_BASE`].
+//! - `ports` writes the load-balancing rules to the kernel for `overlay-agent`. It also creates the chains of
+//!   `LOCAL_PORTS_BASE` and `RETRY_BASE`.
 
 mod chains;
 pub(crate) mod hosts;
@@ -22,10 +31,13 @@ use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Sc
 use crate::nftables::port_maps::{CONDITIONAL_CHAIN, TO_HOST_LABEL};
 use crate::wire::{DataType, Hook, HookPoint, Nft, Rule, Selector, Set, Value, Verdict};
 
-/// Maps an overlay's bridge to the chain that filters packets to ingress addresses.
+/// Maps the name of an overlay's bridge to its [`ADDRESSES`] chain. That chain filters the packets to ingress
+/// addresses, which are this host's aliases for containers on other hosts.
 static CHAINS_BY_OUTPUT4: Set = map("ingress_addresses4", &[DataType::Ifname]);
 static CHAINS_BY_OUTPUT6: Set = map("ingress_addresses6", &[DataType::Ifname]);
 
+/// The chain at the forward hook that passes packets for ingress addresses (aliases for containers on other hosts) to
+/// the [`ADDRESSES`] chain of their output bridge.
 pub(super) static BASE: Base = Base {
     table: INET,
     sets: &[&CHAIN_OWNERS, &CHAINS_BY_OUTPUT4, &CHAINS_BY_OUTPUT6],
@@ -52,11 +64,12 @@ pub(super) static LOCAL_PORTS_BASE: Base = Base {
     chains: || {
         let chain = |name, point| {
             let rule = Rule::default().lookup(&[Selector::L4PROTO, Selector::DPORT], &LOCAL_PORTS).daddr_local();
-            // The chain `CONDITIONAL_CHAIN` has the rule that looks up ingress ports. The conntrack label
-            // `TO_HOST_LABEL` tells the hairpin NAT rules that the client has connected to an address of the host.
+            // Jump to `CONDITIONAL_CHAIN`, where the load-balancing rules begin. Before that, set the conntrack label
+            // that means "sent to an address of the host". The hairpin NAT rules need the label, because they run after
+            // DNAT has replaced the destination.
             let rule = rule.set_label(TO_HOST_LABEL).verdict(Verdict::Jump(CONDITIONAL_CHAIN.into()));
             let rule = rule.comment("before the container runtime's own rule for the port");
-            // iptables does DNAT at priority -100.
+            // Priority -101 puts the chain just before the DNAT rules of iptables, which have priority -100.
             Chain::with_hook(name, Hook::nat(point, -101), vec![rule])
         };
         vec![chain("ingress-ports-prerouting", HookPoint::Prerouting), chain("ingress-ports-output", HookPoint::Output)]
@@ -66,7 +79,8 @@ pub(super) static LOCAL_PORTS_BASE: Base = Base {
 /// The TCP ingress ports at which a container's refusal (TCP reset) is dropped once, so that the client repeats its SYN
 /// and can reach another container.
 static RETRY_PORTS: Set = set("ingress_retry_ports", &[DataType::Port]);
-/// The clients (address and port) for which a TCP reset was recently dropped. A second reset is let through.
+/// The clients (address and port) whose connection a container has recently refused. The firewall has dropped that TCP
+/// reset, so that the client tries again. While a client is in this set, further resets reach it.
 static RETRIED4: Set = retried("ingress_retried4", &[DataType::Ipv4, DataType::Port]);
 static RETRIED6: Set = retried("ingress_retried6", &[DataType::Ipv6, DataType::Port]);
 
@@ -75,19 +89,22 @@ const fn retried(name: &'static str, key: &'static [DataType]) -> Set {
     Set { value: Value::Timeout(10), ..set(name, key) }
 }
 
-/// Drops the TCP reset by which a container refuses a connection to one of the [`RETRY_PORTS`]. The client repeats its
-/// SYN after a second. By then, `overlay-agent` knows that the container does not listen.
+/// Gives a TCP connection to one of the [`RETRY_PORTS`] a second try if a container refuses it.
 ///
-/// Only the first reset is dropped, so that clients do not hang while the agent is stopped. The rule runs after
-/// conntrack has seen the reset and forgotten the connection, so the next SYN selects a container again.
+/// The rule drops the container's TCP reset, so the client repeats its SYN after a second. In that second,
+/// `overlay-agent` notices that the container does not listen, and directs new connections to the other containers. The
+/// repeated SYN counts as a new connection: conntrack sees the reset before this rule drops it, and forgets the first
+/// attempt.
+///
+/// Only the first reset is dropped. Otherwise clients would hang whenever the agent is not running.
 static RETRY_BASE: Base = Base {
     table: INET,
     sets: &[&RETRY_PORTS, &RETRIED4, &RETRIED6],
     empty_chains: &[],
     chains: || {
         let rule = |(family, retried)| {
-            // Match every connection with DNAT, not only cnm's: until `overlay-agent` learns of a new container,
-            // Docker's own DNAT rule redirects the port.
+            // Match a refusal no matter whose DNAT rule has redirected the connection. It may be Docker's rule, which
+            // handles a new container's port until `overlay-agent` learns of the container.
             let refused = Rule::default().refusal().redirected().lookup(&[Selector::CT_ORIGINAL_DPORT], &RETRY_PORTS);
             let first = refused.family(family).once_per_key(&[Selector::daddr(family), Selector::DPORT], retried);
             first.verdict(Verdict::Drop).comment("the client tries again, and gets a container that listens")
@@ -97,8 +114,11 @@ static RETRY_BASE: Base = Base {
     },
 };
 
-/// Drops packets from outside an overlay to its ingress addresses, unless this host's DNAT for a published port has set
-/// that destination.
+/// The chain that keeps machines outside an overlay from sending directly to ingress addresses (aliases for containers
+/// on other hosts). They could otherwise reach container ports that are not published.
+///
+/// The chain lets two kinds of packets pass: packets from the overlay itself, and packets that were sent to a published
+/// port of this host and then redirected by DNAT.
 pub(super) static ADDRESSES: ChainKind = ChainKind {
     prefix: "ingress-addresses",
     scope: Scope::Subnet,
@@ -123,13 +143,13 @@ pub(super) static ADDRESSES: ChainKind = ChainKind {
                (see `nft list table inet cnm`)",
 };
 
-/// Whether the host has an overlay with `ingress`.
+/// Whether any overlay on this host uses the routing mesh (the network option `ingress`).
 pub(crate) fn has_overlay(nft: &mut Nft) -> Result<bool, KernelError> {
     Ok(!nft.elements(&[&CHAINS_BY_OUTPUT4, &CHAINS_BY_OUTPUT6])?.is_empty())
 }
 
-/// Returns the chain that blocks direct access from outside to the ingress addresses behind the bridge `device`. These
-/// addresses are the routing mesh's aliases for containers on other hosts.
+/// Returns the chain that keeps machines outside an overlay from sending directly to ingress addresses, which are
+/// aliases for containers on other hosts. `device` is the overlay's bridge.
 pub(crate) fn addresses_chain(device: &str, family: Family) -> SharedChain {
     SharedChain::of_subnet(&ADDRESSES, device, ingress_addresses(family))
 }

@@ -1,8 +1,11 @@
-//! Looks up which of the chains and set elements that a plugin needs exist in cnm's nftables tables, and plans the
-//! creation of the missing chains.
+//! Compares cnm's nftables tables with the chains and set elements that a plugin needs (`RequiredObjects`).
 //!
-//! A `Base` is the fixed sets and chains of one feature, such as masquerading. A `SharedChain` has the rules for one
-//! interface or subnet. A `Step` is one netlink message of a transaction.
+//! [`look_up`] asks the kernel for each required object, and returns the answers as a [`Snapshot`]. From the snapshot,
+//! ADD plans the creation of the missing chains, and CHECK reports what is missing.
+//!
+//! There are two kinds of required chains. A `Base` has the sets and chains that a feature, such as masquerading, needs
+//! once per host. A `SharedChain` has the rules for one interface or subnet. A plan is a list of `Step`s, each of which
+//! is one netlink message of a transaction.
 
 use model::KernelError;
 
@@ -10,9 +13,9 @@ use crate::nftables::definition::{Base, Chain, SharedChain};
 use crate::nftables::required::RequiredObjects;
 use crate::wire::{Element, Nft, Reply, Request, Rule, Step, Table, View};
 
-/// Which of the required chains and set elements exist in the kernel. `generation` is the value of nf_tables'
-/// transaction counter when they were read.
+/// The chains and set elements that a plugin needs, each with its state in the kernel at one moment.
 pub(crate) struct Snapshot {
+    /// The value of nf_tables' transaction counter when the snapshot was taken.
     pub(crate) generation: u32,
     bases: Vec<(&'static Base, Vec<ChainSnapshot>)>,
     pub(super) chains: Vec<ChainSnapshot>,
@@ -22,6 +25,7 @@ pub(crate) struct Snapshot {
     pub(crate) replies: Vec<Reply>,
 }
 
+/// A required chain, and its state in the kernel.
 pub(super) struct ChainSnapshot {
     pub(super) wanted: Chain,
     /// The chain's use count: its rules, plus the rules and elements that jump to it. `None` if the chain does not
@@ -81,11 +85,12 @@ impl Snapshot {
         Ok(steps)
     }
 
-    /// Returns the steps that create a chain, or write its rules again if there are too few.
+    /// Returns the steps that create a chain if it is missing, or that replace all its rules if it has lost some.
     ///
-    /// To save time, ADD estimates the number of rules instead of listing them. The kernel's use count of a chain is
-    /// its rules plus the jumps to it, so ADD subtracts the jumps that it knows. Other networks' jumps make the
-    /// estimate too high, and can hide a deleted rule. CHECK lists the rules.
+    /// Listing the rules of every chain would slow down ADD, so this function estimates their number from the chain's
+    /// use count. The use count is the number of rules in the chain plus the number of jumps to it. So the estimate is
+    /// the use count minus the known jumps. Jumps that belong to other networks are unknown here. They make the
+    /// estimate too high, so a deleted rule can go unnoticed. CHECK does list the rules, and notices the loss.
     fn plan_chain(&self, nft: &mut Nft, chain: &ChainSnapshot) -> Result<Vec<Step>, KernelError> {
         let ChainSnapshot { wanted, use_count: Some(use_count) } = chain else {
             return Ok(chain.wanted.create().collect());
@@ -99,8 +104,8 @@ impl Snapshot {
         Ok(delete.chain(wanted.add_rules()).collect())
     }
 
-    /// Counts the known jumps to the chain `name`: from the rules that the plugin needs, and from the map elements that
-    /// this snapshot has found in the kernel.
+    /// Counts the known jumps to the chain `name`. A jump is known if it is a rule of a required chain, or a required
+    /// map element that exists in the kernel.
     fn count_jumps(&self, name: &str) -> usize {
         let rules = self.all_chains().flat_map(|chain| &chain.wanted.rules);
         let rules = rules.filter(|rule| rule.target() == Some(name));

@@ -14,6 +14,7 @@ use crate::nftables::ruleset::{delete_elements, has_selected_owner, look_up};
 use crate::nftables::vxlan::{self, Overlay, Senders};
 use crate::wire::{DataType, Element, Key, Nft, Reply, Request, Set, Step};
 
+/// The chain in which cnm 0.1.0-beta filters the VXLAN packets of all overlays.
 const OLD_CHAIN: &str = "vxlan";
 
 /// The set in which cnm 0.1.0-beta lists its overlays by UDP port and VNI. That release's sets store the 24-bit VNI in
@@ -38,8 +39,8 @@ pub(crate) fn uses_old_rules(nft: &mut Nft, network: &str) -> Result<bool, Kerne
 
 /// Deletes a network's elements from the VXLAN sets of cnm 0.1.0-beta.
 ///
-/// The element in `NETWORKS` is deleted first. As long as it exists, `overlay-agent` could add the network's hosts
-/// to `SENDERS` again.
+/// The order matters. As long as the network is listed in `NETWORKS`, a running `overlay-agent` may add the network's
+/// hosts to the `SENDERS` sets again. So the network is deleted from `NETWORKS` first.
 pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
     // The comments of the network's elements contain this tag, which is derived from the network's name.
     let shared = OwnerTag::shared(network);
@@ -47,17 +48,22 @@ pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
     delete_elements(nft, &SENDERS, &|tag| *tag == shared)
 }
 
-/// The program that asks to replace the VXLAN firewall rules of cnm 0.1.0-beta.
+/// Which program calls [`upgrade`]. It matters because the upgrade deletes nftables sets to which a running
+/// `overlay-agent` of cnm 0.1.0-beta would still write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// A new `overlay-agent` at its start. The agent of 0.1.0-beta has stopped, so it cannot write to the old sets.
+    /// The new `overlay-agent`, at startup. The agent of cnm 0.1.0-beta has stopped by then, so its nftables sets can
+    /// be deleted.
     OverlayAgent,
-    /// Another program, such as a plugin. The `overlay-agent` of 0.1.0-beta may still be writing to the old sets.
+    /// Another program, such as a plugin. An `overlay-agent` of cnm 0.1.0-beta may still be running, and writing to
+    /// that release's nftables sets.
     Other,
 }
 
-/// If the caller is `overlay-agent`, or no overlay uses the agent, gives each overlay its own VXLAN chain and
-/// sets. They replace the shared chain and sets of cnm 0.1.0-beta.
+/// Gives each overlay its own chain and sets for filtering VXLAN packets. Deletes the chain and sets that all overlays
+/// share in cnm 0.1.0-beta.
+///
+/// If any overlay uses `overlay-agent`, only the agent may do this. A call from another program then changes nothing.
 pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let required = RequiredObjects { bases: vec![&vxlan::BASE], ..RequiredObjects::default() };
