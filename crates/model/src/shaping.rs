@@ -122,7 +122,10 @@ impl RateLimit {
         let is_same = |buffer: u32| have.buffer == buffer || have.buffer == buffer.min(LONGEST_BUFFER);
         // COMPAT(0.3.0): that release used CRI-O's placeholder for an unset burst as a real size, so accept that, too.
         if !is_same(want.buffer) && !is_same(reference.buffer) && !is_same(self.literal_bucket().buffer) {
-            return Err(format!("has a burst duration of {}, not {} ticks of 64 ns", have.buffer, want.buffer));
+            return Err(format!(
+                "has the buffer {}, not {} (the duration of a burst, in ticks of 64 ns)",
+                have.buffer, want.buffer
+            ));
         }
         Ok(())
     }

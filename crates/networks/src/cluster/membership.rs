@@ -125,7 +125,7 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
         replace_configuration(runtime, &current_token, token)?;
         return start_agent(runtime);
     } else if !has_common_key {
-        return Err(already_member_error("this host's key differs from the token's key"));
+        return Err(already_member_error("this host already has another key, not the token's key"));
     }
 
     let started = start_agent(runtime)?;
