@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use linux::Linux;
 use linux::neighbour::{self, ListedEntry};
 use model::errno::{ENODEV, ENOENT};
-use model::{Kernel as _, KernelError, Link, Netns, RoutingRule, Vxlan};
+use model::{ALL_LINKS, Kernel as _, KernelError, Link, Netns, RoutingRule, Vxlan};
 use netfilter::HostFirewall;
 use netlink::{Netlink, Refusal};
 
@@ -70,7 +70,7 @@ impl KernelTables {
 
 impl HostTables for KernelTables {
     fn links(&mut self) -> Result<Vec<Link>, KernelError> {
-        self.linux.links(Netns::Host, 0)
+        self.linux.links(Netns::Host, ALL_LINKS)
     }
 
     fn addresses(&mut self) -> Result<Vec<(u32, IpNet)>, KernelError> {

@@ -20,7 +20,7 @@ pub struct Publication {
     pub target: IpNet,
     /// Name of the host's interface by which the endpoint's packets enter the host; `None` if it is not known.
     pub device: Option<String>,
-    /// The ports, in the order of the configuration.
+    /// The ports. Those with a `hostIP` come first.
     pub ports: Vec<PublishedPort>,
     /// Whether the container has a default route through this network.
     ///

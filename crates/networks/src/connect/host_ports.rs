@@ -10,7 +10,7 @@ use cni::{Code, Error};
 use libcni::container;
 use libcni::port_mapping::PortMapping;
 use linux::Linux;
-use model::{Kernel, Netns};
+use model::{ALL_LINKS, Kernel, Netns};
 
 use crate::held_ports::HeldPort;
 
@@ -107,8 +107,7 @@ fn is_port_in_use(protocol: &str, ip: IpAddr, port: u16) -> bool {
 fn published_addresses() -> Result<Vec<IpAddr>, Error> {
     let mut host = Linux::open(None)?;
     let mut addresses = vec![Ipv4Addr::LOCALHOST.into()];
-    // The argument 0 selects all links, instead of only the ports of one master device.
-    for link in host.links(Netns::Host, 0)? {
+    for link in host.links(Netns::Host, ALL_LINKS)? {
         addresses.extend(host.addresses(Netns::Host, link.index)?.iter().map(|address| address.addr()));
     }
     let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());

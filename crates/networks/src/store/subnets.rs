@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use libcni::configuration::{NetworkConfig, read_directory};
 use libcni::id::short_id;
 use linux::Linux;
-use model::{Kernel, Netns};
+use model::{ALL_LINKS, Kernel, Netns};
 
 use crate::store::docker::{self, DockerNetwork};
 use crate::store::podman;
@@ -77,7 +77,7 @@ pub fn of_host() -> Result<Vec<UsedSubnet>, Error> {
     let mut used = Vec::new();
     // List all links (`master` 0 means no filter), and skip the links that have a master. A bridge's ports have neither
     // addresses nor routes, and a VRF's links use another routing table.
-    for link in host.links(Netns::Host, 0)?.into_iter().filter(|link| link.master == 0) {
+    for link in host.links(Netns::Host, ALL_LINKS)?.into_iter().filter(|link| link.master == 0) {
         for (_, address) in addresses.iter().filter(|(index, _)| *index == link.index) {
             used.push(UsedSubnet { subnet: address.trunc(), user: format!("address {address} of {}", link.name) });
         }
