@@ -98,7 +98,10 @@ impl RoundTrips {
 pub(crate) fn watch_files() -> Arc<Notify> {
     let changed = Arc::new(Notify::new());
     if let Err(error) = start_watch(Arc::clone(&changed)) {
-        warn!("cannot watch the names of containers: {error}; new names reach the other hosts up to ten seconds later");
+        warn!(
+            "cannot watch the container DNS files for changes: {error}; other hosts may need up to ten seconds longer \
+             to resolve a new container's name"
+        );
     }
     changed
 }

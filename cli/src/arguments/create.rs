@@ -18,14 +18,14 @@ pub(super) const CREATE_HELP: &str = "\
 Without --subnet, the network gets the next free subnet of the pools in /etc/cni/cnm.toml:
   default-address-pools = [{ base = \"10.80.0.0/14\", size = 24 }]
 
-The same file can have options for all new networks of a driver:
+The same file can set default options for new networks, separately for each driver:
   default-network-opts.bridge.mtu = \"1400\"
 
 Driver options (-o). Names on one line are synonyms from Docker, podman and the CNI plugins.
   all drivers
     mtu, com.docker.network.driver.mtu
     metric                                     metric of the default route
-    no_default_route
+    no_default_route                           give containers no default route
     com.docker.network.enable_ipv4             like --ipv4
     com.docker.network.enable_ipv6             like --ipv6
     com.docker.network.container_iface_prefix  prefix of interface names for `cnm connect`
@@ -36,15 +36,15 @@ Driver options (-o). Names on one line are synonyms from Docker, podman and the 
     com.docker.network.bridge.gateway_mode_ipv4, gatewayModeIPv4
     com.docker.network.bridge.gateway_mode_ipv6, gatewayModeIPv6
     com.docker.network.bridge.trusted_host_interfaces
-    com.docker.network.bridge.host_binding_ipv4   the address at which ports are published
+    com.docker.network.bridge.host_binding_ipv4   default host address for published ports
     com.docker.network.host_ipv4, outbound_addr4  source address of outbound traffic
     com.docker.network.host_ipv6, outbound_addr6
     isolate                 true (default): other networks reach only published ports
-    acceptPublishedPorts    whether published ports are opened in a firewall that drops by default
+    acceptPublishedPorts    whether cnm opens published ports in another firewall, such as ufw
     ingressRate             limit for the traffic to a container, like 100M for 100 Mbit/s
     egressRate              limit for the traffic from a container
-    ingressBurst
-    egressBurst
+    ingressBurst            how many bits may be sent at once, above ingressRate
+    egressBurst             how many bits may be sent at once, above egressRate
   bridge
     vlan
     vrf
@@ -52,9 +52,9 @@ Driver options (-o). Names on one line are synonyms from Docker, podman and the 
   macvlan
     parent, master
     mode, macvlan_mode
-    hostAccess              the host and the containers reach each other
+    hostAccess              let the host and the containers reach each other
     hostAddress             the host's address for hostAccess
-    bclim                   queue multicasts that have more receivers than this
+    bclim                   queue multicast frames that have more receivers than this number
   ipvlan
     parent, master
     mode, ipvlan_mode
@@ -64,9 +64,9 @@ Driver options (-o). Names on one line are synonyms from Docker, podman and the 
     port                    the UDP port of VXLAN (default: 4789)
     underlay                the interface or address by which other hosts reach this one
     controlPlane            overlay-agent (default) or evpn
-    hostPrefix              the prefix length of each host's address range
+    hostPrefix              prefix length of the range from which each host assigns addresses
     encrypted               WireGuard encrypts the packets between the hosts
-    ingress                 every host publishes the ports of all containers
+    ingress                 routing mesh: each published port is open on every host
 
 Examples:
   cnm network create shop
@@ -84,8 +84,8 @@ pub(crate) struct CreateArguments {
     /// Name of the new network
     #[arg(value_name = "NETWORK")]
     pub(crate) name: String,
-    /// bridge, macvlan, ipvlan, overlay, or the name of another CNI plugin. For another plugin, -o sets its
-    /// configuration keys
+    /// Network driver: bridge, macvlan, ipvlan, overlay, or the name of another CNI plugin. With another plugin, -o
+    /// sets that plugin's configuration keys
     #[arg(short, long, default_value = "bridge", value_parser = parse_driver, add = ArgValueCandidates::new(candidates::drivers))]
     pub(crate) driver: Driver,
     /// Subnet, like 10.7.0.0/24. Can be repeated; containers get an address from each subnet
@@ -112,7 +112,7 @@ pub(crate) struct CreateArguments {
     /// Label for `cnm ls --filter label=KEY=VALUE`. Can be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) label: Vec<(String, String)>,
-    /// Option of the driver, see below. Can be repeated
+    /// Driver option from the list below. Can be repeated
     #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) options: Vec<(String, String)>,
     /// Additional route for the containers. To block the subnet instead, give unreachable, blackhole or prohibit as the
@@ -182,7 +182,7 @@ impl CreateArguments {
 /// The options of Docker and podman that cnm does not support. Each option's error says what to use instead.
 #[derive(Debug, Clone, PartialEq, Args)]
 struct UnsupportedOptions {
-    #[arg(long, hide = true, value_parser = unsupported("repeat the options of the other network"))]
+    #[arg(long, hide = true, value_parser = unsupported("repeat the options of the other network in this command"))]
     config_from: Option<Infallible>,
     #[arg(
         long,
@@ -190,7 +190,7 @@ struct UnsupportedOptions {
         num_args = 0..=1,
         default_missing_value = "true",
         require_equals = true,
-        value_parser = unsupported("run the complete command on each host")
+        value_parser = unsupported("run the complete command on each host, with all of the network's options")
     )]
     config_only: Option<Infallible>,
     #[arg(

@@ -18,8 +18,8 @@ pub(crate) struct ListArguments {
     /// Print only the IDs
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Only networks with this property: driver, id, label, name, scope, type (custom, builtin), dangling or until. Can
-    /// be repeated
+    /// List only matching networks. KEY is driver, id, label, name, scope, type (custom or builtin), dangling (true: no
+    /// containers) or until (created before this time). Can be repeated
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     pub(crate) filter: Vec<Filter>,
     /// Print each network with a Go template
@@ -53,13 +53,13 @@ pub(crate) struct InspectArguments {
 /// The arguments of `graph`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub(crate) struct GraphArguments {
-    /// Names or IDs of networks. Default: all, but built-in networks only if they have containers
+    /// Names or IDs of networks. Default: all networks, except built-in networks without containers
     #[arg(value_name = "NETWORK", add = ArgValueCandidates::new(candidates::networks))]
     pub(crate) networks: Vec<String>,
     /// Print an SVG image instead of text. The image also shows the other hosts of the cluster
     #[arg(long)]
     pub(crate) svg: bool,
-    /// Draw all containers of large networks
+    /// Show all containers, even in large networks
     #[arg(long)]
     pub(crate) no_trunc: bool,
 }

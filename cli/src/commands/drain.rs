@@ -33,11 +33,14 @@ pub(crate) fn drain(runtime: &Runtime, argument: &str, style: Style) -> Result<O
     let links = host_links(&runtime.attachments()?, argument)?;
     let Response { drained } = agent::require(&Request::Drain { links })?;
     if drained.is_empty() {
-        return Err(Error::config(format!("{argument} publishes no port in a network with ingress"))
-            .with_details("there is nothing to drain; `cnm overlay` lists the ports of all hosts"));
+        return Err(Error::config(format!("{argument} publishes no port in a network with the option `ingress`"))
+            .with_details("there is nothing to drain; `cnm overlay` lists the cluster's ingress ports"));
     }
 
-    let text = format!("{argument} is drained in {}: its open connections go on", drained.join(", "));
+    let text = format!(
+        "{argument} is drained in {}: it gets no new ingress connections; existing ones stay open",
+        drained.join(", ")
+    );
     let text = style.green(&escape_control_characters(&text));
     Ok(Output::new(format!("{text}\n"), json!({"container": argument, "networks": drained})))
 }

@@ -85,8 +85,8 @@ pub(super) fn repair_containers(
     match host_changes {
         Ok(changes) => host_text.extend(changes.iter().map(|change| escape_control_characters(change) + "\n")),
         Err(error) => eprintln!(
-            "warning: stale firewall rules or a wrong `accept_ra` sysctl may remain on this host: {error}; correct \
-             that error, and run `cnm repair`"
+            "warning: cannot check or repair this host's stale firewall rules and `accept_ra` sysctls: {error}; \
+             correct that error, and run `cnm repair`"
         ),
     }
     let outcomes = repair::repair(runtime, network, mode)?;

@@ -58,7 +58,8 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: S
     {
         let msg = format!("sandbox {name} is still connected: {}", networks_text(&connected));
         return Err(Error::new(Code::InvalidNetns, msg).with_details(format!(
-            "disconnect it with `cnm disconnect {network} {name} --ifname {ifname}`, or use --force and then `cnm prune`"
+            "disconnect it with `cnm disconnect {network} {name} --ifname {ifname}`; or remove it with --force, and \
+             then run `cnm prune` to clean up"
         )));
     }
 

@@ -37,7 +37,9 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
         tables.push(default_drop::describe(&report.default_drop_chains));
     }
     if let Some(owners) = &report.stale_rules {
-        tables.push(format!("`cnm repair` deletes stale firewall rules: {owners}\n"));
+        tables.push(format!(
+            "deleted containers or networks have left stale firewall rules: {owners}; `cnm repair` deletes the rules\n"
+        ));
     }
 
     let has_problems = !report.findings.problems.is_empty();
@@ -80,7 +82,8 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     // result. In that case, cnm may not have found the plugins either.
     if !has_status && !network.is_from_cached_result {
         text += &format!(
-            " (the plugins exist and support CNI {}; as root, plugins that support CNI 1.1.0 also check the host)",
+            " (the plugins exist and support CNI {}; a full readiness check needs root and plugins that support CNI \
+             1.1.0)",
             network.version
         );
     }

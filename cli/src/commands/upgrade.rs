@@ -34,7 +34,9 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
     // Update the host's firewall settings (`cnm-firewall.json`) first, because the new daemons read them.
     let firewall = FirewallUpgrade::begin(runtime, previous_version).unwrap_or_else(|error| {
         let from = previous_version.map(|version| format!(" --from {version}")).unwrap_or_default();
-        eprintln!("warning: {error}; correct that, and run `cnm upgrade{from}`");
+        eprintln!(
+            "warning: cannot upgrade the firewall settings: {error}; correct that error, and run `cnm upgrade{from}`"
+        );
         FirewallUpgrade::default()
     });
     let replaced = replace_daemons()?;
@@ -45,10 +47,10 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
     // recognises its own links. The repair below would skip these containers otherwise.
     match mark_endpoints(runtime) {
         Ok(0) => {}
-        Ok(count) => text.push_str(&format!("connections of the replaced plugins that cnm has taken over: {count}\n")),
+        Ok(count) => text.push_str(&format!("existing container interfaces that cnm has taken over: {count}\n")),
         Err(error) => eprintln!(
-            "warning: cannot take over the containers of the replaced plugins: {error}; correct that, and run \
-             `cnm upgrade`"
+            "warning: cannot take over the containers of the previous CNI plugins: {error}; correct that error, and \
+             run `cnm upgrade`"
         ),
     }
     // `None` selects the containers of all networks.
@@ -70,7 +72,9 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
             }
             json["repaired"] = repaired.json;
         }
-        Err(error) => eprintln!("warning: {error}\n  cnm is installed; `cnm repair` retries the failed repair"),
+        Err(error) => eprintln!(
+            "warning: {error}\n  cnm is installed, but could not repair all containers; run `cnm repair` to try again"
+        ),
     }
 
     // Report what the upgrade has changed for published ports. It may have enabled the host setting

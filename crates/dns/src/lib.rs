@@ -113,7 +113,7 @@ impl DnsServer for HostDns {
         if !network.is_some_and(|network| network.file.contains(entry)) {
             let [path, _] = directory.network_paths(&file_name(&owner.network));
             return Ok(Some(format!(
-                "the names {} of the container are missing in {}",
+                "the container's DNS names ({}) are missing in {}",
                 names.join(", "),
                 path.display()
             )));

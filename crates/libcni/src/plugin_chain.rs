@@ -283,8 +283,9 @@ pub fn network_of(runtime: &Runtime, attachment: &Attachment) -> Result<NetworkC
     }
     let current = read_directory(&runtime.config_dir)?.networks.into_iter().find(|network| network.name == *name);
     current.ok_or_else(|| {
-        Error::config(format!("there is no network {name} in {}", runtime.config_dir.display()))
-            .with_details("restore the network's configuration file; no usable copy was saved for the container")
+        Error::config(format!("there is no network {name} in {}", runtime.config_dir.display())).with_details(
+            "restore the network's configuration file; the container's saved CNI result has no usable copy of it",
+        )
     })
 }
 

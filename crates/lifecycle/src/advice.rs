@@ -25,14 +25,15 @@ pub(crate) fn explain(link: Option<&Link>, netns: Netns, change: &Change, error:
     };
     if let (EADDRINUSE, Change::Up(..), Some(LinkKind::Vxlan(vxlan))) = (errno, change, link.map(|link| &link.kind)) {
         return Error::from(error).with_details(format!(
-            "another device or program has UDP port {}; `ip -d link` and `ss -ulp` show which. Create the network with \
-             another `port` on all hosts",
+            "another device or program already has UDP port {} open; find it with `ip -d link` or `ss -ulp`. Create \
+             the network with another `port` on all hosts",
             vxlan.port
         ));
     }
     let advice = match (errno, change) {
         (EADDRINUSE, Change::Up(..)) if netns == Netns::Sandbox => {
-            "another interface on the same master, or the master itself, has this MAC address: ask for another MAC address"
+            "this MAC address is already used by the master (the parent interface) or by another interface on the \
+             same master: choose another MAC address"
         }
         (EINVAL, Change::AddAddress(_, address))
             if address.net.addr().is_ipv6() && link.is_some_and(|link| (1..IPV6_MTU).contains(&link.mtu)) =>

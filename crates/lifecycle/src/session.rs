@@ -99,7 +99,7 @@ impl<'kernel> Session<'kernel> {
         }
         let link = self.link(netns, name)?;
         link.map(|link| link.index).ok_or_else(|| {
-            Error::internal(format!("look up {name} {netns}: there is no such link"))
+            Error::internal(format!("cannot look up {name} {netns}: there is no such link"))
                 .with_details("the interface was probably deleted or renamed during this call; try again")
         })
     }
@@ -197,7 +197,8 @@ impl<'kernel> Session<'kernel> {
                     return Ok(());
                 }
                 Err(Error::from(error).with_details(
-                    "mount /proc/sys read-write, or set the sysctl beforehand (for a new interface, under conf/default)",
+                    "mount /proc/sys read-write, or set the sysctl beforehand; if the interface does not exist yet, \
+                     set the sysctl under conf/default",
                 ))
             }
             other => Ok(other?),

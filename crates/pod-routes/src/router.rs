@@ -155,7 +155,9 @@ impl Router {
         };
 
         let update = self.update_peer(name).unwrap_or_else(|error| {
-            log::warn(format!("cannot update the routes to node {name}, trying again for all nodes: {error:#}"));
+            log::warn(format!(
+                "cannot update the routes to node {name}: {error:#}; cnm will retry with a full update of all routes"
+            ));
             Update::NeedsFullSync
         });
         if update == Update::NeedsFullSync {
@@ -257,7 +259,7 @@ impl Router {
         problems.extend(self.report_peers(&wiring, Family::of(address)));
         problems.extend(obstacles::invalid_tunnel_address(&local));
         if mtu > largest_mtu && wiring.firewall_inputs.has_tunnel {
-            let msg = format!("packets of the MTU {mtu} do not fit into the tunnel, and are fragmented");
+            let msg = format!("the pods' MTU {mtu} is too large for the tunnel, so full-size packets are fragmented");
             problems.push(Problem::warning(msg, format!("set MTU to at most {largest_mtu} in cnm's DaemonSet")));
         }
         problems.extend(self.synchronize_entries(kernel, &wiring, &entries)?);
@@ -265,7 +267,8 @@ impl Router {
             Ok(count) => self.changes += count,
             Err(error) => problems.push(Problem::warning(
                 format!(
-                    "cannot update cnm's accept rules; a firewall that drops by default may cut pods off: {error:#}"
+                    "cannot update cnm's accept rules in the node's firewall, so the firewall may drop the pods' \
+                     packets: {error:#}"
                 ),
                 format!("let the firewall forward packets from and to {:?}", wiring.firewall_inputs.accepted_subnets),
             )),
@@ -387,7 +390,9 @@ impl Router {
 
 /// Looks this node up, and checks that it has an address and a `podCIDR`.
 fn find_usable_node<'a>(nodes: &'a Nodes, name: &str) -> anyhow::Result<&'a Node> {
-    let this = nodes.get(name).with_context(|| format!("node {name} is not in the API; restart its kubelet"))?;
+    let this = nodes
+        .get(name)
+        .with_context(|| format!("node {name} is not in the API server's list of nodes; restart its kubelet"))?;
     ensure!(
         !this.pod_cidrs.is_empty(),
         "node {name} has no spec.podCIDR; kube-controller-manager needs --allocate-node-cidrs and --cluster-cidr \

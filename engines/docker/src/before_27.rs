@@ -59,8 +59,9 @@ pub(crate) fn connect(
 ) -> Result<Value, Error> {
     let Attachment { container_id, ifname, .. } = attachment;
     let prefix = ifname.strip_suffix(IFNAME_SUFFIX).ok_or_else(|| {
-        Error::config(format!("the interface cannot have the name {ifname}"))
-            .with_details("Docker before version 27 appends an index, so the name must end with 0")
+        Error::config(format!("the container's interface cannot have the name {ifname}")).with_details(
+            "Docker before version 27 numbers the interfaces itself, so the name must end with 0, like eth0",
+        )
     })?;
 
     let name = temporary_name(container_id);

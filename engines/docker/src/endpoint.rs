@@ -176,7 +176,7 @@ pub(crate) fn read_network(runtime: &Runtime, request: &EndpointRequest) -> Resu
     let id = &request.network_id;
     let network = saved::read::<DockerNetwork>(&saved::path(id))?.filter(|network| network.name.is_some());
     let missing = || {
-        Error::new(Code::InvalidConfig, format!("{DRIVER} has no network {id}"))
+        Error::new(Code::InvalidConfig, format!("the driver {DRIVER} has no saved settings for the network {id}"))
             .with_details("remove the network with `docker network rm`, and create it again")
     };
     network.ok_or_else(missing)?.to_cni(&runtime.config_dir)

@@ -25,7 +25,7 @@ impl Encryption {
     /// encrypted network. `underlay` is this host's address with the agent's UDP port.
     pub(crate) fn open(config: &Config, id: HostId, underlay: SocketAddr, is_behind_nat: bool) -> Self {
         let tunnels = if config.preshared_keys.is_empty() {
-            Err("overlay-agent has no key (`insecure = true`)".into())
+            Err("overlay-agent has no key, because its configuration has `insecure = true`".into())
         } else {
             Tunnels::open(id, underlay.ip(), config.port).map_err(|error| error.to_string())
         };

@@ -111,7 +111,7 @@ impl<'a> Agent<'a> {
         Ok(Self {
             cluster,
             dataplane: machine.open_dataplane(process.drained_path.clone())?,
-            notifications: machine.watch_overlays().context("receive notifications of the kernel")?,
+            notifications: machine.watch_overlays().context("cannot receive notifications from the kernel")?,
             process,
             state,
             encryption,
@@ -132,11 +132,11 @@ impl<'a> Agent<'a> {
         loop {
             let work = tokio::select! {
                 received = self.notifications.changed() => {
-                    Work::LocalEndpoints(received.context("receive notifications of the kernel")?)
+                    Work::LocalEndpoints(received.context("cannot receive notifications from the kernel")?)
                 }
                 () = self.process.names_changed.notified() => Work::LocalEndpoints(self.notifications.take()),
                 changed = self.dataplane.ingress.changed() => {
-                    changed.context("receive changes of published ports")?;
+                    changed.context("cannot watch for changes of published ports")?;
                     Work::LocalPorts
                 }
                 changes = self.cluster.changed() => match changes {
@@ -308,10 +308,11 @@ impl<'a> Agent<'a> {
         let mut problems = Vec::new();
         for (&vni, network) in &self.dataplane.local {
             if network.vtep != agent_address && self.state.local_source(vni) == Some(LocalSource::Default) {
-                let what = format!("its tunnels use {}, but the agent uses {agent_address}", network.vtep);
-                let advice = "a network keeps its tunnel address while any host has containers in it, or runs version \
-                              0.1.0. To change the address, remove the network on all hosts and create it again. \
-                              To keep the address, set the network's option `local`";
+                let what =
+                    format!("its tunnels use the local address {}, but the agent uses {agent_address}", network.vtep);
+                let advice = "the tunnel address does not change while the network has containers on any host, or \
+                              while a host runs cnm 0.1.0. To change the address, remove the network on all hosts and \
+                              create it again. To keep the address, set the network's option `local`";
                 problems.push(network_problem(vni, &network.definition.name, &self.process.config.name, &what, advice));
             }
         }

@@ -103,7 +103,7 @@ impl Process {
                 true
             }
             Err(error) => {
-                warn!("the old configuration is still used: {error:#}");
+                warn!("cannot reload the configuration, so the old configuration is still used: {error:#}");
                 false
             }
         }

@@ -93,8 +93,8 @@ impl Probes {
             let target = prober.blocked.first()?;
             Some(Problem::error(
                 format!(
-                    "the firewall of this host blocks the probes of {target}, so containers on {device} get ingress \
-                     connections even if they do not listen"
+                    "the firewall of this host blocks the probes of {target} (ingress health checks), so ingress may \
+                     send connections to containers on {device} that are not listening"
                 ),
                 format!("let the host send TCP packets through {device}; with ufw: ufw allow out on {device}"),
             ))

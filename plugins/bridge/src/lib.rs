@@ -34,18 +34,22 @@ impl Driver for Bridge {
     const TYPE: &'static str = "bridge";
     const HELP: &'static str = "\
 bridge: a network on a Linux bridge of this host; each container is connected by a veth pair.
-Keys: bridge (cni0), isGateway, isDefaultGateway, forceAddress, ipMasq, ipMasqBackend (nftables, iptables), mtu,
-hairpinMode, promiscMode, portIsolation, macspoofchk, enabledad, disableContainerInterface, vlan, vlanTrunk,
-preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
-  internal: true   no connection to other networks: nothing is forwarded or masqueraded
-  icc: false       endpoints cannot reach each other, only the gateway and other networks
-  gatewayModeIPv4, gatewayModeIPv6: Docker's nat (clients outside reach published ports only), nat-unprotected,
-                   routed (no NAT; published ports at the endpoint's own address), isolated (with internal: no gateway)
-  outboundAddressIPv4, outboundAddressIPv6: with ipMasq, the address of the host that others see
-  trustedInterfaces   with the gateway mode nat: interfaces of the host from which published ports can also be reached at
-                      the endpoint's own address
-  unmanaged: true     the bridge must exist: ADD does not create it
-  vrf                 the VRF of the host that gets the bridge as a port";
+Keys: bridge (default: cni0), isGateway, isDefaultGateway, forceAddress, ipMasq, ipMasqBackend (nftables, iptables),
+mtu, hairpinMode, promiscMode, portIsolation, macspoofchk, enabledad, disableContainerInterface, vlan, vlanTrunk,
+preserveDefaultVlan, ipam, dns
+Keys that the CNI reference plugin does not have:
+  internal: true      no connection to other networks: nothing is forwarded or masqueraded
+  icc: false          containers cannot reach each other, only the gateway and other networks
+  gatewayModeIPv4, gatewayModeIPv6: what clients outside the network can reach, as in Docker:
+    nat               only published ports, at the host's address
+    nat-unprotected   all ports
+    routed            only published ports, also at the container's own address; there is no masquerading
+    isolated          nothing, and the host has no address in the network; needs internal: true
+  outboundAddressIPv4, outboundAddressIPv6: the source address of outgoing packets; needs ipMasq
+  trustedInterfaces   host interfaces through which clients may reach published ports at the container's own address,
+                      even in the gateway mode nat
+  unmanaged: true     use an existing bridge instead of creating one
+  vrf                 put the bridge into this VRF of the host";
     const KEYS: &'static [&'static str] = &[
         "bridge",
         "isGateway",

@@ -26,7 +26,7 @@ pub struct Dummy {
 impl Driver for Dummy {
     const TYPE: &'static str = "dummy";
     const HELP: &'static str = "\
-dummy: an interface with an address that drops all packets.
+dummy: gives the container an interface that has an IP address, but drops all packets sent through it.
 Keys: ipam (required), dns";
     const KEYS: &'static [&'static str] = &[];
 

@@ -30,16 +30,18 @@ const SANDBOX_INTERFACE: usize = 0;
 impl Driver for Macvlan {
     const TYPE: &'static str = "macvlan";
     const HELP: &'static str = "\
-macvlan: endpoints with MAC addresses of their own on the LAN of a host interface.
-Keys: master (the interface of the default route), linkInContainer, mode (bridge, private, vepa, passthru), mtu, mac,
-bcqueuelen, ipam, dns; and beyond the reference plugin:
-  master: eth0.10       a missing VLAN interface is created, and deleted with the last endpoint;
-                        parent means the same as master
-  bclim                 multicasts with more receivers than this are queued (default: 1; -1: never). Needs Linux 6.4
+macvlan: connects containers to the LAN of a host interface (the master); each container has its own MAC address.
+Keys: master (default: the interface of the default route), linkInContainer, mode (bridge, private, vepa, passthru),
+mtu, mac, bcqueuelen, ipam, dns
+Keys and values that the CNI reference plugin does not have:
+  master: eth0.10       if this VLAN interface does not exist, cnm creates it, and deletes it with the last container
+  parent                a synonym for master
+  bclim                 queue multicast frames that have more receivers than this number (default: 1; -1: never queue);
+                        needs Linux 6.4
   internal: true        no connection to other networks: the master is a dummy interface
-  hostAccess: true      the host and the endpoints can reach each other
-  hostAddress: ADDRESS  the host's address for hostAccess, or a list of one IPv4 and one IPv6 address: in the subnet,
-                        and not assigned by the IPAM plugin; the default for internal networks is the gateway address";
+  hostAccess: true      the host and the containers can reach each other
+  hostAddress: ADDRESS  the host's address for hostAccess, or a list of one IPv4 and one IPv6 address. Choose an address
+                        in the subnet that the IPAM plugin never assigns. Default for internal networks: the gateway";
     const KEYS: &'static [&'static str] = &[
         "master",
         "parent",

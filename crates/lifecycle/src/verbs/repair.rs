@@ -164,8 +164,11 @@ impl PendingRepair<'_> {
             (Netns::Sandbox, None) => recorded_mac(self.interface).is_none_or(|mac| link.mac == Some(mac)),
         };
         if !is_in_sandbox {
-            return Err(drift(format!("{} in the sandbox", self.owner.ifname), "is not the interface that ADD set up")
-                .with_details("the interface or the network namespace has been replaced; restart the container"));
+            return Err(drift(
+                format!("{} in the sandbox", self.owner.ifname),
+                "is not the interface that was set up when the container was connected",
+            )
+            .with_details("the interface or the network namespace has been replaced; restart the container"));
         }
         Ok(Some(link))
     }

@@ -100,7 +100,7 @@ impl ChainDefault {
         if index >= self.start {
             return Some("after a rule that refuses every packet");
         }
-        (index < self.last_explicit?).then_some("before the host's own rules, and overrides them")
+        (index < self.last_explicit?).then_some("before the host's own rules, so those rules are bypassed")
     }
 }
 

@@ -154,7 +154,9 @@ impl FamilyForwarding<'_> {
             if !self.addresses().any(|attached| attached == address) {
                 continue;
             }
-            correction.differences.push(format!("chain {CNI_FORWARD} accepts {address} before the rules of the host"));
+            correction.differences.push(format!(
+                "chain {CNI_FORWARD} accepts {address} before the host's own firewall rules can block its packets"
+            ));
             correction.changes.push(Change::Delete(FILTER, rule));
         }
         Ok(correction)

@@ -43,8 +43,8 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element
     let what = format!("{} by chain {name}", kind.purpose.replace("{device}", &device));
     let Some(other) = existing.target() else {
         let message = format!(
-            "{} has an entry {existing} that jumps to no chain; delete the entry with `nft delete element`, \
-             unless your own rules need it",
+            "{} has a conflicting entry {existing}, which does not jump to a chain; delete the entry with \
+             `nft delete element`, unless your own rules need it",
             existing.set
         );
         return Ok(KernelError::new(what, EEXIST, message));
@@ -65,8 +65,8 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element
 pub(super) fn owner_conflict(wanted: &Element, existing: &Element) -> KernelError {
     let holder = if existing.comment.is_empty() { "an unknown program" } else { &existing.comment };
     let message = format!(
-        "the entry is needed for this attachment or network ({}), but belongs to {holder}; stop the container that \
-         has the entry, or run `cnm disconnect NETWORK CONTAINER`; if that container was deleted, run \
+        "this container or network ({}) needs the nftables entry, but the entry already belongs to {holder}; stop the \
+         container that has the entry, or run `cnm disconnect NETWORK CONTAINER`; if that container was deleted, run \
          `cnm prune NETWORK`",
         wanted.comment
     );

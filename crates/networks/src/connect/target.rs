@@ -92,7 +92,7 @@ impl<'a> ResolvedSelector<'a> {
                 let path = &self.sandbox.path;
                 Err(Error::new(
                     Code::UnknownContainer,
-                    format!("container {name} does not run: {path} has no {ifname}"),
+                    format!("container {name} is not running: the network namespace {path} has no interface {ifname}"),
                 )
                 .with_details("`cnm prune` removes the stale state of deleted containers"))
             }

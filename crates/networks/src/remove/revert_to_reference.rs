@@ -96,7 +96,9 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
         let reasons = match network_of(runtime, attachment) {
             Ok(network) if successors.loses_driver(stored_network.unwrap_or(&network)) => {
                 vec![
-                    "its network driver is removed, so its runtime can neither disconnect it nor free its ports".into(),
+                    "cnm's network driver is being uninstalled; without the driver, Docker or podman can neither \
+                     disconnect the container nor free its ports"
+                        .into(),
                 ]
             }
             Ok(network) => successors.convert_attachment(&mut firewall, &network, &located, port_rules),
@@ -113,7 +115,9 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
                 container: format!("{} ({})", endpoint.container, endpoint.ifname),
                 network: endpoint.network,
                 reasons: vec![
-                    "its runtime has saved no result in /var/lib/cni, so cnm cannot convert its firewall rules".into(),
+                    "the runtime has saved no result of CNI ADD in /var/lib/cni, so cnm cannot convert the \
+                     container's firewall rules for the reference plugins"
+                        .into(),
                 ],
             });
         }
@@ -184,7 +188,7 @@ impl Successors<'_> {
     /// cnm that stay installed keep working, and are not reported.
     fn find_network_dependencies(&mut self, network: &NetworkConfig) -> Vec<String> {
         if self.loses_driver(network) {
-            return vec!["its driver is removed".into()];
+            return vec!["it uses cnm's driver for Docker or podman, which is being uninstalled".into()];
         }
 
         let mut reasons = Vec::new();
@@ -207,7 +211,11 @@ impl Successors<'_> {
             }
         }
         if !outdated_plugins.is_empty() {
-            reasons.push(format!("these plugins lack CNI {}: {}", network.version, outdated_plugins.join(", ")));
+            reasons.push(format!(
+                "these plugins lack CNI {} support: {}",
+                network.version,
+                outdated_plugins.join(", ")
+            ));
         }
         reasons
     }
@@ -242,12 +250,16 @@ impl Successors<'_> {
             let converted = match plugin.kind() {
                 PluginKind::Bridge | PluginKind::Ptp => {
                     convert_masquerading(firewall, plugin, attachment).map_err(|error| {
-                        format!("cannot convert its masquerading rules for the reference plugin: {error}")
+                        format!("cannot create the masquerading rules that the reference plugin expects: {error}")
                     })
                 }
                 PluginKind::Portmap if port_rules == PortRules::InCnmTables => {
-                    convert_ports(self.runtime, firewall, network, plugin, &binary, attachment)
-                        .map_err(|error| format!("its published ports will stay redirected when it stops: {error}"))
+                    convert_ports(self.runtime, firewall, network, plugin, &binary, attachment).map_err(|error| {
+                        format!(
+                            "the rules for its published ports will remain after the container stops, because cnm \
+                             cannot hand them over: {error}"
+                        )
+                    })
                 }
                 // Let the reference plugin `firewall` add its own rules. Without them, its CHECK fails, and Nomad then
                 // stops the container.
@@ -259,7 +271,7 @@ impl Successors<'_> {
         }
         if !outdated_plugins.is_empty() {
             reasons.push(format!(
-                "these plugins cannot disconnect it, because they lack CNI {version}: {}",
+                "these plugins lack CNI {version} support, so they cannot disconnect the container: {}",
                 outdated_plugins.join(", ")
             ));
         }
@@ -280,18 +292,20 @@ impl Successors<'_> {
     /// Returns `None` if it does not.
     fn find_dependency_on_cnm(&mut self, name: &str, conf: &Node<'_>) -> Option<String> {
         match self.find(name) {
-            Successor::StillCnm => {
-                Some(format!("it uses cnm's `{name}` plugin, and there is no replaced plugin to restore"))
-            }
+            Successor::StillCnm => Some(format!(
+                "it uses cnm's `{name}` plugin, and cnm has no backup of an earlier `{name}` plugin to restore"
+            )),
             Successor::Removed => {
-                Some(format!("its plugin `{name}` is removed, and no other one is installed in its place"))
+                Some(format!("its plugin `{name}` is being uninstalled with cnm, and no replacement is installed"))
             }
             Successor::Unknown => None,
-            Successor::Foreign(_) if PluginKind::from_name(name) == PluginKind::Dhcp => {
-                Some("the DHCP daemon of cnm renews its lease, and blocks the socket of the next daemon".into())
-            }
+            Successor::Foreign(_) if PluginKind::from_name(name) == PluginKind::Dhcp => Some(
+                "the DHCP daemon of cnm renews its lease; while that daemon runs, the reference DHCP daemon \
+                 cannot open its socket"
+                    .into(),
+            ),
             Successor::Foreign(_) if PluginKind::from_name(name) == PluginKind::Dnsname => {
-                Some("its DNS names are known only to cnm-resolver".into())
+                Some("only cnm's DNS server (cnm-resolver) can resolve the container's names".into())
             }
             Successor::Foreign(_) => describe_own_keys(name, conf),
         }
@@ -368,7 +382,7 @@ fn convert_ports(
 ) -> Result<(), Error> {
     if let Some(OwnKey { name, .. }) = own_keys::used_by_plugin(&portmap.name, &Node::root(&portmap.conf)).first() {
         return Err(Error::config(format!(
-            "the reference portmap ignores {name}, so it would publish the ports at other addresses"
+            "the reference portmap ignores {name}, so it would publish the ports on the wrong host addresses"
         )));
     }
 

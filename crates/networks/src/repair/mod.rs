@@ -58,7 +58,7 @@ pub enum Outcome {
 pub fn repair(runtime: &Runtime, network: Option<&str>, mode: RepairMode) -> Result<Vec<(Attachment, Outcome)>, Error> {
     if mode != RepairMode::DryRun {
         daemon_socket::kill_hung_daemons().for_each(|name| {
-            runtime.warn(format!("{name} did not answer, so cnm has killed it, and restarts it if needed"))
+            runtime.warn(format!("{name} did not answer, so cnm has killed it; cnm will restart it if needed"))
         });
     }
     let mut attachments = runtime.attachments()?;

@@ -24,8 +24,8 @@ pub(super) fn examine(findings: &mut Findings) {
     let rules = list_filter_rules();
     if rules.as_deref().is_ok_and(accepts_unpublished_ports) {
         findings.add(Problem::warning(
-            "iptables lets other machines reach unpublished ports of Docker's own containers: the policy of FORWARD is \
-             ACCEPT, which Docker keeps if forwarding was enabled before its start",
+            "iptables lets other machines reach unpublished ports of Docker's own containers: the policy of FORWARD \
+             is ACCEPT. Docker does not set it to DROP if IP forwarding is already enabled when Docker starts",
             "unless this host is a router, run `iptables -P FORWARD DROP`; for the next boot, add \
              `ExecStartPre=iptables -w -P FORWARD DROP` to [Service] with `systemctl edit docker`",
         ));

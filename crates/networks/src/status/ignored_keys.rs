@@ -31,9 +31,12 @@ pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, networ
     }
 
     for ignored in runtime.find_ignored_keys(network) {
-        let msg = format!("{ignored} when a container runtime executes that binary for {}", network.file.display());
-        let advice =
-            "replace the plugin binary with cnm's, or delete the binary and point the runtime to cnm's plugins";
+        let msg = format!(
+            "{ignored}; this affects the containers for which a runtime runs that binary with {}",
+            network.file.display()
+        );
+        let advice = "replace the plugin binary with cnm's, or delete the binary and configure the runtime to use \
+                      cnm's plugin directory";
         let problem = network_problem(&network.name, Error::config(msg).with_details(advice));
         let is_unsafe = ignored.keys.iter().any(|key| key.purpose == Purpose::Safety);
         let severity = if is_unsafe { Severity::Error } else { Severity::Warning };
@@ -59,12 +62,13 @@ pub(super) fn examine_containers(findings: &mut Findings, runtime: &Runtime, run
     let Some((attachment, keys)) = exposed.first() else { return };
     let verb = if exposed.len() == 1 { "is" } else { "are" };
     let msg = format!(
-        "{}{} {verb} not isolated: another project's plugin `{}` has ignored {}",
+        "{}{} {verb} not isolated: another project's plugin `{}` has ignored {} in the network's configuration",
         describe(attachment),
         and_more(exposed.len() - 1),
         keys[0].plugin,
         own_keys::join_names(keys)
     );
-    let advice = "stop and start each container; if the problem stays, point its runtime to cnm's plugins";
+    let advice =
+        "stop and start each container; if the problem persists, configure the runtime to use cnm's plugin directory";
     findings.add(network_problem(&attachment.network, Error::config(msg).with_details(advice)));
 }

@@ -46,8 +46,8 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error>
     }
     if protocol != Protocol::Icmp {
         let text = format!(
-            "a server listens on {port} {place}, but does not take the packet; the server's queue may be full, \
-             or an IPv6-only socket may ignore IPv4 (cnm checks neither)"
+            "a server listens on {port} {place}, but does not accept the packet; possible causes are a full receive \
+             queue, or an IPv4 packet sent to an IPv6-only socket"
         );
         return Ok(Cause::new(CauseKind::Server, text)
             .with_advice(format!("look for a large Recv-Q or v6only:1; run {place}: ss -lne --{protocol}")));
@@ -57,7 +57,7 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error>
     let value = namespace.read_proc(&format!("sys/{key}"));
     Ok(Cause::new(
         CauseKind::Server,
-        format!("{} ignores the echo request; it has the sysctl {key}={value}", namespace.name),
+        format!("{} ignores the echo request (ping); its sysctl {key} is {value}", namespace.name),
     ))
 }
 

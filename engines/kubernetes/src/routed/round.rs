@@ -40,7 +40,8 @@ const PODS_INTERVAL: Duration = Duration::from_secs(10);
 const ROUTES_PAUSE_FACTOR: u32 = 200;
 /// The longest pause between two checks of all of the kernel's routes to other nodes.
 const MAX_ROUTES_PAUSE: Duration = Duration::from_secs(60);
-const API_ADVICE: &str = "kube-proxy must run, or KUBERNETES_SERVICE_HOST must be the API server's address";
+const API_ADVICE: &str =
+    "check that kube-proxy is running, or set KUBERNETES_SERVICE_HOST in cnm's DaemonSet to the API server's address";
 
 /// The cached result and the next due time of a check that is too expensive to run in every reconciliation round.
 struct PeriodicStep {
@@ -81,7 +82,8 @@ impl RoutedNode {
     pub fn new(settings: Settings) -> anyhow::Result<Self> {
         // The daemon keeps a list on disk that tells the CNI plugin which Kubernetes namespaces have NetworkPolicies.
         // Mark that list as outdated, because the policies may have changed while no daemon was running.
-        policies::mark_outdated().context("cannot change the list of namespaces with NetworkPolicies")?;
+        policies::mark_outdated()
+            .context("cannot mark the saved list of namespaces that have NetworkPolicies as outdated")?;
         Ok(Self {
             router: Router::new(settings.routed(), Nodes::new())?,
             settings,
@@ -104,7 +106,7 @@ impl RoutedNode {
             Ok(NodeEvent::All(nodes)) => {
                 if !self.has_nodes {
                     let mode = self.settings.mode_among(&nodes);
-                    log::info(format!("routing the pods in the mode {mode}"));
+                    log::info(format!("routing pod traffic in the mode {mode}"));
                     let network_policy = self.settings.network_policy_among(&nodes).unwrap_or_else(is_new_or_enforcing);
                     self.enforcement = if network_policy { Enforcement::On } else { Enforcement::Off };
                     self.router.set_settings(pod_routes::Settings { mode, network_policy, ..self.settings.routed() });
@@ -155,8 +157,8 @@ impl RoutedNode {
             // Skip the pings until this node's annotation is written. Other nodes create their routes to this node from
             // the annotation, so the pings would only time out and delay the patch below.
             problems.push(Problem::critical(
-                "the other nodes do not know this node's mode yet",
-                "wait: cnm advertises its MODE in an annotation of this node, and tries again by itself",
+                "the other nodes do not know this node's mode (MODE) yet, so they cannot reach its pods",
+                "wait: cnm keeps trying to publish the mode in an annotation of this Node",
             ));
         }
 
@@ -175,7 +177,7 @@ impl RoutedNode {
         let has_overlay = files::read_installed_conflist().as_ref().and_then(parse_overlay_settings).is_some();
         if has_overlay {
             run_command("cnm", &["network", "rm", "--force", NETWORK]).await.context("cannot remove the overlay")?;
-            log::warn("removed the overlay; its pods have no network until they are deleted");
+            log::warn("removed the overlay; its pods have lost their network, so delete them to have them recreated");
         }
         if self.router.nodes().get(&self.settings.node).is_none_or(|node| node.pod_cidrs.is_empty()) {
             // This node was deleted or has no podCIDR. Delete the CNI configuration, so that no new pod gets an address
@@ -201,10 +203,9 @@ impl RoutedNode {
             let pause = (start.elapsed() * ROUTES_PAUSE_FACTOR).min(MAX_ROUTES_PAUSE);
             self.route_comparison = PeriodicStep { problems, due: start + pause };
         }
-        let wiring = self
-            .router
-            .wiring()
-            .context("the node has no routes to other nodes' pods after cnm has set them up; report this as a bug")?;
+        let wiring = self.router.wiring().context(
+            "the routes to other nodes' pods are missing, although cnm has just set them up; report this as a bug",
+        )?;
         let configuration = wiring.configuration();
         if self.enforcement == Enforcement::On && !self.has_network && !policies::is_list_current() {
             // Do not install the CNI configuration yet. It would let pods start unprotected, because the plugin does

@@ -123,8 +123,12 @@ impl Agent<'_> {
         let networks: Vec<&str> =
             self.dataplane.local.values().map(|network| network.definition.name.as_str()).collect();
         if !networks.is_empty() {
-            let msg = format!("this host still uses its host subnets in {} (overlay networks)", networks.join(", "));
-            let advice = "first stop the containers of these networks, and remove the networks that have `ingress`";
+            let msg = format!(
+                "this host still uses its host subnets in {}, so it cannot leave the cluster",
+                networks.join(", ")
+            );
+            let advice =
+                "first stop the containers of these overlay networks, and remove the networks that have `ingress`";
             return pending.respond(Response::Refused { error: Problem::error(msg, advice) });
         }
 

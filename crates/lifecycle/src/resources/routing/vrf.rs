@@ -44,7 +44,8 @@ pub(crate) fn join(session: &mut Session<'_>, config: &VrfPort) -> Result<(), Er
         let master = session.kernel.link(Netns::Sandbox, &LinkName::Index(link.master))?.unwrap_or_default();
         return Err(Error::internal(format!("interface {} has already a master set: {}", config.link, master.name))
             .with_details(
-                "an interface can have only one master; remove the `vrf` plugin, or the plugin that sets this master",
+                "an interface can belong to only one VRF, bridge or bond (its master); remove the `vrf` plugin, or \
+                 the plugin that sets this master",
             ));
     };
 
@@ -177,7 +178,10 @@ pub(crate) fn check(session: &mut Session<'_>, config: &VrfPort) -> Result<(), E
     if session.link(Netns::Sandbox, link)?.is_some_and(|link| link.master == vrf.index) {
         return Ok(());
     }
-    Err(drift(format!("failed to find {link} associated to vrf {name}: it"), "has another master, or does not exist"))
+    Err(drift(
+        format!("failed to find {link} associated to vrf {name}: the interface"),
+        "is not in this VRF, or does not exist",
+    ))
 }
 
 /// Removes the container's interface from the VRF `name`. If the VRF has no other interface, deletes the VRF.

@@ -106,7 +106,8 @@ pub(crate) fn install(
             } else if registry.ranges.is_empty() {
                 return Err(KernelError::other(
                     "publish ports",
-                    "the container was disconnected at the same time; connect it again if it still needs the ports",
+                    "the container was disconnected while its ports were being published; connect it again if it \
+                     still needs the ports",
                 ));
             }
 
@@ -363,7 +364,8 @@ fn compare_entries(nft: &mut Nft, wanted: &Entries, registry: &Registry) -> Resu
 
     let recorded_ports: BTreeSet<HostPort> = registry.recorded_ports().collect();
     let unrecorded = existing.into_iter().filter(|entry| !recorded_ports.contains(&entry.host_port));
-    let unrecorded = unrecorded.map(|entry| format!("port {} of the host is missing in {}", entry.port(), &PUBLISHERS));
+    let unrecorded = unrecorded
+        .map(|entry| format!("published port {} of the host is missing in the nftables {}", entry.port(), &PUBLISHERS));
     let mut differences: Vec<String> = missing.chain(unrecorded).collect();
     differences.extend(registry.snapshot.compare_chains(nft)?);
 

@@ -95,7 +95,7 @@ async fn ask_cluster(settings: &Settings, client: &Client) -> anyhow::Result<Opt
         return Ok(None);
     }
     let Some(NodeEvent::All(nodes)) = api::watch_nodes(client, None).next().await.transpose()? else {
-        bail!("the API has not listed the nodes");
+        bail!("the Kubernetes API has not returned the list of nodes");
     };
     settings_from_nodes(settings, &nodes)
 }
@@ -103,7 +103,9 @@ async fn ask_cluster(settings: &Settings, client: &Client) -> anyhow::Result<Opt
 /// Runs the mode `overlay` until SIGTERM. Starts the child process `cnm-kubernetes agent`, which generates the CNI
 /// configuration. This process installs that configuration on the node, and runs `cnm repair --watch`.
 pub(crate) async fn run(settings: &Settings, overlay: OverlaySettings, client: Client) -> anyhow::Result<()> {
-    log::info("this cluster keeps the overlay of cnm 0.2.0 until MODE in cnm's manifest selects another mode");
+    log::info(
+        "this cluster uses the mode `overlay`, as in cnm 0.2.0; to switch to another mode, set MODE in cnm's manifest",
+    );
     if !settings.unmasqueraded.is_empty() {
         log::warn("NO_MASQUERADE has no effect with MODE=overlay; unset it, or change to another MODE");
     }

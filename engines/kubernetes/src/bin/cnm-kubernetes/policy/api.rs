@@ -121,8 +121,8 @@ pub(super) async fn warn_by_event(client: Client, settings: Settings, message: S
     let api = Api::<DynamicObject>::namespaced_with(client, &namespace, &resource);
     if let Err(error) = api.create(&PostParams::default(), &event).await {
         log::warn(format!(
-            "cannot create an Event to warn that NetworkPolicies are not enforced: {error}; if the API refuses \
-             the Event, apply the whole manifest of this version"
+            "cannot create an Event to warn that NetworkPolicies are not enforced: {error}; if a permission is \
+             missing, apply the whole manifest of this cnm version, including its RBAC rules"
         ));
     }
 }
