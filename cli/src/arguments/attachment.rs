@@ -16,10 +16,10 @@ use libcni::cache::Object;
 
 pub(super) const CONNECT_HELP: &str = "\
 Options of the interface (--driver-opt):
-  com.docker.network.endpoint.ifname        its name
-  com.docker.network.endpoint.macaddress    its MAC address
-  com.docker.network.endpoint.sysctls       like net.ipv4.conf.IFNAME.log_martians=1, with commas
-                                            between several
+  com.docker.network.endpoint.ifname        name of the interface
+  com.docker.network.endpoint.macaddress    MAC address of the interface
+  com.docker.network.endpoint.sysctls       comma-separated sysctls of the interface, like
+                                            net.ipv4.conf.IFNAME.log_martians=1
 
 For a sandbox, cnm writes resolv.conf and nsswitch.conf to /etc/netns/SANDBOX, where `ip netns exec`
 finds them.
@@ -47,11 +47,12 @@ pub(crate) struct AttachmentArguments {
     /// IgnoreUnknown=1. `disconnect` and `check` default to the arguments given to `connect`
     #[arg(long, value_parser = parse_args)]
     pub(crate) args: Option<KeyValues>,
-    /// Settings such as published ports, as JSON. The network must allow each setting under "capabilities".
-    /// `disconnect` and `check` default to the settings given to `connect`
+    /// Settings such as published ports, as JSON. Each setting must be enabled under "capabilities" in the network's
+    /// configuration. `disconnect` and `check` default to the settings given to `connect`
     #[arg(long = "cap", value_name = "JSON", value_parser = parse_capabilities)]
     pub(crate) capabilities: Option<Object>,
-    /// Container ID for the plugins. Default: the container's own ID, or a hash of the sandbox's path, like cnitool
+    /// Container ID for the plugins. Default: the container's own ID, or for a sandbox a hash of its path, as in
+    /// cnitool
     #[arg(long)]
     pub(crate) id: Option<String>,
 }
@@ -102,7 +103,7 @@ struct UnsupportedOptions {
 pub(crate) struct DisconnectArguments {
     #[command(flatten)]
     pub(crate) attachment: AttachmentArguments,
-    /// Forget the connection even if a plugin fails
+    /// Delete cnm's record of the connection even if a plugin fails
     #[arg(short, long)]
     pub(crate) force: bool,
 }

@@ -9,9 +9,9 @@ use clap::Subcommand;
 pub(crate) enum ClusterCommand {
     /// Create a cluster with this host, and print the command with which other hosts join
     ///
-    /// Writes a new key to /etc/overlay-agent.toml, and starts overlay-agent.
+    /// Writes a new secret key for the cluster to /etc/overlay-agent.toml, and starts overlay-agent.
     Init {
-        /// Address at which the other hosts reach this host. Default: its address on the interface with the default
+        /// Address at which the other hosts reach this host. Default: the address of the interface that has the default
         /// route
         #[arg(long, value_name = "IP")]
         address: Option<IpAddr>,
@@ -36,7 +36,8 @@ pub(crate) enum ClusterCommand {
     Leave,
     /// Remove hosts that are down, and free their address ranges in the overlays
     ///
-    /// A host that still has the key becomes a member again when it returns. Rotate the key to exclude it.
+    /// A removed host rejoins when it comes back, if it still has the cluster's secret key. To keep the host out,
+    /// rotate the key.
     #[command(alias = "remove")]
     Rm {
         /// Names or addresses of the hosts

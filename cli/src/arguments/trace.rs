@@ -19,16 +19,17 @@ pub(crate) struct TraceArguments {
     /// The client: a container, a pod (also as NAMESPACE/POD), a sandbox, an IP address, or the word host
     #[arg(add = ArgValueCandidates::new(candidates::sandboxes))]
     pub(crate) from: String,
-    /// The server: like FROM, or a DNS name. With a port, the probe is TCP; with PORT/udp, UDP; without a port, a ping
+    /// The server: anything that FROM accepts, or a DNS name. Add :PORT to test TCP, or :PORT/udp to test UDP. Without
+    /// a port, cnm sends a ping
     #[arg(value_name = "TO[:PORT]", value_parser = Target::parse, add = ArgValueCandidates::new(candidates::sandboxes))]
     pub(crate) to: Target,
-    /// Use IPv4. That is the default if both ends have it
+    /// Use IPv4. This is the default if both the client and the server have an IPv4 address
     #[arg(short = '4', long, conflicts_with = "ipv6")]
     pub(crate) ipv4: bool,
     /// Use IPv6
     #[arg(short = '6', long)]
     pub(crate) ipv6: bool,
-    /// The host's interface at which a packet from another machine arrives
+    /// If the client is another machine: the interface of this host on which its packets arrive
     #[arg(short, long, value_name = "NAME")]
     pub(crate) interface: Option<String>,
     /// The length of a ping or UDP packet, including its IP header. The packet is not fragmented

@@ -45,13 +45,16 @@ pub(crate) fn run(runtime: &Runtime, command: ClusterCommand, style: Style) -> R
 /// the first seed is this host.
 fn init(runtime: &Runtime, address: Option<IpAddr>, style: Style) -> Result<Output, Error> {
     let (token, started) = membership::init(runtime, address)?;
-    let mut text = format!("{}\n", style.green(&format!("this host ({}) is the first of a cluster", token.seeds[0])));
+    let mut text = format!(
+        "{}\n",
+        style.green(&format!("this host ({}) is the first of a cluster that other hosts can join", token.seeds[0]))
+    );
     if let Started::ByUser(program) = &started {
         text += &start_advice(program);
     }
     text += &format!(
-        "Open the UDP ports {VXLAN_PORT} and {} between the hosts. The token contains the key, so keep it secret. On \
-         each other host, run:\n\n  cnm cluster join {token}\n",
+        "Open the UDP ports {VXLAN_PORT} and {} between the hosts. The token below contains the cluster's key, so keep \
+         it secret. On each other host, run:\n\n  cnm cluster join {token}\n",
         token.port
     );
     Ok(Output::new(text, json!({"token": token.to_string(), "running": started == Started::Running})))
@@ -60,7 +63,8 @@ fn init(runtime: &Runtime, address: Option<IpAddr>, style: Style) -> Result<Outp
 /// Returns the instructions for starting the agent's binary `program` by hand, on a host without systemd.
 fn start_advice(program: &Path) -> String {
     format!(
-        "{CONFIG_FILE} is written. This host has no systemd, so keep the agent running with:\n\n  {}\n\n",
+        "{CONFIG_FILE} is written. This host has no systemd, so you must keep the agent running yourself. Start it \
+         with:\n\n  {}\n\n",
         program.display()
     )
 }
@@ -162,8 +166,9 @@ fn leave(runtime: &Runtime) -> Result<Output, Error> {
     let removed = membership::leave(runtime)?;
     let text = match &removed {
         Some(removed) => describe_removed_host(removed, "has left the cluster"),
-        None => "the files of overlay-agent are deleted. The agent was not running, so the other hosts were not \
-                 notified. To free this host's subnets, run on another host: cnm cluster rm HOST\n"
+        None => "cnm has deleted the configuration and state of overlay-agent. The agent was not running, so the \
+                 other hosts were not notified. To free this host's subnets, run on another host: \
+                 cnm cluster rm HOST\n"
             .to_owned(),
     };
     Ok(Output::new(text, json!(removed)))

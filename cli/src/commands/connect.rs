@@ -90,7 +90,7 @@ pub(crate) fn check(runtime: &Runtime, arguments: AttachmentArguments, style: St
     let Attachment { network, ifname, netns, .. } = attachment;
 
     let text = if is_checked {
-        style.green(&format!("{ifname} of {} is connected to {network}, and nothing has changed", selector.sandbox))
+        style.green(&format!("{ifname} of {} is connected to {network}, and passes all checks", selector.sandbox))
     } else {
         format!("nothing was checked: the configuration of {network} has disableCheck")
     };

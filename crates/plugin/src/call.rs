@@ -89,7 +89,9 @@ pub(crate) fn open_sandbox(
         (Isolation::Host, Err(SandboxError::HostNetns)) => Ok(None),
         (Isolation::Host, Ok(_)) => Err(Error::new(
             Code::InvalidNetns,
-            format!("networks of type {plugin_type} use the host's network namespace, and {path} is another one"),
+            format!(
+                "networks of type {plugin_type} use the host's network namespace, but {path} is a different namespace"
+            ),
         )
         .with_details("start the container in the host's network namespace, or give the container a bridge network")),
         (_, Err(error)) => Err(Error::new(Code::InvalidNetns, format!("failed to open netns {path:?}: {error}"))
@@ -120,8 +122,9 @@ pub(crate) fn open_sandbox_for_del(request: &Request, isolation: Isolation) -> R
 
 /// Builds the error for a `CNI_NETNS` that is the host's namespace. Its code and message match the reference plugins.
 fn same_netns_error() -> Error {
-    Error::new(Code::InvalidNetns, "plugin's netns and netns from CNI_NETNS should not be the same")
-        .with_details("this is the host's network namespace; a container there needs no network, or one of type host")
+    Error::new(Code::InvalidNetns, "plugin's netns and netns from CNI_NETNS should not be the same").with_details(
+        "this is the host's network namespace; give the container its own namespace, or use a network of type host",
+    )
 }
 
 /// Returns which kernel objects CHECK and REPAIR examine for this request. By default, they examine all objects.

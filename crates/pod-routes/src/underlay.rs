@@ -28,19 +28,25 @@ pub struct PodCidrOverlap {
 
 impl PodCidrOverlap {
     fn message(&self) -> String {
-        format!("this node's podCIDR {} overlaps {}, which the nodes' own network uses", self.pod_cidr, self.network)
+        format!("this node's podCIDR {} overlaps {}, which the nodes themselves use", self.pod_cidr, self.network)
     }
 
     /// Returns the warning for a `podCIDR` that lies inside a larger LAN. cnm accepts such a `podCIDR` if the node
     /// already uses it.
     fn to_warning(&self) -> Problem {
-        Problem::warning(self.message(), "give no machine in that network an address within --cluster-cidr")
+        Problem::warning(
+            self.message(),
+            "make sure that no machine in that network has an address within --cluster-cidr",
+        )
     }
 
     /// Returns the error to report if the node is already using the overlapping `podCIDR`. cnm refuses such a `podCIDR`
     /// only after the next reboot, so that running pods stay connected.
     fn to_problem(&self) -> Problem {
-        Problem::error(format!("{}; cnm will refuse the podCIDR after a reboot", self.message()), ADVICE)
+        Problem::error(
+            format!("{}; after the next reboot, cnm will refuse to use this podCIDR", self.message()),
+            ADVICE,
+        )
     }
 }
 

@@ -61,11 +61,14 @@ fn serve() -> Result<(), Error> {
     let connection = UnixStream::from(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?);
     // stdin is not a socket if a user has started the driver by hand.
     if connection.local_addr().is_err() {
-        return Err(Error::new(Code::InvalidEnvironment, format!("{DRIVER} is a network driver, which Docker calls"))
-            .with_details(format!(
-                "use it with: {}",
-                advice::suggest_create_command(&runtime, &[], &NetworkSettings::default())
-            )));
+        return Err(Error::new(
+            Code::InvalidEnvironment,
+            format!("{DRIVER} is a network driver that only Docker can run"),
+        )
+        .with_details(format!(
+            "use it with: {}",
+            advice::suggest_create_command(&runtime, &[], &NetworkSettings::default())
+        )));
     }
 
     // Block termination signals, so that Ctrl-C or `systemctl stop` cannot end the driver in the middle of a change.

@@ -123,7 +123,10 @@ impl Members {
     pub(super) fn reload(&mut self, config: &Config) -> bool {
         let address = self.addresses.underlay;
         if config.port != address.port() || config.address.is_some_and(|configured| configured != address.ip()) {
-            warn!("`address` and `port` are still {address}: run `systemctl restart overlay-agent` to change them");
+            warn!(
+                "the agent still uses {address}; to apply the new `address` or `port`, run \
+                 `systemctl restart overlay-agent`"
+            );
         }
 
         self.socket.set_keys(config.keys.clone());

@@ -303,6 +303,6 @@ pub(super) fn encode(
 
 pub(super) fn decode<T: DeserializeOwned>(value: &str) -> Option<T> {
     serde_json::from_str(value)
-        .inspect_err(|error| debug!("a host has written {value:?}, which is not valid: {error}"))
+        .inspect_err(|error| debug!("ignoring the invalid record {value:?} in the cluster's state: {error}"))
         .ok()
 }

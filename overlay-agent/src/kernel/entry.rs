@@ -63,10 +63,10 @@ impl fmt::Display for Change {
         };
         match entry {
             Entry::Tunnel { mac, vtep } => {
-                write!(f, "{verb} the forwarding entry for {mac} to the host {vtep} on link {link}")
+                write!(f, "{verb} the forwarding entry for {mac} (remote host {vtep}) on link {link}")
             }
-            Entry::Port { mac } => write!(f, "{verb} the bridge's forwarding entry for {mac} to link {link}"),
-            Entry::Neighbour { ip, mac } => write!(f, "{verb} the neighbour {ip} with the MAC {mac} on link {link}"),
+            Entry::Port { mac } => write!(f, "{verb} the bridge's forwarding entry for {mac} on link {link}"),
+            Entry::Neighbour { ip, mac } => write!(f, "{verb} the neighbour entry for {ip} (MAC {mac}) on link {link}"),
         }
     }
 }

@@ -197,10 +197,12 @@ impl Bridge {
                 return Err(conf
                     .key_error(
                         key,
-                        "packets of this network keep their addresses, because the network is not masqueraded",
+                        "packets of this network keep the container's address as their source, because the network is \
+                         not masqueraded",
                     )
                     .with_details(
-                        "leave out the address: it needs ipMasq, and a network that is neither internal nor routed",
+                        "leave out the outbound address: it works only with ipMasq, in a network that is neither \
+                         internal nor routed",
                     ));
             }
         }
@@ -212,7 +214,8 @@ impl Bridge {
         }
         if self.gateway_device().len() > MAX_LINK_NAME {
             let what = format!(
-                "with vlan {}, the gateway's interface {} would have a name of more than 15 bytes",
+                "with vlan {}, the gateway's interface {} would have a name of more than 15 bytes; choose a shorter \
+                 bridge name",
                 self.vlan,
                 self.gateway_device()
             );

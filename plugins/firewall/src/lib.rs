@@ -25,14 +25,14 @@ firewall: accepts the forwarded traffic of a container, and of its published por
 would drop it. Can isolate networks from each other. List it after the plugin that attaches the container.
 Keys:
   backend                 nftables, iptables or firewalld; default: nftables if the kernel has it, else iptables
-  acceptPublishedPorts    whether published ports are opened through another firewall's default of drop;
+  acceptPublishedPorts    true: opens published ports even if another firewall drops packets by default;
                           default: the same key in /etc/cni/cnm-firewall.json, else true unless ufw is active
   ingressPolicy           open (default)
                           same-bridge: drops traffic from other bridges that have an ingress policy
                           isolated: drops traffic from containers on the same bridge, too
   iptablesAdminChainName  iptables chain for your own rules, evaluated first; default: CNI-ADMIN. With nftables, the chain
                           admin of table inet cnm is evaluated first, too
-  firewalldZone           default: trusted";
+  firewalldZone           the firewalld zone to which the network's subnets are added; default: trusted";
     const KEYS: &'static [&'static str] =
         &["backend", "acceptPublishedPorts", "ingressPolicy", "iptablesAdminChainName", "firewalldZone"];
     const UNCHAINED: &'static str = "missing prevResult from earlier plugin";

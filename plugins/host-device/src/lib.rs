@@ -28,14 +28,15 @@ pub struct HostDevice {
 impl Driver for HostDevice {
     const TYPE: &'static str = "host-device";
     const HELP: &'static str = "\
-host-device: gives an interface of the host to a container. DEL gives it back with its old name.
-Keys: one of
+host-device: moves an interface of the host into a container. DEL moves it back, and restores its name.
+Select the interface with one of these keys:
   device      its name, e.g. eth1
   hwaddr      its MAC address
   kernelpath  its path below /sys/devices/
   pciBusID    its PCI address, e.g. 0000:03:00.1
-and ipam, dns. The runtime can name the device in runtimeConfig.deviceID (a PCI address or an auxiliary device).
-A card with a DPDK driver is not moved. With DPDKMode: true, a device not selected by PCI address is not moved either.";
+The runtime can select it instead, in runtimeConfig.deviceID (a PCI address or the name of an auxiliary device).
+Other keys: ipam, dns, DPDKMode.
+A DPDK device is not moved. If you select it by PCI address, the plugin detects DPDK; otherwise set DPDKMode: true.";
     const KEYS: &'static [&'static str] = &["device", "hwaddr", "kernelpath", "pciBusID", "DPDKMode"];
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {

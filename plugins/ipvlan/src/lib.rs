@@ -41,13 +41,15 @@ pub struct Ipvlan {
 impl Driver for Ipvlan {
     const TYPE: &'static str = "ipvlan";
     const HELP: &'static str = "\
-ipvlan: interfaces with IP addresses of their own and the MAC address of an interface of the host.
-Keys: master (the interface of the default route), linkInContainer, mode (l2, l3, l3s), mtu, ipam, dns; and beyond the
-reference plugin:
-  master: eth0.10       a missing VLAN interface is created, and deleted with the last endpoint;
-                        parent means the same as master
-  flag: private         the interfaces do not reach each other; vepa: only by a switch that sends their packets back;
-                        default: bridge";
+ipvlan: gives each container its own IP address. All containers share the MAC address of a host interface, the parent.
+Keys:
+  master, parent   the parent; default: the interface of the default route. If a VLAN interface like eth0.10 is missing,
+                   the plugin creates it, and deletes it with the last container
+  linkInContainer  true: the parent is in the container, not on the host
+  mode             l2 (default), l3 or l3s
+  flag             how containers reach each other: bridge (directly; default), vepa (only through an external switch)
+                   or private (not at all)
+Other keys: mtu, ipam, dns";
     const KEYS: &'static [&'static str] = &["master", "parent", "linkInContainer", "mode", "flag", "mtu"];
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {

@@ -70,7 +70,7 @@ pub(crate) fn add_addresses_and_routes(
     }
     let host_has_address = !join.network.is_empty();
     if !host_has_address {
-        return Err(Error::config("hostAddress: the containers have no address of the same family")
+        return Err(Error::config("hostAddress: the containers have no address of the same family (IPv4 or IPv6)")
             .with_details("choose an address in the subnet of the containers"));
     }
     Ok(())
@@ -83,8 +83,8 @@ fn check_address(address: IpAddr, container_ips: &[&Ip]) -> Result<(), Error> {
         if ip.address.addr() == address {
             let msg = format!("hostAddress: the IPAM plugin has assigned {address} to a container");
             return Err(Error::config(msg).with_details(
-                "choose an address that the plugin does not assign (host-local: outside of rangeStart to rangeEnd), \
-                 or make its range smaller",
+                "choose an address that the plugin does not assign (for host-local: below rangeStart or above \
+                 rangeEnd), or make the plugin's range smaller",
             ));
         }
         let net = ip.address;

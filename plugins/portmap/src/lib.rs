@@ -28,13 +28,13 @@ Keys:
   backend               nftables or iptables; default: nftables if the kernel supports it
   snat                  true (default): the ports can also be used from 127.0.0.1 and from the container's own network
   masqAll               true: masquerades all traffic to the ports, so the container sees the host as the sender
-  defaultHostIP         publishes ports at this address of the host if the runtime names none
+  defaultHostIP         the host address for port mappings without a hostIP; default: all addresses
   conditionsV4, conditionsV6
                         publish the ports only for packets that match these conditions, in the syntax of nft or iptables
   markMasqBit           iptables only: bit of the packet mark for packets to masquerade, 13 by default
   externalSetMarkChain  iptables only: your own chain that sets this mark
   ingress               true: all hosts of the overlay publish the ports, and balance connections over the containers
-                        that publish the same port. The entry of vxlan-overlay needs this key, too
+                        that publish the same port. Set this key in the vxlan-overlay plugin, too
 If two containers ask for the same host port, the second gets the port when the first is deleted.";
     const KEYS: &'static [&'static str] = &[
         "backend",
@@ -163,7 +163,8 @@ fn belongs_to(owner: &Owner, previous: &AddResult, position: usize, ip: &Ip) -> 
     match previous.interface_of(ip) {
         Some(interface) => Ok(interface.name == owner.ifname && !interface.sandbox.is_empty()),
         None => Err(Error::config(format!(
-            "prevResult.ips[{position}].interface: there is no interface {index}, prevResult.interfaces lists {}",
+            "prevResult.ips[{position}].interface: there is no interface {index} (counted from 0); \
+             prevResult.interfaces has length {}",
             previous.interfaces.len()
         ))),
     }

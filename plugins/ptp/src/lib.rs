@@ -45,8 +45,12 @@ pub struct Ptp {
 impl Driver for Ptp {
     const TYPE: &'static str = "ptp";
     const HELP: &'static str = "\
-ptp: a veth pair between each container and the host, without a bridge; the host routes between them.
-Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, unreachableSubnetsFile, ipam (required), dns";
+ptp: connects each container to the host by a veth pair, without a bridge. The host routes between the containers.
+Keys:
+  ipMasq                  true: masquerades packets to other networks
+  ipMasqBackend           nftables or iptables
+  unreachableSubnetsFile  file with one subnet per line; packets to these subnets never take the host's default route
+Other keys: ipam (required), mtu, dns";
     const KEYS: &'static [&'static str] = &["ipMasq", "ipMasqBackend", "mtu", "unreachableSubnetsFile"];
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {

@@ -31,9 +31,10 @@ impl Chained for SourceRouter {
     const HELP: &'static str = "\
 sbr: packets leave by the interface that has their source address. List it after the plugin that creates the interface.
 Keys:
-  table           routing table for packets from the addresses of the interface; its routes are not changed.
-                  By default, the routes of the interface are moved to an unused table for each address
-  gateways        at most one IPv4 and one IPv6 address, instead of the gateways of the addresses
+  table           routing table for packets from the interface's addresses; you must fill this table yourself.
+                  Without this key, each address gets an unused table, and the interface's routes are moved there
+  gateways        next hops for the default routes in those tables, at most one IPv4 and one IPv6 address;
+                  default: the network's gateways
   addSourceHints  true: the main table keeps the routes to the subnets of the interface";
     const KEYS: &'static [&'static str] = &["table", "gateways", "addSourceHints"];
     /// The error message for a call without prevResult.

@@ -295,7 +295,8 @@ impl Tunnel {
             // firewall's alternative: to verify each packet's sender by looking up the route back to it.
             Some(ControlPlane::OverlayAgent) if self.underlay_conf.encrypted || has_old_agent => Ok(interfaces.clone()),
             Some(ControlPlane::Evpn) if interfaces.is_empty() => {
-                Err(conf.missing("underlay", "expected the interface by which packets of the other hosts arrive"))
+                Err(conf
+                    .missing("underlay", "expected the interface on which VXLAN packets from the other hosts arrive"))
             }
             Some(ControlPlane::Evpn) => Ok(interfaces.clone()),
             Some(ControlPlane::OverlayAgent) | None => Ok(Vec::new()),
@@ -355,10 +356,11 @@ fn choose_mtu(request: &Request, requested: Option<u32>, underlay: &Underlay) ->
     let conf = request.conf();
     let Some(underlay_mtu) = underlay.mtu else {
         return requested.ok_or_else(|| {
-            conf.key_error("mtu", "cannot be derived: there are no peers, and only lo has the local address")
-                .with_details(format!(
-                    "set mtu to the MTU between the hosts, minus {overhead} bytes for the VXLAN headers"
-                ))
+            conf.key_error(
+                "mtu",
+                "cannot be derived: there are no peers, and the local address is on lo or a dummy device",
+            )
+            .with_details(format!("set mtu to the MTU between the hosts, minus {overhead} bytes for the VXLAN headers"))
         });
     };
 
@@ -373,7 +375,10 @@ fn choose_mtu(request: &Request, requested: Option<u32>, underlay: &Underlay) ->
         Some(requested) => Ok(requested),
         None if max < MIN_MTU => Err(conf.key_error(
             "mtu",
-            format!("cannot be derived: underlay MTU {underlay_mtu} minus {overhead} for VXLAN is below {MIN_MTU}"),
+            format!(
+                "cannot be derived: underlay MTU {underlay_mtu} minus {overhead} bytes of VXLAN headers is below the \
+                 minimum of {MIN_MTU}; raise the underlay's MTU"
+            ),
         )),
         None => Ok(max),
     }

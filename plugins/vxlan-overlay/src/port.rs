@@ -30,7 +30,10 @@ pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan
         let advice = format!("delete {} if nothing needs it", device.name);
         // A device with a flag such as `external` or `gbp` cannot share its UDP port with cnm's devices.
         if has_same_family && device.up && device.has_exclusive_port {
-            return refuse(format!("the VXLAN device {}, which does not share the port", device.name), &advice);
+            return refuse(
+                format!("the VXLAN device {}, which does not share its port with other devices", device.name),
+                &advice,
+            );
         }
         if has_same_family && other.vni == vni && !device.has_exclusive_port {
             return refuse(format!("the VXLAN device {}, which also has VNI {vni}", device.name), &advice);

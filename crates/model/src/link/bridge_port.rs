@@ -72,7 +72,7 @@ impl fmt::Display for PortVlan {
         write!(f, "VLAN {}", self.id)?;
         f.write_str(match (self.pvid, self.untagged) {
             (true, true) => " untagged",
-            (true, false) => " for untagged frames that come in",
+            (true, false) => " as PVID, tagged on the way out",
             (false, true) => " untagged on the way out",
             (false, false) => " tagged",
         })

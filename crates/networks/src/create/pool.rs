@@ -65,8 +65,10 @@ impl Pool {
         let shortest = base.prefix_len();
         let longest = base.max_prefix_len() - 2;
         if *size < shortest || *size > longest {
-            let msg =
-                format!("size = {size} is not between {shortest} and {longest}, the prefix lengths that fit {base}");
+            let msg = format!(
+                "size = {size} is not between {shortest} and {longest}; size is the prefix length of each subnet that \
+                 is taken from {base}"
+            );
             return Err(Error::config(msg));
         }
         Ok(())

@@ -24,9 +24,8 @@ pub fn list(runtime: &Runtime, local: &[NetworkConfig]) -> Vec<NetworkConfig> {
     for overlay in remote_only {
         match to_network(runtime, overlay) {
             Ok(network) => networks.push(network),
-            Err(error) => {
-                runtime.warn(format!("this host cannot use the other hosts' overlay {}: {error}", overlay.name))
-            }
+            Err(error) => runtime
+                .warn(format!("overlay {} exists on other hosts, but this host cannot use it: {error}", overlay.name)),
         }
     }
     networks
@@ -56,10 +55,13 @@ pub(crate) fn networks_hiding_overlays(local: &[NetworkConfig]) -> impl Iterator
 /// Returns the error for a local network that has the same name as an overlay of the cluster, but another driver.
 pub(crate) fn hidden_overlay_error(network: &NetworkConfig) -> Error {
     let name = &network.name;
-    Error::config("other hosts have an overlay of this name, and containers of this host are not connected to it")
-        .with_details(format!(
-            "to use the overlay, remove the network {name} here; otherwise give the local network another name"
-        ))
+    Error::config(
+        "other hosts have an overlay of this name, but on this host it is a local network, so its containers are not \
+         connected to the overlay",
+    )
+    .with_details(format!(
+        "to use the overlay, remove the network {name} here; otherwise give the local network another name"
+    ))
 }
 
 /// Whether a network is an overlay that exists only on other hosts, and so has no configuration file here.

@@ -160,8 +160,8 @@ impl<'a> Pruner<'a> {
             && !self.options.all
         {
             report.note = Some(format!(
-                "no plugin has cleaned up: {link} belongs to a container that cnm does not know; stop that container, \
-                 and run `cnm prune` again"
+                "no plugin has cleaned up: {link} belongs to a container that cnm does not know, and a cleanup would \
+                 release its addresses; stop that container, and run `cnm prune` again"
             ));
             return report.or_errors(&errors);
         }
@@ -199,15 +199,16 @@ impl<'a> Pruner<'a> {
             // own list, which lacks the pods that were started before Multus was installed.
             if plugin.kind() == PluginKind::Multus {
                 notes.push(format!(
-                    "{plugin_name} has not cleaned up: cnm skips its GC, which can disconnect running pods"
+                    "{plugin_name} has not cleaned up: cnm skips its garbage collection (GC), because that could \
+                     disconnect running pods"
                 ));
                 continue;
             }
             let mut request = match gc_or_status_request(runtime, network, plugin) {
                 Ok(Some(request)) => request,
                 Ok(None) => {
-                    let reason =
-                        "that needs plugins for CNI 1.1.0, and \"1.1.0\" in the network's cniVersion or cniVersions";
+                    let reason = "that needs plugins for CNI 1.1.0; the network must also have \"1.1.0\" in \
+                                  cniVersion or cniVersions";
                     notes.push(format!("{plugin_name} has not cleaned up: {reason}"));
                     continue;
                 }

@@ -195,7 +195,7 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
     // also fail inside cnm's Kubernetes pod, where the socket of Multus's daemon is not mounted.
     if let Some(multus) = network.plugin(PluginKind::Multus) {
         runtime.find(multus)?;
-        findings.not_examined.push(format!("network {name}: {STATUS_SUBJECT}: cnm does not ask Multus"));
+        findings.not_examined.push(format!("network {name}: {STATUS_SUBJECT}: cnm skips this check for Multus"));
         return Ok(false);
     }
 
@@ -285,7 +285,8 @@ impl Report {
         self.default_drop_chains = default_drop_chains()?;
         // COMPAT(0.3.0): that release opened published ports despite ufw. Warn until `cnm upgrade` has run.
         if self.default_drop_chains.iter().any(|chain| chain.has_ufw) && netfilter::is_settings_upgrade_pending() {
-            let msg = "cnm before 0.4.0 has opened published ports in ufw with rules that the next reboot deletes";
+            let msg = "the next reboot deletes the rules that open published ports in ufw, because a cnm older than \
+                       0.4.0 added them";
             let advice = "run `cnm upgrade`; on a Kubernetes node, host ports will be open to all clients instead: \
                           to admit only some clients, add a `ufw route deny` rule after your `ufw route allow` rules";
             self.findings.add(Problem::warning(msg, advice));

@@ -208,8 +208,8 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     ports.retain(|port| !subnets.iter().any(|subnet| rules.iter().any(|rule| rule.admits_clients_to(port, subnet))));
 
     let mut text = String::from(
-        "ufw has an allow-list: it admits only some clients to containers. To respect that list, cnm leaves all \
-         published ports to ufw from now on. Each port, even of a stopped container, \
+        "ufw has an allow-list: it admits only some clients to containers. To respect that list, cnm does not open \
+         published ports in ufw from now on. Each published port, even of a stopped container, \
          needs a rule like `ufw route allow to any port CONTAINER_PORT proto tcp`\n",
     );
     if !ports.is_empty() {
@@ -252,8 +252,8 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     }
     for network in networks.iter().filter(|network| accepts_published_ports(network)) {
         text += &format!(
-            "network {} has \"{ACCEPT_PUBLISHED_PORTS}\": true, which overrides the allow-list once its containers are \
-             restarted or the firewall is reloaded; remove that key\n",
+            "network {} has \"{ACCEPT_PUBLISHED_PORTS}\": true, which overrides ufw's allow-list once the network's \
+             containers are restarted or the firewall is reloaded; remove that key\n",
             network.name
         );
     }

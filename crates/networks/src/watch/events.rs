@@ -104,7 +104,7 @@ impl EventSummary {
                     Ok(Some(link)) => return Some(self.add_link(link)),
                     Ok(None) => return None,
                     // The link cannot be read, so it is unknown which containers use it. Check all containers.
-                    Err(error) => (CheckScope::All, format!("a link changed that cannot be read ({error})")),
+                    Err(error) => (CheckScope::All, format!("a link changed (cnm cannot read its state: {error})")),
                 }
             }
             Event::Host(HostChange::LinkImproved) => {

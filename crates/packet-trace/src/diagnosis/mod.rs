@@ -103,12 +103,17 @@ impl<'a> Diagnosis<'a> {
             && ![arrival.index, arrival.master].contains(&last.checkpoint.output)
         {
             let text = format!(
-                "the request has arrived at {}, but the reply takes {}; the network there may drop a packet from {}",
+                "the request has arrived at {}, but the reply takes {}; the network on that path may drop the reply \
+                 because of its source address {}",
                 arrival.name,
                 routing::describe_exit(&self.reply_hops)?,
                 last.checkpoint.headers.source.ip()
             );
-            let advice = format!("route replies back through {}, by a connection mark and an `ip rule`", arrival.name);
+            let advice = format!(
+                "route replies back through {}: mark the connections that arrive there, and add an `ip rule` for that \
+                 mark",
+                arrival.name
+            );
             return Ok(Some(Cause::new(CauseKind::Unknown, text).with_advice(advice)));
         }
         Ok(None)
@@ -150,8 +155,11 @@ impl<'a> Diagnosis<'a> {
     /// Explains why the probe was not seen in any netfilter hook.
     fn explain_unsent(&self) -> Result<Cause, Error> {
         if let Some(link) = self.arrival {
-            let text =
-                format!("the packet does not get from {} to the firewall; `tc` filters are not traced", link.name);
+            let text = format!(
+                "the packet is lost after it arrives at {}, before it reaches the firewall; check for `tc` filters, \
+                 which cnm cannot trace",
+                link.name
+            );
             let links = [Some(link), self.origin.links.get(&link.master)];
             let fault = links.into_iter().flatten().find_map(|link| find_link_down(self.origin, link));
             return Ok(fault.unwrap_or(Cause::new(CauseKind::Unknown, text)));

@@ -92,7 +92,8 @@ impl Pods {
         }
         if !with_invisible_netns.is_empty() {
             let msg = format!(
-                "deleted hostPort rules are not restored for pods whose network namespace cnm cannot see: {}",
+                "if hostPort rules are deleted, cnm cannot restore them for these pods, whose network namespaces it \
+                 cannot see: {}",
                 with_invisible_netns.join(", ")
             );
             problems.push(Problem::warning(

@@ -83,9 +83,9 @@ pub(crate) static BESIDE_IPTABLES: ChainKind = ChainKind {
     ..SUBNET
 };
 
-const CONFLICT: &str = "chain {other} of {networks} overlaps this subnet on the same interface; give each network a \
-                        bridge or a subnet of its own; to change a network's subnet or outbound address, disconnect \
-                        its containers first";
+const CONFLICT: &str = "chain {other} of {networks} overlaps this network's subnet on the same interface; give each \
+                        network a bridge or a subnet of its own; to change a network's subnet or outbound address, \
+                        disconnect its containers first";
 
 /// Returns the chain that masquerades a subnet. `outbound` is the source address to use instead of the outgoing
 /// interface's address.

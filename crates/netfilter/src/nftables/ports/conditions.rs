@@ -45,7 +45,8 @@ pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication
     let result = programs::find("nft", "nftables").and_then(|binary| programs::run(&binary, &["-f", "-"], &script));
     result.map(|_| ()).map_err(|error| KernelError {
         message: format!(
-            "{}; conditionsV4 and conditionsV6 must be matches in the syntax of nft, with one word in each string",
+            "{}; conditionsV4 and conditionsV6 must use nft syntax, with one word in each string, like \
+             [\"ip\", \"saddr\", \"10.0.0.0/8\"]",
             error.message
         ),
         what: "publish ports with conditions".into(),
