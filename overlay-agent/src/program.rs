@@ -23,19 +23,21 @@ use crate::agent::signals::Signals;
 use crate::agent::{self, own_address};
 use crate::config::{self, Config};
 
-/// Advertises this host's containers to the other hosts of overlay networks, and writes theirs to the kernel.
+/// Connects the containers of overlay networks across hosts.
 ///
-/// All hosts have the same configuration file. `cnm overlay` shows what the agent knows.
+/// The agent advertises this host's containers to the other hosts, and configures the kernel to reach their containers.
+///
+/// Use the same configuration file on all hosts. `cnm overlay` shows the hosts and containers that the agent knows.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
     /// Configuration file
     #[arg(long, value_name = "FILE", default_value = agent_protocol::CONFIG_FILE)]
     config: PathBuf,
-    /// Socket for the plugin vxlan-overlay and for `cnm overlay`
+    /// Unix socket on which the agent answers the plugin vxlan-overlay and `cnm overlay`
     #[arg(long, value_name = "FILE", default_value = model::OVERLAY_AGENT_SOCKET)]
     socket: PathBuf,
-    /// Directory for what must survive a restart
+    /// Directory in which the agent keeps its state across restarts
     #[arg(long, value_name = "DIRECTORY", default_value = model::OVERLAY_AGENT_DIRECTORY)]
     state: PathBuf,
     /// Print a new key for the configuration file, and exit

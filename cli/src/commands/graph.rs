@@ -171,7 +171,7 @@ fn problems_without_file(kernel: Option<&mut Linux>, name: &str) -> Result<Vec<S
     let links = kernel.map_or(Ok(Vec::new()), |kernel| lifecycle::unused_links(kernel, name))?;
     if !links.is_empty() {
         let links: Vec<String> = links.into_iter().map(|link| link.name).collect();
-        problems.push(format!("nothing uses its links {}: remove them with `cnm prune`", links.join(", ")));
+        problems.push(format!("its interfaces {} are unused: remove them with `cnm prune`", links.join(", ")));
     }
     Ok(problems)
 }

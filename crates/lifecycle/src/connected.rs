@@ -39,7 +39,7 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
         false
     })?;
     if searched == SearchResult::Unknown {
-        return Err(Error::new(Code::TryAgain, "the links of a network namespace cannot be listed")
+        return Err(Error::new(Code::TryAgain, "cannot list the interfaces in a network namespace")
             .with_details("cnm cannot tell whether the container in that namespace is connected; try again"));
     }
 

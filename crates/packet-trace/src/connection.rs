@@ -176,7 +176,9 @@ impl Client<'_> {
             let _ = send_raw(hop.namespace, headers.destination.ip(), headers.source.ip(), &probe.reply_to(&headers))?;
             wait_for_end(&mut session)?;
             session.blind_spots.push(
-                "the UDP server's own reply: the server ignores the probe, so cnm has replied in its place".into(),
+                "the UDP server's own reply: the server did not answer, so cnm simulated a reply \
+                 to test the return path"
+                    .into(),
             );
             diagnosis.reply_hops = session.path(Role::Reply);
         }
@@ -233,7 +235,7 @@ impl Client<'_> {
             spots.push(format!("the way between {source} and {} {}", link.name, namespace.place()));
         }
         for namespace in namespaces.iter().filter(|namespace| namespace.has_legacy_iptables(source)) {
-            spots.push(format!("single rules of the legacy iptables {}", namespace.place()));
+            spots.push(format!("which rules of iptables-legacy match the packet {}", namespace.place()));
         }
         spots
     }

@@ -53,7 +53,7 @@ impl<'a> Session<'a> {
         }
         let devices = Vec::from_iter(namespace.links.values().map(|link| link.name.clone()));
         if let Err(error) = tracer.watch_ingress(&devices) {
-            self.blind_spots.push(format!("the ingress hook of devices: {error}"));
+            self.blind_spots.push(format!("firewall rules in the ingress hook of interfaces: {error}"));
         }
         self.traced.push(TracedNamespace { namespace, tracer, events: Vec::new() });
         Ok(())

@@ -95,8 +95,8 @@ impl Uplink {
                 let source = node.addresses.iter().find(|address| address.is_ipv4() == annotated.is_ipv4());
                 *source.with_context(|| {
                     format!(
-                        "{TUNNEL_ADDRESS_ANNOTATION}: this node has no address of the IP version of {annotated}; \
-                         correct that annotation, or kubelet's --node-ip"
+                        "{TUNNEL_ADDRESS_ANNOTATION}: {annotated} and this node's addresses have different IP \
+                         versions; correct that annotation, or kubelet's --node-ip"
                     )
                 })?
             }

@@ -218,7 +218,7 @@ pub(crate) fn find_by_subnet(subnet: IpNet) -> Result<Option<DockerNetwork>, Err
     let Some((file, error)) = damaged else { return Ok(None) };
     let id = file.file_stem().unwrap_or_default().to_string_lossy();
     Err(error.with_details(format!(
-        "remove this file's network with `docker network rm {}`, and create it again",
+        "this file describes a Docker network; remove the network with `docker network rm {}`, and create it again",
         short_id(&id)
     )))
 }

@@ -19,13 +19,13 @@ use crate::socket::listen;
 const HELP: &str = "\
 dhcp daemon: renews the leases of containers. The plugin dhcp starts it when it is needed.
   -socketpath PATH      the daemon's socket, /run/cni/dhcp.sock by default; must equal the networks' \"daemonSocketPath\".
-                        systemd's socket activation works, too
+                        With systemd's socket activation, the daemon uses systemd's socket instead
   -hostprefix PATH      where the host's root file system is mounted, if the daemon runs in a container
   -pidfile PATH         file to which the daemon writes its process id
   -timeout TIME         how long to wait for a DHCP server's reply, 10s by default
   -resendmax TIME       the longest pause before a message is sent again, 62s by default
   -resendtimeout TIME   how long a container waits for an address, 1m by default
-  -broadcast            has no effect: servers always answer by broadcasts
+  -broadcast            has no effect: the daemon always asks for broadcast replies until it has an address
 ";
 
 /// The parsed command line of `dhcp daemon`.

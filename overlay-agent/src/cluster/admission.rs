@@ -153,9 +153,17 @@ fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> 
     {
         // The cluster has no network with the requested name, but `host` already uses the VNI for another network.
         if decision.definition.is_none() && network.definition.name != definition.name {
-            let what =
-                format!("the name is {} on this host and {} on {host}", definition.name, network.definition.name);
-            return Err(network_problem(*vni, &definition.name, host, &what, "use the same name, or another `vni`"));
+            let what = format!(
+                "the network with this VNI is named {} on this host and {} on {host}",
+                definition.name, network.definition.name
+            );
+            return Err(network_problem(
+                *vni,
+                &definition.name,
+                host,
+                &what,
+                "use the same name on both hosts, or give this network another `vni`",
+            ));
         }
         if network.vtep == *local {
             return Err(duplicate_vtep_problem(*vni, &definition.name, host, *local));
@@ -177,8 +185,8 @@ fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> 
 /// Builds the error for a range of addresses, `subnet`, that both this host and `host` use for their containers.
 fn duplicate_subnet_problem(request: &AdmitRequest, host: &str, subnet: IpNet) -> Problem {
     let what = format!("{host} assigns addresses from {subnet}, too");
-    let advice = "if the configuration has a range of addresses (`--ip-range`), use a different range on each host; \
-                  otherwise, install the same version of the plugins and of overlay-agent on this host";
+    let advice = "two hosts must not use the same range: if you have set `--ip-range`, use a different range on \
+                  each host; otherwise, install the same version of the plugins and of overlay-agent on this host";
     network_problem(request.vni, &request.definition.name, host, &what, advice)
 }
 
@@ -235,7 +243,7 @@ fn decide(
 /// those hosts are down, the error names them, because removing them would free their ranges.
 fn refuse_exhausted(request: &AdmitRequest, members: &Members, Exhausted(subnet): Exhausted) -> Admission {
     let mut what = format!("other hosts have taken all host subnets of {subnet}");
-    let mut advice = "create the network with a larger subnet and smaller host subnets on all hosts: \
+    let mut advice = "on all hosts, create the network again with room for more hosts, for example with \
                       --subnet 10.128.0.0/14 -o hostPrefix=26"
         .to_owned();
 
@@ -249,7 +257,10 @@ fn refuse_exhausted(request: &AdmitRequest, members: &Members, Exhausted(subnet)
         let names: Vec<&str> = down.iter().take(MAX_NAMES).map(|host| host.name.as_str()).collect();
         let listed = short_list(down.iter().map(|host| &host.name), MAX_NAMES);
         what.push_str(&format!(", and these hosts are down: {listed}"));
-        advice = format!("if they do not return, run: cnm cluster rm {}; or {advice}", names.join(" "));
+        advice = format!(
+            "if they are gone for good, free their subnets with `cnm cluster rm {}`; otherwise, {advice}",
+            names.join(" ")
+        );
     }
     refuse(request, &members.this, &what, &advice)
 }

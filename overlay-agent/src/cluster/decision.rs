@@ -195,7 +195,7 @@ fn compare(own: &HostDefinition<'_>, other: &HostDefinition<'_>, current: &Overl
     // - Only the MTUs differ.
     // - The difference does not disturb the traffic, and the definition stems from a hand-written configuration file.
     let wrong_host = if conflict.is_none() && (!current.is_from_command() || here.difference(there).is_none()) {
-        "the host with the old value"
+        "the host whose value you want to change"
     } else if here.difference(current).is_some() {
         "this host"
     } else {

@@ -41,7 +41,7 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
         // address, whose last heartbeats other hosts still relay. That relaying ends after a fixed time, so report a
         // clone only if the heartbeats have been arriving for longer.
         if members.replicas.outlives_relay_delay(host.address) {
-            let msg = format!("{} has the id of this host: one is a copy of the other", host.record.name);
+            let msg = format!("{} has the same id as this host: one machine is a copy of the other", host.record.name);
             let advice = "on one of them, run: systemctl stop overlay-agent; rm -r /var/lib/cni/overlay-agent; \
                           systemctl start overlay-agent. If /run/overlay-agent.state exists, delete it, too";
             problems.push(host_problem(&host.record.name, msg, advice));
@@ -150,9 +150,12 @@ pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
         if let Some((host, (_, other))) = with_same_subnet {
             let host = &host.record.name;
             let other = &other.definition.name;
-            let what = format!("{host} has the same subnet in the network {other}, and the two are not connected");
-            let advice = "for one network, use the same name on all hosts (in a Compose file, set `name:` of the \
-                          network); for two, use different subnets";
+            let what = format!(
+                "{host} has the same subnet in the network {other}; the names differ, so the two \
+                 networks are not connected"
+            );
+            let advice = "if they should be one network, use the same name on all hosts (in a Compose file, set the \
+                          network's `name:`); otherwise, use different subnets";
             problems.push(network_problem(vni, &definition.name, host, &what, advice));
         }
     }
@@ -175,8 +178,8 @@ pub(super) fn find_host_inside_subnet(vni: Vni, definition: &LinkSettings, membe
 
 /// Returns the problem that `host` uses the same tunnel address (`vtep`) in `network` as this host.
 pub(super) fn duplicate_vtep_problem(vni: Vni, network: &str, host: &str, vtep: IpAddr) -> Problem {
-    let advice =
-        "give each host an address of its own, or select another one with `local` in the network configuration";
+    let advice = "give each host an address of its own, or set `local` in the network configuration to another \
+                  address of this host";
     network_problem(vni, network, host, &format!("{host} has the tunnel address {vtep}, too"), advice)
 }
 

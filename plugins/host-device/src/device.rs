@@ -106,7 +106,7 @@ impl Device {
                     .filter(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("virtio")));
                 let mut directories = std::iter::once(directory.clone()).chain(virtio);
                 let name = directories.find_map(|directory| first_entry(&directory.join("net")));
-                name.ok_or_else(|| missing(format!("no interface of the PCI device {address}")))
+                name.ok_or_else(|| missing(format!("the PCI device {address} has no interface on the host")))
             }
         }
     }

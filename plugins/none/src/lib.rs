@@ -16,7 +16,7 @@ pub struct NoNetwork;
 impl Driver for NoNetwork {
     const TYPE: &'static str = "none";
     const HELP: &'static str = "\
-none: the container has no network, only lo. CHECK fails if another interface is up.
+none: gives the container no network, only the loopback interface lo. CNI CHECK fails if any other interface is up.
 It has no keys of its own.";
     const KEYS: &'static [&'static str] = &[];
 

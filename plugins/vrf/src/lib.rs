@@ -25,7 +25,7 @@ impl Chained for Vrf {
 vrf: puts the interface of a container into a VRF. List it after the plugin that creates the interface.
 Keys:
   vrfname  name of the VRF. It is created if the container does not have it, and deleted with its last interface
-  table    its routing table; by default one that no VRF of the container has";
+  table    number of the VRF's routing table; by default, a number that the container's other VRFs do not use";
     const KEYS: &'static [&'static str] = &["vrfname", "table"];
     const UNCHAINED: &'static str = "missing prevResult from earlier plugin";
 

@@ -176,8 +176,10 @@ impl LocalSettings<'_> {
             return Ok(None);
         }
         let subnets = divided.iter().map(|(subnet, _)| subnet.to_string()).collect::<Vec<_>>().join(" and ");
-        let msg =
-            format!("overlay-agent does not run, and this host has no range in {subnets} to assign addresses from");
+        let msg = format!(
+            "overlay-agent does not run, so this host cannot give containers addresses: no range in {subnets} is \
+             reserved for this host"
+        );
         Err(advise_cluster_setup(request, context, Error::new(code, msg).with_details(START_AGENT)))
     }
 }
@@ -270,7 +272,7 @@ pub(crate) fn advise_cluster_setup(request: &Request, context: &Context<'_>, mut
     if agent_config.is_err_and(|cause| cause.kind() == io::ErrorKind::NotFound) {
         error.msg = format!("{}; {}", error.msg, agent_protocol::NO_CLUSTER_ADVICE);
         error.details = format!(
-            "{CONFIG_FILE} does not exist; if the agent uses another configuration file, run: \
+            "{CONFIG_FILE} does not exist; if you have configured the agent in another file, just start it: \
              systemctl start overlay-agent"
         );
     }

@@ -249,7 +249,7 @@ fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpN
             continue;
         };
         return Err(Error::config(format!(
-            "the subnet {} of {name:?} contains {what} on {:?}: the host would lose its connection there",
+            "the subnet {} of {name:?} contains {what} on {:?}: the host would lose its connection on that interface",
             address.trunc(),
             other.name
         ))

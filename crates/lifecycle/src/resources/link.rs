@@ -101,8 +101,10 @@ fn check_usable(
     if lifetime == LinkLifetime::UntilLastEndpoint
         && let Some(other) = other_network(link, network)
     {
-        return Err(Error::config(format!("{:?} already exists but belongs to {other}", spec.name))
-            .with_details("give each network devices of its own, or remove the other network first"));
+        return Err(Error::config(format!("{:?} already exists but belongs to {other}", spec.name)).with_details(
+            "two networks cannot share this device: give each network devices of its own, or remove \
+             the other network first",
+        ));
     }
 
     // Leave `up`, `promisc`, `nf_call_iptables` and `mac` out of the comparison, because `ensure` can correct them on
@@ -271,7 +273,7 @@ pub(crate) fn require_foreign(
             Some(_) => continue,
         };
         return Err(drift(format!("{} {} on the host", spec.kind.name(), spec.name), state).with_details(format!(
-            "cnm has not created it, so cnm does not restore this interface but waits for it: {action}"
+            "cnm has not created it, so you must restore this interface yourself; cnm waits for it: {action}"
         )));
     }
     Ok(())

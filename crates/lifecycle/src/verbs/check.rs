@@ -145,7 +145,7 @@ fn check_foreign_links(session: &mut Session<'_>, host_veth: &str, network: &[Sh
     }
     Err(drift(
         format!("the alias of {host_veth}"),
-        "does not say which of the network's links another program has created",
+        "is out of date: it must list the network's interfaces that cnm did not create",
     )
     .with_details("traffic is not affected; `cnm repair` updates the alias"))
 }

@@ -16,8 +16,10 @@ impl Parent {
     pub fn of_conf(conf: &Node<'_>, netns: Netns) -> Result<Option<Self>, Error> {
         let name = match (link_name(conf, "master")?, link_name(conf, "parent")?) {
             (Some(master), Some(parent)) if master != parent => {
-                let what =
-                    format!("this key is a synonym of `master`, but master is {master:?} and parent is {parent:?}");
+                let what = format!(
+                    "this key is a synonym of `master`, but master is {master:?} and parent is \
+                     {parent:?}; set only one of them"
+                );
                 return Err(conf.key_error("parent", what));
             }
             (master, parent) => master.or(parent),

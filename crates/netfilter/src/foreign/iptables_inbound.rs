@@ -102,7 +102,9 @@ impl IptablesForward {
             let subject = format!("chain {chain}, which accepts connections to {},", accept.subnet);
             if !self.opens_ports(tables, accept, &existing)? {
                 if !existing.is_empty() {
-                    correction.differences.push(format!("{subject} must leave them to the host's firewall instead"));
+                    correction
+                        .differences
+                        .push(format!("{subject} must leave them to the host's firewall, but still has rules"));
                     correction.changes.push(Change::Flush(FILTER, chain));
                 }
                 continue;

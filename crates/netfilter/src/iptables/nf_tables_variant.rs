@@ -100,7 +100,7 @@ pub(crate) fn steps(nft: &mut Nft, family: Family, changes: &[Change]) -> Result
         let translate = |rule| {
             let error = || {
                 KernelError::other(
-                    "write a rule of iptables by netlink",
+                    "translate an iptables rule to nftables",
                     "it has an unknown option; this is a bug in cnm, please report it",
                 )
             };

@@ -125,7 +125,7 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
         replace_configuration(runtime, &current_token, token)?;
         return start_agent(runtime);
     } else if !has_common_key {
-        return Err(already_member_error("this host already has another key, not the token's key"));
+        return Err(already_member_error("this host's cluster uses another key than the one in the token"));
     }
 
     let started = start_agent(runtime)?;
@@ -147,7 +147,9 @@ fn replace_configuration(runtime: &Runtime, current_token: &Token, token: &Token
         return Ok(());
     }
     agent_files::write_configuration(token)?;
-    runtime.note(format!("no host has answered to the earlier token, so the new token replaces it in {CONFIG_FILE}"));
+    runtime.note(format!(
+        "no host answered the earlier attempt to join, so {CONFIG_FILE} is rewritten from the new token"
+    ));
     if has_systemd() {
         // Ignore errors: if the unit is not installed, `start_agent` reports that later.
         let _ = systemctl(&["stop", agent::PROGRAM]);
@@ -322,7 +324,7 @@ pub fn remove(host: &str) -> Result<Removed, Error> {
 }
 
 fn already_member_error(reason: &str) -> Error {
-    let msg = format!("this host is in a cluster already, or has an unfinished {CONFIG_FILE}");
+    let msg = format!("this host is in a cluster already, or an unfinished setup has left the file {CONFIG_FILE}");
     Error::config(msg).with_details(format!("{reason}; `cnm cluster leave` leaves the cluster and deletes the file"))
 }
 
@@ -339,8 +341,9 @@ fn is_agent_running() -> bool {
 fn start_agent(runtime: &Runtime) -> Result<Started, Error> {
     if has_systemd() {
         systemctl(&["enable", agent::PROGRAM]).map_err(|error| {
-            Error::from(error)
-                .with_details("`cnm install` installs the unit; then run: systemctl enable --now overlay-agent")
+            Error::from(error).with_details(
+                "run `cnm install` to install the systemd unit, then: systemctl enable --now overlay-agent",
+            )
         })?;
         // `systemctl start` blocks until the agent is ready, or has failed.
         systemctl(&["start", agent::PROGRAM]).map_err(|error| Error::from(error).with_details(agent::diagnose()))?;

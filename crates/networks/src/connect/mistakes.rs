@@ -82,8 +82,8 @@ fn engine_advice(engine: &str, selector: &Selector, command: &str) -> String {
     // connected container.
     let command = if command == "check" { "connect" } else { command };
     format!(
-        "{sandbox} is a {engine} container: use `{engine} network {command} {network} {sandbox}`, which works for the \
-         networks that `{engine} network ls` lists"
+        "{sandbox} is a {engine} container: use `{engine} network {command} {network} {sandbox}`; the network must be \
+         listed in `{engine} network ls`"
     )
 }
 

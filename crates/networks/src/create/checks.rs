@@ -59,8 +59,11 @@ pub fn check_bursts(network: &NetworkConfig) -> Result<(), NetworkError> {
         let packet_bits = mtu.saturating_add(HEADER_BYTES).saturating_mul(8);
         let min_burst = packet_bits.saturating_add(margin_bits);
         if rate != 0 && burst < min_burst {
-            let error = Error::config(format!("option {key}: {burst} bits are less than one packet of {mtu} bytes"))
-                .with_details(format!("use at least {min_burst}, or leave the option out"));
+            let error = Error::config(format!(
+                "option {key}: {burst} bits are less than one packet ({mtu} bytes), so full-size \
+                 packets would be dropped"
+            ))
+            .with_details(format!("use at least {min_burst}, or leave the option out"));
             return Err(NetworkError::of_options(&[key], error));
         }
     }
@@ -171,7 +174,8 @@ fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedS
         && !driver.is_routed_by_host()
     {
         runtime.note(format!(
-            "containers get addresses of {subnet}; use --subnet for addresses in the parent interface's LAN"
+            "containers get addresses from {subnet}; to put them in the parent interface's LAN, pass that LAN's \
+             subnet with --subnet"
         ));
     }
     subnet.ok_or_else(|| {

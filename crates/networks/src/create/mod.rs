@@ -86,7 +86,10 @@ fn create_with_defaults(
         error.with_details(format!("{name:?}: use only a-z, A-Z, 0-9, `_`, `.` and `-`; begin with a letter or digit"))
     })?;
     if flags.scope.as_ref().is_some_and(|scope| scope != "local") && driver != Driver::Overlay {
-        let error = Error::config(format!("--scope: networks of the driver {} are on one host", driver.name()));
+        let error = Error::config(format!(
+            "--scope must be local for the driver {}, whose networks are limited to one host",
+            driver.name()
+        ));
         return Err(error.with_details("use `-d overlay` for a network across hosts").into());
     }
 
@@ -275,7 +278,10 @@ fn refuse_address_flags(new: &NewNetwork, flags: &CreateOptions, families: Famil
             Err(Error::config(msg).with_details("leave out --subnet, --gateway, --ip-range, --ipv4 and --ipv6"))
         }
         IpamDriver::Plugin(name) => {
-            let msg = format!("--ipam-driver {name}: this plugin has its own keys for addresses");
+            let msg = format!(
+                "--ipam-driver {name}: this plugin has its own keys for addresses, so cnm's \
+                 address options do not apply"
+            );
             let advice = "use --ipam-opt KEY=VALUE instead of --subnet, --gateway, --ip-range, --ipv4 and --ipv6";
             Err(Error::config(msg).with_details(advice))
         }

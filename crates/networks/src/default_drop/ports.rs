@@ -154,9 +154,9 @@ fn ufw_advice(ports: &[Redirection]) -> String {
         return String::new();
     }
     format!(
-        "ufw decides about {}: closed to other machines, except where a `ufw route` rule allows them\n\
-         each command below opens a port of all containers and routed networks to every client; to allow less, \
-         add `from CLIENT`, or replace `any` with an address:\n{}",
+        "ufw blocks other machines from reaching {}, unless a `ufw route` rule allows them\n\
+         each command below lets every client reach that port on all containers and routed networks; to restrict it, \
+         add `from CLIENT`, or replace `any` with a container's address:\n{}",
         format_ports(ports),
         ufw_commands(ports)
     )
@@ -174,8 +174,8 @@ pub(crate) fn ufw_commands(ports: &[Redirection]) -> String {
         let numbers = if first == last { first.to_string() } else { format!("{first}:{last}") };
         text += &if protocol == Protocol::Sctp {
             format!(
-                "  ufw has no command for {numbers}/sctp: set `acceptPublishedPorts` to true in the container's \
-                 network\n"
+                "  ufw has no command for {numbers}/sctp: set `acceptPublishedPorts` to true in the network's \
+                 `firewall` plugin\n"
             )
         } else {
             format!("  ufw route allow to any port {numbers} proto {protocol}\n")
@@ -194,18 +194,23 @@ impl ChainPorts {
     pub(crate) fn describe(&self) -> String {
         let mut text = format!("{} drops by default\n", self.chain);
         if !self.closed.is_empty() {
-            text += &format!("  published ports that only its own rules open: {}\n", format_ports(&self.closed));
+            text += &format!(
+                "  published ports that cnm leaves to this firewall, and that only its own rules open: {}\n",
+                format_ports(&self.closed)
+            );
         }
         if !self.open.is_empty() {
             let open = format_ports(&self.open);
-            text +=
-                &format!("  published ports that are open unless a rule of this chain refuses the client: {open}\n");
+            text += &format!(
+                "  published ports that cnm has opened, except where one of the chain's own rules \
+                 refuses the client: {open}\n"
+            );
         }
         if !self.closable.is_empty() {
             let ports = if self.closable == self.open { "them".to_owned() } else { format_ports(&self.closable) };
             text += &format!(
                 "  to keep {ports} closed, set \"acceptPublishedPorts\": false in {FILE}, or in the network's \
-                 `firewall` plugin, whose setting has precedence\n"
+                 `firewall` plugin (which overrides that file)\n"
             );
         }
         text

@@ -202,12 +202,15 @@ impl NewNetwork {
                 return refuse("is not in a subnet of the network", "add its subnet with --subnet");
             };
             if self.driver == Driver::Overlay && subnet.overlay_gateway(*address, host_prefix) == Some(*address) {
-                let advice = "each host uses the first address of its range as gateway; reserve another address";
+                let advice = "the first address of each host subnet is a gateway; choose another --aux-address";
                 return refuse("is the gateway of a host", advice);
             }
             let gateway = subnet.gateway.or_else(|| first_address(subnet.subnet));
             if self.driver != Driver::Overlay && self.driver.is_routed_by_host() && gateway == Some(*address) {
-                return refuse("is the gateway, which this host has", "choose another --gateway or --aux-address");
+                return refuse(
+                    "is the gateway, which this host has as its own address",
+                    "choose another --gateway or --aux-address",
+                );
             }
 
             if !ipam[AUX_ADDRESSES][name].is_null() {

@@ -97,8 +97,8 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
         ))
         .with_details(
             "stop them, or disconnect all containers of a network with `cnm prune --all NETWORK`; then run \
-             `cnm uninstall` again. Containers that are restarted after `cnm uninstall --restore-plugins` use the \
-             plugins that cnm had replaced, and can keep running",
+             `cnm uninstall` again. Or run `cnm uninstall --restore-plugins` and restart the containers: they then \
+             use the plugins that were installed before cnm, and can keep running",
         ));
     }
 
@@ -151,8 +151,8 @@ pub fn clear_host(runtime: &Runtime) -> Result<Cleared, Error> {
     let has_left_cluster = membership::is_member();
     if has_left_cluster && membership::leave_when_idle(runtime)?.is_none() {
         runtime.warn(
-            "overlay-agent did not run, so the cluster was not told and this host's subnets are still reserved; \
-             release them on another host with: cnm cluster rm HOST",
+            "overlay-agent was not running, so the other hosts do not know that this host has left; to release this \
+             host's subnets, run on another host: cnm cluster rm HOST",
         );
     }
 

@@ -167,8 +167,10 @@ fn examine_ports_of_exited_containers(
         if let Some(HeldPort { holder, .. }) = held.iter().find(is_waiting)
             && reported.insert(&holder.container_id)
         {
-            let advice =
-                format!("the port is still forwarded to the ended container; run: cnm prune {}", exited.holder.network);
+            let advice = format!(
+                "that container has exited, but still holds the port; to release it, run: cnm prune {}",
+                exited.holder.network
+            );
             let waiting = describe(holder);
             let exited = describe(exited.holder);
             let error =
@@ -203,8 +205,8 @@ pub(super) fn record_unsaved_as_not_examined(
     }
     for (network, count) in counts {
         let containers = if count == 1 { "container has" } else { "containers have" };
-        findings
-            .not_examined
-            .push(format!("network {network}: {count} {containers} no result in /var/lib/cni/results"));
+        findings.not_examined.push(format!(
+            "network {network}: {count} {containers} no result of CNI ADD saved in /var/lib/cni/results"
+        ));
     }
 }

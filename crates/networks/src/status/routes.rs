@@ -31,7 +31,7 @@ pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Att
             misrouted.extend(routing.examine(attachment)?.map(|error| (attachment, error)));
         }
         if routing.lacks_internet_route {
-            let reason = "the host has no IPv4 route or no IPv6 route to the Internet";
+            let reason = "the host itself has no route to the Internet for IPv4, IPv6 or both";
             findings.not_examined.push(format!("network {network}: forwarding to other networks: {reason}"));
         }
         Ok(misrouted)
@@ -91,7 +91,7 @@ impl HostRouting<'_> {
             Some(route) if route.links.contains(&gateway_link.index) => return Ok(None),
             Some(route) => {
                 format!(
-                    "{} takes the container's packets away from {}",
+                    "{} takes the container's packets elsewhere; they should go to {}",
                     self.describe(packet, &route)?,
                     gateway_link.name
                 )
@@ -101,12 +101,12 @@ impl HostRouting<'_> {
         // `describe_refusal` names a route, a policy rule, or a sysctl like `rp_filter`. A sysctl needs other advice.
         if msg.starts_with("the sysctl") {
             return Ok(Some(
-                Error::config(msg).with_details("change the sysctl, and the file or program that sets it"),
+                Error::config(msg).with_details("change the sysctl, both now and in the file or program that sets it"),
             ));
         }
         let ip = if subnet.addr().is_ipv6() { "ip -6" } else { "ip" };
         Ok(Some(Error::config(msg).with_details(format!(
-            "change that route or rule, or exempt the network in the program that has set the route or rule; to \
+            "change that route or rule, or configure the program that added it to exclude {subnet}; to \
              override a rule until the next boot, run: {ip} rule add to {subnet} lookup main priority 1"
         ))))
     }
@@ -147,7 +147,7 @@ impl HostRouting<'_> {
         if uplink.kind == LinkKind::Veth && (is_bridge(uplink.master) || OwnerTag::read(&uplink.alias).is_some()) {
             let msg = format!("{} sends outbound packets into a container's veth", self.describe(packet, &route)?);
             return Ok(Some(Error::config(msg).with_details(
-                "delete the route, and let the network manager ignore the links veth* (ConnMan: \
+                "delete the route, and configure the host's network manager to ignore veth* interfaces (ConnMan: \
                  NetworkInterfaceBlacklist, dhcpcd: denyinterfaces)",
             )));
         }

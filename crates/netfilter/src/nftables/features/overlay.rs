@@ -41,6 +41,6 @@ pub(crate) static OVERLAY: ChainKind = ChainKind {
     elements: |chain| vec![chain.device_element(&CHAINS_BY_INPUT), chain.device_element(&OVERLAY_BRIDGES)],
     purpose: "separate {device} from other overlays",
     conflict: "the nftables map `overlay_from` sends this bridge's packets to the wrong chain ({other}, used by \
-               {networks}); run `nft delete element inet cnm overlay_from { BRIDGE }` and try again: cnm then adds \
-               the right entry",
+               {networks}); run `nft delete element inet cnm overlay_from { BRIDGE }` with the bridge's name for \
+               BRIDGE, and try again: cnm then adds the right entry",
 };

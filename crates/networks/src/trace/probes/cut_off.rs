@@ -72,7 +72,11 @@ pub(super) fn explain(
         // cnm deliberately adds no accept rules to this table, because the table is listed in `forbiddenTables` or may
         // be a VPN's kill switch.
         Some(rule) if rule.matched.is_in_excluded_table(family)? => {
-            let reason = if is_forbidden_table { "is in forbiddenTables" } else { "also blocks packets of the host" };
+            let reason = if is_forbidden_table {
+                "is in forbiddenTables"
+            } else {
+                "also blocks packets of the host itself, as a VPN kill switch does"
+            };
             msg = format!(
                 "chain {} of table {table} drops the packets of {subnet} that its own rules do not accept; cnm adds \
                  no accept rules there, because the table {reason}",
@@ -133,7 +137,7 @@ pub(super) fn warn_of_default_drop(network: &NetworkConfig) -> Result<Option<Err
         return Ok(None);
     }
     let Some(ChainPorts { chain, .. }) = default_drop_chains()?.into_iter().next() else { return Ok(None) };
-    let msg = format!("{chain} drops by default, and the network adds no accept rules to that chain");
+    let msg = format!("{chain} drops by default, and cnm adds no accept rules to that chain for this network");
     let advice = format!("unless your own rules accept the network's packets, {}", firewall_plugin_advice(network));
     Ok(Some(Error::new(Code::LimitedConnectivity, msg).with_details(advice)))
 }
