@@ -176,7 +176,7 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
             repaired
         }
         NetworkCommand::Update { .. } => {
-            Err(Error::config("a network cannot be changed by a command").with_details(format!(
+            Err(Error::config("cnm has no command to change a network").with_details(format!(
                 "edit its file in {}; containers that are already connected keep their settings",
                 runtime.config_dir.display()
             )))

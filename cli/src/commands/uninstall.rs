@@ -71,7 +71,7 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
     text += if installation.exists() {
         "cnm is uninstalled\n"
     } else {
-        "cnm's files belong to a package; remove it: apt purge cnm, or dnf remove cnm\n"
+        "cnm's files belong to a package; remove the package with `apt purge cnm` or `dnf remove cnm`\n"
     };
     let json = json!({"networks": cleared.networks, "leftCluster": cleared.has_left_cluster, "restored": restored});
     Ok(Output::new(text, json))
@@ -84,7 +84,10 @@ fn describe_backups(installation: &Installation, restored: &[PathBuf]) -> String
         text += &format!("restored {}\n", path.display());
     }
     for path in installation.remaining_backups() {
-        text += &format!("kept {}, because another installer has replaced the plugin since\n", path.display());
+        text += &format!(
+            "kept {} (a backup) and did not restore it, because another installer has overwritten cnm's plugin\n",
+            path.display()
+        );
     }
     text
 }
@@ -107,7 +110,7 @@ fn restore_replaced_plugins(runtime: &Runtime, installation: &Installation) -> R
 
     let mut text = describe_backups(installation, &restored) + &describe_containers(&containers);
     if installation.exists() {
-        text += "next: `cnm uninstall` removes the rest, when no container that cnm has connected is left\n";
+        text += "next: once no container uses cnm any more, run `cnm uninstall` to remove the rest\n";
     } else if !containers.to_restart.is_empty() {
         text += "next: the runtimes may need cnm to stop the containers above. Install the package again, stop the \
                  containers, and remove the package\n";
@@ -125,14 +128,15 @@ fn describe_containers(RevertReport { handed_over, to_restart, networks_to_chang
             .map(|connection| format!("handed over {} in {}\n", connection.container, connection.network)),
     );
     if !to_restart.is_empty() {
-        text += "warning: these containers still use cnm. Stop them, change their networks, and start them again:\n";
+        text += "warning: these containers still use cnm. Stop them, fix the problems listed below, and start \
+                 them again:\n";
     }
     for connection in to_restart {
         text += &format!("  {} in {}\n", connection.container, connection.network);
         text.extend(connection.reasons.iter().map(|reason| format!("    {reason}\n")));
     }
     if !networks_to_change.is_empty() {
-        text += "warning: change these networks before you start a container in them:\n";
+        text += "warning: change these networks before you start a container in them; the reasons are listed below:\n";
     }
     for (network, reasons) in networks_to_change {
         text += &format!("  {network}\n");
@@ -152,7 +156,7 @@ fn confirm_plan(plan: &Cleared) -> Result<(), Error> {
     }
     let must_ask = io::stdin().is_terminal() && (plan.has_left_cluster || !plan.networks.is_empty());
     if must_ask && !confirm("Uninstall cnm?")? {
-        return Err(Error::config("cnm is not uninstalled, and nothing was changed"));
+        return Err(Error::config("uninstall cancelled; nothing was changed"));
     }
     Ok(())
 }

@@ -57,7 +57,7 @@ impl FromStr for Token {
             fields.next();
         }
         if seeds.is_empty() {
-            return Err("it has no address of a host");
+            return Err("it contains no host address");
         }
 
         let keys: Vec<String> = fields.map(str::to_owned).collect();
@@ -65,7 +65,7 @@ impl FromStr for Token {
             return Ok(Self { port, seeds, keys: Vec::new() });
         }
         if keys.is_empty() || !keys.iter().all(|key| is_key(key)) {
-            return Err("its end is missing or damaged");
+            return Err("the key at its end is missing or damaged");
         }
         Ok(Self { port, seeds, keys })
     }

@@ -111,7 +111,11 @@ fn parse_tables(root: &Node<'_>, key: &str) -> Result<Vec<String>, Error> {
         let words: Vec<&str> = table.split_whitespace().collect();
         match words.strip_prefix(&["table"]).unwrap_or(&words) {
             [_, name] if name.starts_with("firewalld") => {
-                return Err(root.key_error(key, "firewalld is configured by zones; set firewalldZone in the network"));
+                return Err(root.key_error(
+                    key,
+                    "firewalld's tables cannot be listed here; to choose a firewalld zone, set firewalldZone in the \
+                     network's configuration",
+                ));
             }
             [family @ ("ip" | "ip6" | "inet"), name] => tables.push(format!("table {family} {name}")),
             _ => {

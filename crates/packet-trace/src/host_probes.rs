@@ -72,8 +72,8 @@ impl<'a> HostProbes<'a> {
         // Deleting the tracer's chains makes the kernel drop all packets that wait in an NFQUEUE.
         if !host.read_proc("net/netfilter/nfnetlink_queue").is_empty() {
             return Err(Error::internal(
-                "a program uses NFQUEUE, so cnm sends no probes: tracing them would make the kernel drop that \
-                 program's queued packets; this is not a fault",
+                "another program uses NFQUEUE, and probing would make the kernel drop its queued packets, so \
+                 cnm sends no probes; this is not a fault",
             ));
         }
 
@@ -175,7 +175,8 @@ impl<'a> HostProbes<'a> {
         if path.iter().any(|hop| hop.is_at(Layer::Ip, HookPoint::Input, Position::First)) {
             return Ok(Some(Cause::new(
                 CauseKind::Unknown,
-                "the request passes, but conntrack does not match its reply",
+                "the request passes, but conntrack does not recognise the probe's reply; real connections may \
+                 still work",
             )));
         }
         Ok(match self.observe(uplink, probe, &path)? {

@@ -64,7 +64,7 @@ fn print_information(plugin: &dyn Plugin, argument: &OsString) -> ExitCode {
         Some("--help" | "-h" | "help") => {
             let text = format!(
                 "{}\n\nCNI plugin {}: a runtime calls it with CNI_* variables and a configuration on stdin.\n\
-                 By hand: cnm connect NETWORK SANDBOX\n",
+                 To run a network's plugins by hand: cnm connect NETWORK SANDBOX\n",
                 plugin.help(),
                 plugin.name()
             );
@@ -113,7 +113,7 @@ fn print(reply: &Reply) -> ExitCode {
 fn report_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let error = Error::new(Code::Internal, format!("bug in the plugin: {panic}"))
-            .with_details("please report it; remove the container to clean up what this call has left");
+            .with_details("please report it; remove the container to clean up any stale state");
         print(&Reply { stdout: error.print(None), stderr: format!("{panic}\n"), exit: 1 });
         std::process::exit(1);
     }));

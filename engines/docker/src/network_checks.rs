@@ -21,7 +21,7 @@ const DOCKERS_POOLS: [&str; 2] = ["172.16.0.0/12", "192.168.0.0/16"];
 const REFUSED_OPTIONS: [(&[&str], &str); 3] = [
     (
         &["com.docker.network.bridge.host_binding_ipv4"],
-        "name the address of each port: docker run -p 127.0.0.1:8080:80",
+        "name the address of each port when you publish it: docker run -p 127.0.0.1:8080:80",
     ),
     (
         &[
@@ -45,7 +45,7 @@ pub(crate) fn check_ipam_driver(runtime: &Runtime, request: &NetworkRequest, sub
         return Ok(());
     }
     let chosen_subnets: Vec<IpNet> = subnets.iter().copied().filter(|subnet| !is_in_dockers_pools(subnet)).collect();
-    Err(Error::config("an overlay needs its own IPAM driver, and a subnet")
+    Err(Error::config("an overlay needs cnm's IPAM driver (--ipam-driver) and a subnet (--subnet)")
         .with_details(format!("use: {}", suggest_create_command(runtime, &chosen_subnets, &request.settings))))
 }
 
@@ -100,19 +100,22 @@ pub(crate) fn check_inherited_options(requested: &DockerNetwork, with_inherited:
         return Ok(());
     }
     if with_inherited.internal {
-        return Err(Error::config(format!("network {name} is internal, but Docker has created it without --internal"))
-            .with_details("remove it in Docker, and create it again with --internal"));
+        return Err(Error::config(format!(
+            "network {name} is an internal overlay, but was created in Docker without --internal"
+        ))
+        .with_details("remove it in Docker, and create it again with --internal"));
     }
 
     let requested = cluster_options(&requested.options);
     let with_inherited = cluster_options(&with_inherited.options);
     for option in ["no_default_route", "ipMasq"].into_iter().filter(|option| !requested.contains_key(*option)) {
         if let Some(value) = with_inherited.get(option) {
-            let msg =
-                format!("network {name} has {option}={value}, but Docker's containers go out through docker_gwbridge");
-            return Err(Error::config(msg).with_details(format!(
-                "to accept that the option has no effect in Docker, create the network with -o {option}={value}"
-            )));
+            let msg = format!(
+                "network {name} has {option}={value}, but that has no effect in Docker, whose containers go out \
+                 through docker_gwbridge"
+            );
+            return Err(Error::config(msg)
+                .with_details(format!("to use the network anyway, create it in Docker with -o {option}={value}")));
         }
     }
     Ok(())

@@ -28,7 +28,8 @@ pub(crate) const SETUP: &str = "setup-in-second-process";
 /// If the child fails or is killed.
 pub(crate) fn start(runtime: &Runtime, driver: Driver, netns: &str, input: &[u8]) -> Result<(), Error> {
     let program = own_path().ok_or_else(|| {
-        Error::internal("cannot find the driver's own binary").with_details("this is a bug in cnm, please report it")
+        Error::internal("cnm's network driver cannot find its own binary")
+            .with_details("this is a bug in cnm, please report it")
     })?;
     let call = Call { arguments: &[SETUP, netns], stdin: input, outlives_parent: true, ..Call::new(program) };
     let output = run(&call).map_err(|error| Error::io("start", program, error))?;
@@ -40,7 +41,7 @@ pub(crate) fn start(runtime: &Runtime, driver: Driver, netns: &str, input: &[u8]
         let undone = container::teardown(runtime, driver, netns, &request);
         let details = undone.err().map_or_else(
             || "its changes were undone; start or connect the container again".to_owned(),
-            |error| format!("undoing its changes has failed: {error}"),
+            |error| format!("its changes could not be undone: {error}; remove the container, and run `cnm prune`"),
         );
         return Err(
             Error::internal(format!("cnm's network driver was killed ({})", output.ending())).with_details(details)

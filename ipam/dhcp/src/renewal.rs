@@ -84,14 +84,16 @@ impl Renewal {
     pub(crate) fn problem(&self) -> Option<String> {
         let address = self.lease.binding.address;
         let (problem, backoff) = match self.lease.state {
-            State::Unconfirmed => {
-                (format!("the lease of {address} was lost, and is requested again"), &self.request_backoff)
-            }
-            _ if !self.lease.is_valid() => {
-                (format!("the lease of {address} has ended, and is requested again"), &self.request_backoff)
-            }
+            State::Unconfirmed => (
+                format!("the file with the lease of {address} was lost, so the daemon is requesting the lease again"),
+                &self.request_backoff,
+            ),
+            _ if !self.lease.is_valid() => (
+                format!("the lease of {address} has ended, and the daemon is requesting a new one"),
+                &self.request_backoff,
+            ),
             _ if self.lease.former.is_some() => {
-                (format!("the new lease of {address} is not applied to the interface"), &self.apply_backoff)
+                (format!("the new lease of {address} is not applied to the interface yet"), &self.apply_backoff)
             }
             _ => return None,
         };
@@ -190,7 +192,11 @@ impl Renewal {
     /// Marks the lease as ended, and schedules a DHCPDISCOVER in one second. In the meantime, `apply` removes the
     /// address from the interface.
     fn mark_ended(&mut self, how: &str) {
-        log::warn(format!("{}: the lease of {} {how}; asking again", self.subject(), self.lease.binding.address));
+        log::warn(format!(
+            "{}: the lease of {} {how}; requesting a new lease",
+            self.subject(),
+            self.lease.binding.address
+        ));
         self.lease.state = State::Ended;
         self.request_backoff.reset();
         self.request_at = now() + 1;
@@ -216,8 +222,8 @@ impl Renewal {
         let had_failed = self.request_backoff.reset();
         if net != old.net() {
             log::warn(format!(
-                "{subject}: the server has changed the address from {} to {net}; the runtime still has the old \
-                 address, so run `cnm repair`, or restart the container",
+                "{subject}: the server has changed the address from {} to {net}; the container runtime still \
+                 reports the old address, so run `cnm repair`, or restart the container",
                 old.net()
             ));
         } else if has_changed {

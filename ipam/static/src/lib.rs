@@ -22,7 +22,7 @@ impl Plugin for Static {
     }
 
     fn help(&self) -> &'static str {
-        "Gives each container the addresses that are named here, or by the runtime.\n\
+        "Gives each container fixed addresses, taken from the configuration or from the container runtime.\n\
          Keys of \"ipam\":\n\
          \x20 addresses  list of {address, gateway}; the address has a prefix length: 10.1.2.3/24\n\
          \x20 routes     copied to the result: list of {dst, gw, mtu, advmss, priority, table, scope}\n\

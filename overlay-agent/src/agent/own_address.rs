@@ -38,8 +38,10 @@ pub(crate) async fn find(config: &Config) -> anyhow::Result<IpAddr> {
     for seed in &config.seeds {
         seeds.extend(tokio::net::lookup_host((seed.as_str(), config.port)).await.into_iter().flatten());
     }
-    source_address(&seeds)
-        .context("this host has no route to the seeds: add one, or write `address = \"…\"` to the configuration")
+    source_address(&seeds).context(
+        "this host has no route to the seeds (the hosts listed in `seeds`): add a route, or set this \
+         host's `address` in the agent's configuration",
+    )
 }
 
 /// Returns this host's new address if it is not `current` any more, for example because a VPN has come up or DHCP has

@@ -250,10 +250,12 @@ impl Cluster {
         for settled in self.claims.settle(&self.members.competition(), Instant::now()) {
             if let Settled::Lost { network, subnet, replacement } = settled {
                 let consequence = match replacement {
-                    Some(replacement) => format!("new containers get addresses of {replacement}"),
+                    Some(replacement) => {
+                        format!("new containers on this host get addresses from {replacement} instead")
+                    }
                     None => "this host has found no free host subnet to replace it".to_owned(),
                 };
-                info!("network {network}: {subnet} belongs to another host, too; {consequence}");
+                info!("network {network}: another host has also claimed the host subnet {subnet}; {consequence}");
             }
             self.advertise_claims();
         }

@@ -21,12 +21,12 @@ impl Chained for Limiter {
     const HELP: &'static str = "\
 bandwidth: limits the traffic of a container. List it after a plugin that creates a veth pair (bridge, ptp).
 Keys:
-  ingressRate, ingressBurst  limit for traffic to the container, in bits per second and bits
+  ingressRate, ingressBurst  limit for traffic to the container: the rate in bits per second, the burst in bits
   egressRate, egressBurst    limit for traffic from the container
-  unshapedSubnets            no limit for traffic with these subnets
-  shapedSubnets              limits only for traffic with these subnets
-A rate needs a burst. Without them, or with 0, there is no limit. The container runtime can give the same keys in
-runtimeConfig.bandwidth; they are ignored if the configuration has its own.";
+  unshapedSubnets            do not limit traffic to or from these subnets
+  shapedSubnets              limit only traffic to or from these subnets
+Set a rate and its burst together; if both are missing or 0, there is no limit. The container runtime can pass the
+same keys in runtimeConfig.bandwidth, but limits and subnets in the configuration take precedence.";
     const KEYS: &'static [&'static str] =
         &["ingressRate", "ingressBurst", "egressRate", "egressBurst", "unshapedSubnets", "shapedSubnets"];
     const UNCHAINED: &'static str = "must be called as chained plugin";

@@ -180,7 +180,9 @@ fn check_ingress_limit(request: &Request, mappings: &[Mapping]) -> Result<(), Er
     if count <= MAX_INGRESS_PORTS || request.command == Command::Check {
         return Ok(());
     }
-    let what = format!("{count} ports, but a container can publish at most {MAX_INGRESS_PORTS} on all hosts");
+    let what = format!(
+        "{count} ports, but a container can publish at most {MAX_INGRESS_PORTS} through ingress (on all hosts)"
+    );
     Err(Error::config(format!("runtimeConfig.portMappings: {what}"))
         .with_details("publish fewer ports, or set hostIP to publish them only on the container's host"))
 }
@@ -201,7 +203,7 @@ fn check_ingress(conf: &Node<'_>) -> Result<(), Error> {
     if let Some(key) = CONFLICTING_KEYS.iter().find(|key| is_set(key)) {
         return Err(conf
             .key_error("ingress", format!("cannot be used together with {key}"))
-            .with_details("remove one of the two keys: ingress ports can be neither restricted nor masqueraded"));
+            .with_details("remove one of the two keys: ingress does not support conditions or masquerading options"));
     }
     match conf.text("backend")?.and_then(Backend::from_name) {
         Some(Backend::Iptables) => Err(conf

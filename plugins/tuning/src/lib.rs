@@ -19,14 +19,14 @@ impl Chained for Tuner {
     const HELP: &'static str = "\
 tuning: sets sysctls of a container and attributes of its interface. List it after the plugin that creates the interface.
 Keys:
-  sysctl    {name: value}; names begin with net. and have dots or slashes. IFNAME is replaced by the interface's name
+  sysctl    {name: value}; only net.* names, written with dots or slashes. IFNAME stands for the interface's name
   mac, mtu, promisc, allmulti, txQLen
-            attributes of the interface. DEL restores them
-  dataDir   directory for the original attributes, /run/cni/tuning by default
+            attributes of the interface. DEL restores their original values
+  dataDir   directory in which the original values are saved, /run/cni/tuning by default
   unreachable
             list of subnets that get a route of type unreachable in the container. DEL deletes the routes
-args.cni may have the same sysctls and attributes. mac may also be in CNI_ARGS and runtimeConfig. If it is given more
-than once, args.cni overrides runtimeConfig, which overrides CNI_ARGS, which overrides the top-level key mac.
+Sysctls and attributes can also be set in args.cni, and mac also in CNI_ARGS and runtimeConfig. The order of
+precedence for mac is: args.cni (highest), runtimeConfig, CNI_ARGS, the top-level key.
 If /etc/cni/tuning/allowlist.conf exists, each sysctl must match one of its lines. The lines are regular expressions
 that match anywhere in the name; ^net\\.ipv4\\.x$ matches one name only.";
     const KEYS: &'static [&'static str] =

@@ -192,7 +192,7 @@ pub(crate) fn check(
     compare_link(&link, &LinkSpec { mac: None, ..spec.clone() }, parent).map_err(|what| drift(&object, what))?;
     // Fail if the link's parent should be on the host, but is in the container's namespace.
     if spec.requested_in() != spec.netns && link.parent_netns.is_none() {
-        return Err(drift(object, "does not have a parent on the host"));
+        return Err(drift(object, "does not have a parent interface on the host"));
     }
     if OwnerTag::read(&link.alias).is_some_and(|tag| tag != owner.tag()) {
         return Err(drift(object, format!("belongs to another container or network: its alias is {:?}", link.alias)));

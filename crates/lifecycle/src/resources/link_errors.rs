@@ -41,11 +41,11 @@ pub(super) fn name_or_id_taken(session: &mut Session<'_>, spec: &LinkSpec, netwo
     }
     match (&spec.kind, &spec.parent) {
         (LinkKind::Vlan { id }, Some(Parent { name: parent, .. })) => Error::from(error).with_details(format!(
-            "VLAN {id} of {parent} has been moved into another namespace, or was deleted just now: try again, or \
-             change the key `master`"
+            "VLAN {id} of {parent} has been moved into another namespace, or was deleted just now: try again, \
+             or set the key `master` to another interface"
         )),
         (LinkKind::Vxlan(vxlan), _) => vni_taken(session, vxlan, network, error),
-        _ => Error::new(Code::TryAgain, format!("{} was created and deleted meanwhile; try again", spec.name)),
+        _ => Error::new(Code::TryAgain, format!("link {} was created and deleted meanwhile; try again", spec.name)),
     }
 }
 
@@ -55,7 +55,9 @@ pub(crate) fn refuse_taken(session: &mut Session<'_>, spec: &LinkSpec) -> Result
         && matches!(session.link(Netns::Host, &peer.name), Ok(Some(_)))
     {
         return Err(Error::config(format!("{:?} already exists but is not an end of a veth pair", peer.name))
-            .with_details("this network needs a device of this name: rename or remove the existing interface"));
+            .with_details(
+                "this network needs that name for its own veth pair: rename or remove the existing interface",
+            ));
     }
 
     let (LinkKind::Vlan { id }, Some(Parent { name: parent, .. })) = (&spec.kind, &spec.parent) else { return Ok(()) };
@@ -91,7 +93,7 @@ pub(super) fn not_supported(spec: &LinkSpec, error: KernelError) -> Error {
             ("vlan, vlanTrunk: this kernel has no VLAN filtering".to_owned(), NO_VLAN_FILTERING)
         }
         LinkKind::Vlan { .. } => (
-            format!("master: {} does not exist, and this kernel cannot create it", spec.name),
+            format!("master: {} does not exist, and this kernel cannot create VLAN interfaces", spec.name),
             "the kernel needs CONFIG_VLAN_8021Q: load the module 8021q, boot another kernel, or set the key `master` \
              to an interface that exists",
         ),
@@ -146,10 +148,11 @@ pub(crate) fn find_conflict(session: &mut Session<'_>, kind: &LinkKind, parent: 
 fn parent_in_use(kind: &LinkKind, parent: &str) -> Error {
     let kind = kind.name();
     let other_kind = if kind == "macvlan" { "an ipvlan" } else { "a macvlan" };
-    Error::internal(format!("failed to create {kind}: {parent} has another use")).with_details(format!(
-        "{parent} is in a bridge, or is already the parent of {other_kind}; if it is in a bridge, name the bridge \
-         itself in the key `master`; see: ip -d link show {parent}"
-    ))
+    Error::internal(format!("failed to create {kind}: {parent} has another use that conflicts with this network"))
+        .with_details(format!(
+            "{parent} is in a bridge, or is already the parent of {other_kind}; if it is in a bridge, name the bridge \
+             itself in the key `master`; see: ip -d link show {parent}"
+        ))
 }
 
 /// Returns an error if the new macvlan, or an existing macvlan on the same parent (`sibling`), is in mode passthru,
@@ -210,10 +213,11 @@ fn unsuitable_parent(session: &mut Session<'_>, spec: &LinkSpec, parent: &Parent
 /// Returns the error for a parent that is not an Ethernet interface.
 pub(crate) fn not_ethernet(kind: &LinkKind, parent: &str) -> Error {
     let kind = kind.name();
-    Error::internal(format!("failed to create {kind}: the kernel does not take {parent} as master")).with_details(
-        "the master must be an Ethernet interface (not lo, a tunnel, WireGuard or ppp); set `master` to \
-         one from: ip -d link show",
-    )
+    Error::internal(format!("failed to create {kind}: the kernel does not take {parent} as master (parent interface)"))
+        .with_details(
+            "the master must be an Ethernet interface (not lo, a tunnel, WireGuard or ppp); set `master` to \
+             one from: ip -d link show",
+        )
 }
 
 /// Fails if the MTU `wanted` is larger than the parent's MTU.

@@ -29,16 +29,16 @@ pub(super) fn ensure(
                 && session.link(netns, trunk)?.is_none()
             {
                 return Err(not_found(name).with_details(format!(
-                    "{name} is a VLAN: ADD creates it if {trunk} exists, but {trunk} is missing; set `master` to an \
-                     interface from `ip link show`"
+                    "{name} is a VLAN interface: ADD creates it if {trunk} exists, but {trunk} is missing; set \
+                     `master` to an interface from `ip link show`"
                 )));
             }
             link::create(session, network, spec)?
         }
         (None, None) => {
-            return Err(
-                not_found(name).with_details(format!("there is no such interface {netns}; name another one as master"))
-            );
+            return Err(not_found(name).with_details(format!(
+                "there is no such interface {netns}; name another one as master in the network configuration"
+            )));
         }
     };
     if let Some(spec) = created_as

@@ -50,14 +50,14 @@ impl Vxlan {
         }
         if have.group != self.group {
             return Some(format!(
-                "has group {}, not {} (the multicast group or default remote host)",
+                "has group {}, not {} (`group` is the VXLAN device's multicast group or default remote host)",
                 or_none(have.group),
                 or_none(self.group)
             ));
         }
         if have.underlay != self.underlay {
             return Some(format!(
-                "sends by link {}, not {} (interface indexes; 0: the routing table decides)",
+                "sends by link {}, not {} (these are indexes of underlay interfaces; 0 means that none is set)",
                 have.underlay, self.underlay
             ));
         }

@@ -55,6 +55,7 @@ pub(super) fn check_ingress_enabled(nft: &mut Nft, publication: &Publication) ->
     if nft.ask(&[Request::Chain(INET, &chain)])?.replies[0].exists() {
         return Ok(());
     }
-    let message = "ingress is disabled for this network; set \"ingress\": true in the entry of vxlan-overlay";
+    let message = "ingress is disabled for this network; set \"ingress\": true in the entry of vxlan-overlay \
+                   in the network's list of plugins";
     Err(KernelError::other("publish ports on every host", message))
 }

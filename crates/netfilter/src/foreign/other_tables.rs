@@ -152,8 +152,8 @@ fn compare_and_plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<Str
             let subnet = accept.subnet;
             let difference = if is_forbidden && !accept_indexes.is_empty() {
                 format!(
-                    "accepts {subnet}, although the table blocks the host's own packets or is in forbiddenTables; \
-                     cnm must keep no rules in such a table"
+                    "has cnm's rules that accept {subnet}, although the table blocks the host's own packets or \
+                     is in forbiddenTables; cnm's rules do not belong in such a table"
                 )
             } else if accept_indexes.len() > wanted.len() {
                 format!("has more of cnm's accept rules for {subnet} than the setting acceptPublishedPorts requires")

@@ -99,7 +99,8 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
             "network {name} exists on other hosts, and its {setting} is {there}, not {here}"
         ))
         .with_details(format!(
-            "to join it, use the same values, or leave them out. To replace it, first run: cnm network rm {name}"
+            "to join it, use the same settings as on the other hosts, or omit the options. To replace it, first \
+             run: cnm network rm {name}"
         )));
     }
 
@@ -108,8 +109,8 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
         let overlaps = |subnet: &&IpNet| new_subnets.iter().any(|new| new.contains(*subnet) || subnet.contains(new));
         if let Some(subnet) = other.subnets.iter().find(overlaps) {
             runtime.warn(format!(
-                "other hosts have the overlay {} with {subnet}, which overlaps a subnet of {name}; no host can join \
-                 both networks",
+                "other hosts have the overlay {} with {subnet}, and that subnet overlaps a subnet of {name}; no \
+                 host can join both networks",
                 other.name
             ));
         }
@@ -138,7 +139,8 @@ pub(crate) fn forget(runtime: &Runtime, name: &str) -> bool {
     let response = agent::ask::<NetworkResponse>(&Request::Forget { name: name.to_owned() });
     if response.is_err() && agent_files::remembers_hosts() {
         runtime.note(format!(
-            "the other hosts still list the overlay; when overlay-agent runs, repeat: cnm network rm {name}"
+            "the other hosts still list the overlay, because overlay-agent did not answer; once it is running, \
+             repeat: cnm network rm {name}"
         ));
     }
     response.map_or(true, |response| response.network.is_some())

@@ -151,7 +151,11 @@ fn check_network_none_is_alone(
     });
     let Some(Attachment { network: other, .. }) = conflict else { return Ok(()) };
     let sandbox = &target.selector.sandbox;
-    let msg = format!("{sandbox} is connected to network {other}, which cannot be combined with {}", network.name);
+    let msg = format!(
+        "{sandbox} is connected to network {other}, which cannot be combined with {}: the network `none` \
+         excludes all other networks",
+        network.name
+    );
     Err(Error::new(Code::InvalidEnvironment, msg).with_details(format!("first run `cnm disconnect {other} {sandbox}`")))
 }
 
@@ -238,7 +242,10 @@ fn add_settings(
             capabilities.insert("aliases".into(), json!({&network.name: options.aliases}));
         }
     } else if !options.aliases.is_empty() {
-        let msg = format!("--alias: containers of network {} do not find each other by name", network.name);
+        let msg = format!(
+            "--alias: containers of network {} do not find each other by name, because it has no container DNS",
+            network.name
+        );
         return Err(Error::config(msg).with_details("add the plugin `dnsname` to the network, or create a new network"));
     }
     Ok(())
@@ -266,7 +273,7 @@ fn remove_earlier_attachment(
         return connector.remove_stale(earlier);
     }
     if target.sandbox.has_interface(ifname)? {
-        let msg = format!("{ifname} of {sandbox} is already connected to network {network}");
+        let msg = format!("interface {ifname} of {sandbox} is already connected to network {network}");
         let free_ifname = target.sandbox.free_ifname(prefix)?;
         return Err(Error::new(Code::InvalidEnvironment, msg).with_details(format!(
             "disconnect it with `cnm disconnect {network} {sandbox} --ifname {ifname}`, or use another \

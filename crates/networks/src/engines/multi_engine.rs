@@ -87,7 +87,7 @@ pub fn check_same_overlay_settings(new: &NetworkConfig, existing: &NetworkConfig
 
     let Some(Difference { setting, here, there }) = difference else { return Ok(()) };
     Err(Error::config(format!("network {} exists already, and its {setting} is {there}, not {here}", new.name))
-        .with_details("to join it, use the same values; otherwise choose another name"))
+        .with_details("to join it, use the existing network's settings; otherwise choose another name"))
 }
 
 /// Returns the configuration keys that must be equal when Docker, podman and `cnm` share an overlay, because these keys

@@ -128,7 +128,9 @@ pub fn parse_driver(text: &str) -> Result<Driver, String> {
     let expected = format!("expected {}, or a CNI plugin", Driver::ALL.map(Driver::name).join(", "));
     match text {
         "host" | "none" | "null" => {
-            Err("the networks `host` and `none` already exist; connect containers to them".to_owned())
+            Err("the networks `host` and `none` already exist; connect containers to them instead of creating \
+                 another network with this driver"
+                .to_owned())
         }
         _ if IPAM_PLUGINS.contains(&text) => Err(format!("`{text}` only assigns addresses; use --ipam-driver {text}")),
         _ if WITHOUT_INTERFACE.contains(&text) => Err(format!("{expected} that connects containers, like ptp")),

@@ -126,7 +126,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     }
     if let Some(engine) = multi_engine::other_engine(runtime, network)? {
         disconnect_cnm_containers(runtime, network, if_in_use)?;
-        runtime.note(format!("{name} stays on this host, because {engine} has it, too"));
+        runtime.note(format!("{name} stays on this host, because {engine} still uses this network"));
         return delete_file(network).map(|()| Report::new(name));
     }
     // To set up an `ingress` overlay on a host without containers, cnm briefly connects an empty network namespace.
@@ -215,10 +215,13 @@ fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error>
     let container_hint = match connected.first() {
         Some(Owner { container, ifname, .. }) => Some(format!("the container is {container} ({ifname})")),
         None => unknown::find_veth(runtime, network, &attachments)?
-            .map(|veth| format!("the container has the link {veth} on the host")),
+            .map(|veth| format!("the container has the link {veth} as the host end of its veth pair")),
     };
     if let Some(container_hint) = container_hint {
-        let msg = format!("network {name} is used by a container that is not in /var/lib/cni/results");
+        let msg = format!(
+            "network {name} is used by a container that is not in /var/lib/cni/results, where runtimes record \
+             their connections"
+        );
         return Err(Error::config(msg)
             .with_details(format!("{container_hint}; stop the container, or use `cnm network rm --force {name}`")));
     }

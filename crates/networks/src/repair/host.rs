@@ -23,7 +23,7 @@ pub fn repair() -> Result<Vec<String>, Error> {
 /// Returns a message for each change that [`repair`] would make.
 pub fn plan_repair() -> Result<Vec<String>, Error> {
     let uplinks = find_uplinks_without_advertisements()?
-        .map(|names| format!("{names} would get accept_ra=2, to accept router advertisements"));
+        .map(|names| format!("accept_ra=2 would be set on {names}, so that IPv6 router advertisements are accepted"));
     let stale = find_stale_rules()?.map(|owners| format!("stale firewall rules would be deleted: {owners}"));
     Ok(uplinks.into_iter().chain(stale).collect())
 }

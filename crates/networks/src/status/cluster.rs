@@ -55,7 +55,7 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
     let untested = status.hosts.iter().filter(|host| host.alive && host.ports.is_empty() && has_tunnel(host));
     let untested = Vec::from_iter(untested.map(|host| host.name.as_str()));
     if !untested.is_empty() {
-        findings.not_examined.push(format!("the VXLAN port and the path MTU of {}", untested.join(", ")));
+        findings.not_examined.push(format!("the VXLAN port and the path MTU towards {}", untested.join(", ")));
     }
 }
 

@@ -26,8 +26,9 @@ pub(crate) fn check_not_pod_network(directory: &Path, file: &Path) -> Result<(),
     }
     let msg = format!("{} would be the first file, which Kubernetes uses for pods", file.display());
     Err(Error::config(msg).with_details(format!(
-        "Kubernetes takes the file whose name sorts first; before you create this network, install a network add-on, \
-         or write the pod network's configuration to {}/10-pods.conflist",
+        "new pods would join this network, because Kubernetes uses the file whose name sorts first; before you \
+         create this network, install a network add-on, or write the pod network's configuration to \
+         {}/10-pods.conflist",
         directory.display()
     )))
 }

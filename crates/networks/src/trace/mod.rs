@@ -116,7 +116,8 @@ impl ArgumentResolver<'_> {
         };
         if interface.is_some() {
             return Err(Error::config(format!(
-                "--interface is for packets from elsewhere, but {from} is on this host; leave the option out"
+                "--interface is only for packets from elsewhere (another machine), but {from} is on this host; \
+                 leave the option out"
             )));
         }
         Ok(source)
@@ -195,7 +196,7 @@ impl ArgumentResolver<'_> {
             (!client_families.contains(&Family::of(*address)), !is_neighbour, address.is_ipv6())
         });
         let Some(&address) = addresses.first() else {
-            return Err(Error::config(format!("{name} has no address of the family that the trace from {from} needs"))
+            return Err(Error::config(format!("{name} has no address in an IP family that {from} can use"))
                 .with_details("both ends need IPv4, or both need IPv6; with -4 or -6, both need that family"));
         };
 

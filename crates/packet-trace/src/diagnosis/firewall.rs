@@ -60,7 +60,8 @@ pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Re
     let mut location = format!("chain {} of table {}: {text}", rule.chain, rule.table());
     // `Divert` is a rule like `queue` or `synproxy`, which hands the packet to code that the trace cannot follow.
     if rule.action == Action::Divert {
-        let text = format!("a rule {} takes the packet out of the trace: {location}", hop.namespace.place());
+        let text =
+            format!("a rule {} diverts the packet, and the trace cannot follow it: {location}", hop.namespace.place());
         return Ok(Cause::new(CauseKind::Unknown, text));
     }
 
@@ -111,7 +112,7 @@ fn explain_untraced(hop: &Hop<'_>) -> Cause {
     let namespace = hop.namespace;
     let hook = format!("{:?}", hop.checkpoint.hook).to_ascii_uppercase();
     let source = hop.checkpoint.headers.source.ip();
-    let text = format!("the packet vanishes in the hook {hook} {}, but not by nftables", namespace.place());
+    let text = format!("the packet vanishes in the hook {hook} {}, but no nftables rule drops it", namespace.place());
 
     if hop.checkpoint.layer == Layer::Ip && namespace.has_legacy_iptables(source) {
         let program = if source.is_ipv6() { "ip6tables" } else { "iptables" };
@@ -119,10 +120,15 @@ fn explain_untraced(hop: &Hop<'_>) -> Cause {
             CauseKind::Untraced,
             format!("{text}; chain {hook} of the legacy iptables cannot be traced"),
         )
-        .with_advice(format!("`{program}-legacy-save --counters` shows which rule or policy counts the packet"));
+        .with_advice(format!(
+            "run `{program}-legacy-save --counters` before and after a connection attempt, and see which counter rises"
+        ));
     }
-    Cause::new(CauseKind::Untraced, format!("{text}; connection tracking, IPVS and legacy ebtables are not traced"))
-        .with_advice("examine them with `conntrack -S`, `ipvsadm -Ln` and `ebtables-legacy -L --Lc`")
+    Cause::new(
+        CauseKind::Untraced,
+        format!("{text}; the cause may be connection tracking, IPVS or legacy ebtables, which are not traced"),
+    )
+    .with_advice("examine them with `conntrack -S`, `ipvsadm -Ln` and `ebtables-legacy -L --Lc`")
 }
 
 /// Returns the program to which a rule or a chain's default policy belongs, if its table or chain shows that.
@@ -181,7 +187,7 @@ fn advise_for_firewalld(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> 
     match hop.checkpoint.hook {
         _ if protocol == Protocol::Icmp => None,
         HookPoint::Input => Some(format!(
-            "firewall-cmd --add-port={}/{protocol}, in the zone of {}",
+            "firewall-cmd --add-port={}/{protocol}, with --zone set to the zone of interface {}",
             destination.port(),
             hop.namespace.link_name(hop.checkpoint.input)
         )),

@@ -53,27 +53,30 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     // appeared in another netfilter hook. It has not, and no faulty link was found. So suspect a filter that the trace
     // cannot see.
     if receiver.is_some() || !last.is_leaving() {
-        let text = format!("the packet vanishes after {place}; filters of devices (`tc`, XDP) are not traced");
+        let text =
+            format!("the packet vanishes after {place}; a `tc` or XDP filter may drop it, but cnm cannot trace those");
         return Ok(Cause::new(CauseKind::Untraced, text).with_advice(
-            "`tc filter show dev LINK ingress` (or `egress`) lists a link's filters, and `ip link` its XDP program",
+            "list the filters with `tc filter show dev LINK ingress` (or `egress`), and XDP programs with `ip link`",
         ));
     }
     // The packet has entered a VXLAN device, but no encapsulated packet (`is_tunnelled`) has come out.
     if is_tunnel && !last.is_tunnelled {
-        let text =
-            format!("the tunnel {place} sends nothing: it lacks a forwarding entry, or a route to the other host");
+        let text = format!(
+            "the tunnel {place} sends nothing: it has no forwarding (FDB) entry for the destination, or no \
+             route to the other host"
+        );
         return Ok(Cause::new(CauseKind::Link, text).with_advice("`cnm status` examines the other hosts"));
     }
     let destination = headers.destination.ip();
     if let Some(owner) = namespaces.iter().find(|namespace| namespace.link_with(destination).is_some()) {
         let route = routing::describe_exit(path)?;
-        let text = format!("{route} diverts the packet away from {}, which has the destination address", owner.name);
+        let text = format!("{route} diverts the packet away from {}, which is its destination", owner.name);
         return Ok(Cause::new(CauseKind::Routing, text)
             .with_advice("delete or narrow that route, or give the network a subnet that the route does not cover"));
     }
 
     let source = headers.source.ip();
-    let mut text = format!("the packet leaves by {place} for {destination}, and nothing returns; the trace ends there");
+    let mut text = format!("the packet for {destination} leaves by {place}, and nothing returns; the trace ends there");
     let is_routed_by_host = routed.is_some_and(|hop| hop.namespace.is_host());
     if is_routed_by_host && namespaces[1..].iter().any(|container| container.link_with(source).is_some()) {
         text += &format!(". It is not masqueraded, so the other side needs a route to {source}");
@@ -101,7 +104,10 @@ fn examine_segment(
         } else if model::is_endpoint_group(veth.group) && !has_gateway_address(host, veth) {
             // A host veth that cnm has created is either a bridge port or, with the plugin `ptp`, has the gateway
             // address. Neither is true of this veth, so it is broken.
-            let text = format!("{}, the host's link to {}, has no bridge and no address", veth.name, container.name);
+            let text = format!(
+                "the host's link to {} (veth {}) is attached to no bridge, and has no address",
+                container.name, veth.name
+            );
             return Some(Cause::new(CauseKind::Link, text).with_advice("cnm repair"));
         }
 
@@ -120,8 +126,8 @@ fn examine_segment(
         return Some(cause);
     }
     if ports.len() == 2 && ports.iter().all(|port| port.isolated) {
-        let text = "the bridge ports of both containers are isolated, as the network's option icc=false or \
-                    ingressPolicy=isolated demands";
+        let text = "the bridge ports of both containers are isolated, because the network has the option \
+                    icc=false or ingressPolicy=isolated";
         return Some(Cause::new(CauseKind::Option, text).with_advice(ICC_ADVICE));
     }
     None
@@ -162,7 +168,8 @@ fn examine_neighbour(
         && receiver_namespace.links.values().all(|link| link.mac != Some(mac))
     {
         let text = format!(
-            "the neighbour entry for {next_hop} on {place} has the MAC address {mac}, which {} does not have",
+            "the neighbour entry for {next_hop} on {place} has the MAC address {mac}, but no interface of {} \
+             has that address",
             receiver_namespace.name
         );
         let advice = format!("run {}: ip neighbour delete {next_hop} dev {}", namespace.place(), link.name);

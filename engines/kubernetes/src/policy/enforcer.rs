@@ -323,7 +323,8 @@ impl Enforcer {
         let advice = match self.enforcement {
             Enforcement::Undecided | Enforcement::On => return None,
             Enforcement::Off => {
-                "unless another engine enforces them, set NETWORK_POLICY (in the chart: networkPolicy) to true"
+                "if no other network policy controller enforces them, set NETWORK_POLICY (in the chart: \
+                 networkPolicy) to true"
             }
             Enforcement::Unsupported => "enforcing them needs the mode vxlan, direct or wireguard",
         };
@@ -342,15 +343,15 @@ impl Enforcer {
         let mut problems = Vec::new();
         if let Some(error) = self.error.as_ref().or(self.watch_errors.values().next()) {
             let advice = if self.error.is_none() {
-                "cnm tries again by itself; apply the whole manifest of this version if the API refuses cnm's \
-                 service account"
+                "cnm tries again by itself; if the API server denies access, apply the whole manifest of this \
+                 cnm version to update cnm's permissions"
             } else {
                 "cnm tries again by itself; until it succeeds, new pods do not start in namespaces with a policy"
             };
             problems.push(Problem::critical(format!("NetworkPolicies are not up to date: {error}"), advice));
         } else if !self.has_all_objects() {
             problems.push(Problem::critical(
-                "the API has not listed the NetworkPolicies and their pods yet",
+                "cnm has not received the NetworkPolicies and their pods from the API server yet",
                 "wait: this is normal after cnm's pod starts; if it lasts, check that this node reaches the API server",
             ));
         }
@@ -359,8 +360,8 @@ impl Enforcer {
         problems.extend(self.cluster.policy_errors().map(|error| Problem::warning(error, "correct the policy")));
         if let Some(ObjectName { namespace, name }) = &self.pod_with_foreign_plugin {
             let msg = format!(
-                "another project's `ptp` plugin has connected pod {namespace}/{name}; such pods start before their \
-                 NetworkPolicies apply, and can forge their address"
+                "pod {namespace}/{name} was connected by a `ptp` plugin that is not cnm's; such pods start \
+                 before their NetworkPolicies apply, and can forge their address"
             );
             problems.push(Problem::error(
                 msg,

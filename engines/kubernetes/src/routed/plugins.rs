@@ -33,8 +33,8 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
         // If this node uses WireGuard, packets that take the default route bypass the encryption.
         let severity = if advertisement.mode == Mode::Wireguard { Severity::Critical } else { Severity::Warning };
         let msg = format!(
-            "another program has replaced the plugin {driver} on this node; after a boot, the replacement lets \
-             packets for other nodes' pods take the default route, unencrypted"
+            "another program has replaced the plugin {driver} on this node; after a reboot, traffic to pods on \
+             other nodes may leave unencrypted through the default route"
         );
         problems.push(Problem::new(severity, msg, "delete cnm's pod on this node; the new pod installs the plugins"));
     }
@@ -48,7 +48,8 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
             );
             problems.push(Problem::warning(
                 msg,
-                "if you have uninstalled the program that added the plugin, delete that conflist; cnm writes it anew",
+                "if you have uninstalled the program that added the plugin, delete that .conflist file; cnm \
+                 recreates it without the plugin",
             ));
         }
     }

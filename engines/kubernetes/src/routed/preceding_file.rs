@@ -20,7 +20,7 @@ use serde_json::Value;
 use crate::conflist;
 use crate::files::INSTALLED_CONFLIST;
 
-const COPY_ADVICE: &str = "restart the pod that writes that file on this node, such as Multus";
+const COPY_ADVICE: &str = "on this node, restart the pod that writes that file (for example, the Multus pod)";
 
 /// Checks whether another file in `/etc/cni/net.d` sorts before cnm's file, so that the runtime uses it for new pods.
 /// Returns a problem if that file connects pods to another network, or embeds an outdated copy of cnm's
@@ -41,7 +41,11 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
         RecentPods::NoneRunning => mentions_cnm,
     };
     if !delegates_to_cnm {
-        let msg = format!("new pods get the network of {}, because that file sorts first", file.display());
+        let msg = format!(
+            "new pods get the network of {} instead of cnm's network, because the runtime uses the file whose \
+             name sorts first",
+            file.display()
+        );
         return Ok(Some(Problem::critical(msg, "remove the other pod network, and delete its file on this node")));
     }
 
@@ -54,7 +58,7 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
     if updated == *copy {
         return Ok(None);
     }
-    let msg = format!("new pods get an outdated copy of cnm's network from {}", file.display());
+    let msg = format!("new pods use an outdated copy of cnm's network configuration in {}", file.display());
     if !conflist::has_same_ranges(copy, configuration) {
         return Ok(Some(Problem::critical(format!("{msg}, with another podCIDR"), COPY_ADVICE)));
     }

@@ -51,7 +51,9 @@ impl Prober<'_> {
         for port in ports.iter().take(MAX_PORTS) {
             let Some(connection) = self.probe_port(port, network_of(port))? else { continue };
             if let Some(cause) = connection.cause.as_ref().filter(|cause| is_rate_limit(cause)) {
-                self.results.not_probed.push(format!("further ports, because of a rate limit of {}", cause.text));
+                self.results
+                    .not_probed
+                    .push(format!("further ports, because a probe was stopped by a rate limit of {}", cause.text));
                 break;
             }
             self.results.ports.push(connection);
@@ -60,7 +62,8 @@ impl Prober<'_> {
 
         let skipped = ports.len() - self.results.ports.len();
         if skipped > 0 {
-            let text = format!("{skipped} of {} published ports; use `cnm trace CLIENT host:PORT`", ports.len());
+            let text =
+                format!("{skipped} of {} published ports; to test one, use `cnm trace CLIENT host:PORT`", ports.len());
             self.results.not_probed.push(text);
         }
         Ok(())

@@ -91,8 +91,8 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
         {
             problems.push(Problem::critical(
                 format!("{error:#}"),
-                "deleted firewall rules of pods are not restored until `cnm repair --watch` starts; cnm tries \
-                 again by itself",
+                "cnm tries again by itself; until `cnm repair --watch` starts, the pods' firewall rules are not \
+                 restored if another program deletes them",
             ));
         }
 
