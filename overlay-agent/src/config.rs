@@ -34,8 +34,8 @@ const SETTINGS: [(&str, &str); 7] = [
 ];
 
 /// The error for a join token that was pasted into the file.
-const MISPLACED_TOKEN: &str = "a join token (cnm1,…) does not belong in this file: write only its last field as \
-    `key = \"…\"` and its addresses as `seeds`, or delete the file and run `cnm cluster join TOKEN`";
+const MISPLACED_TOKEN: &str = "a join token (cnm1,…) does not belong in this file: delete the file and run \
+    `cnm cluster join TOKEN`. Or copy the token's last field to `key = \"…\"`, and the token's addresses to `seeds`";
 
 /// The agent's validated configuration.
 #[derive(Clone)]
@@ -119,9 +119,7 @@ impl Config {
         let mode = std::fs::metadata(path).map_or(0, |data| data.permissions().mode());
         if mode & 0o077 != 0 && !config.insecure {
             let path = path.display();
-            warn!(
-                "other users can read the key in {path}, with which they can change the overlays; run: chmod 600 {path}"
-            );
+            warn!("other users can read the key in {path} and use it to change the overlays; run: chmod 600 {path}");
         }
         Ok(config)
     }
@@ -134,8 +132,9 @@ impl Config {
         let settings: toml::Table = text.parse().map_err(|error| describe_toml_error(&error, text))?;
         ensure!(
             !settings.is_empty(),
-            "no key: the file has no settings. Delete it, and run `cnm cluster init` on the first host or `cnm cluster \
-             join TOKEN` on the others; or write `key = \"…\"` with the output of `overlay-agent --new-key`"
+            "no key: the file has no settings. Delete it, and run `cnm cluster init` on the first host, or `cnm \
+             cluster join TOKEN` on any other host. To configure the agent by hand instead, generate a key with \
+             `overlay-agent --new-key`, and add it as `key = \"…\"`"
         );
         for (name, value) in &settings {
             let name = hide_keys(name);
@@ -252,7 +251,10 @@ fn parse_seed(seed: &str, port: u16) -> Result<&str, String> {
     let host = match seed.rsplit_once(':').filter(|(host, _)| host.ends_with(']') || !host.contains(':')) {
         Some((host, seed_port)) if seed_port.parse() == Ok(port) => host,
         Some((_, seed_port)) if seed_port.parse::<u16>().is_ok() => {
-            return Err(format!("has another port than {port}: omit the port, and set the same `port` on all hosts"));
+            return Err(format!(
+                "names another port, but overlay-agent uses {port}: omit the port, and set the same `port` on all \
+                 hosts"
+            ));
         }
         _ => seed,
     };
@@ -272,8 +274,8 @@ fn parse_seed(seed: &str, port: u16) -> Result<&str, String> {
 fn decode_keys(encoded: &[String], insecure: bool) -> anyhow::Result<Vec<[u8; KEY_SIZE]>> {
     match (encoded.is_empty(), insecure) {
         (true, false) => bail!(
-            "no key: run `overlay-agent --new-key` once, and write `key = \"…\"` with its output to the file on all \
-             hosts. If everybody in the network may change the overlays, write `insecure = true` instead"
+            "no key: run `overlay-agent --new-key` once, and add its output as `key = \"…\"` to this file on all \
+             hosts. Or write `insecure = true`, which lets anyone who can reach the hosts change the overlays"
         ),
         (false, true) => bail!("`insecure = true` and `key` exclude each other: remove one of them"),
         (true, true) | (false, false) => encoded.iter().map(|key| decode_key(key)).collect(),

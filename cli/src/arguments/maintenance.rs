@@ -17,11 +17,11 @@ pub(crate) struct RemoveArguments {
     /// Names or IDs of the networks
     #[arg(required = true, value_name = "NETWORK", add = ArgValueCandidates::new(candidates::networks))]
     pub(crate) networks: Vec<String>,
-    /// Disconnect the containers of the network, and ignore missing networks
+    /// Disconnect the network's containers first. Do not fail if a network does not exist
     #[arg(short, long)]
     pub(crate) force: bool,
     // podman's `network rm` has `--time`. cnm declares the option only to reject it with an explanation.
-    #[arg(short, long, hide = true, value_parser = unsupported("containers are disconnected, not stopped"))]
+    #[arg(short, long, hide = true, value_parser = unsupported("with -f, containers are disconnected, not stopped"))]
     time: Option<Infallible>,
 }
 
@@ -57,8 +57,8 @@ pub(crate) struct RepairArguments {
     /// Only print what is missing or different
     #[arg(short = 'n', long)]
     pub(crate) dry_run: bool,
-    /// Do not check containers. Only set up the overlays with ingress or podNetwork on this host, and clean up after
-    /// overlays that podman has removed
+    /// Do not check containers. Only set up this host for the overlays that have the option ingress or podNetwork, and
+    /// clean up after overlays that podman has removed
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) ingress: bool,
     /// Keep running, and immediately restore what other programs delete on the host. Used by cnm-repair.service
@@ -72,7 +72,7 @@ pub(crate) struct InstallArguments {
     /// Directory for the plugins
     #[arg(value_name = "DIRECTORY", default_value = "/opt/cni/bin")]
     pub(crate) plugin_dir: PathBuf,
-    /// Directory for cnm and overlay-agent. Completion scripts and manual pages go into its sibling directory share
+    /// Directory for cnm and overlay-agent. Completion scripts and manual pages go into DIRECTORY/../share
     #[arg(long, value_name = "DIRECTORY", default_value = "/usr/local/bin")]
     pub(crate) bin_dir: PathBuf,
     /// Directory for podman's network drivers
@@ -92,8 +92,8 @@ pub(crate) struct UninstallArguments {
     /// The --bin-dir that was given to `cnm install`. The other directories are found automatically
     #[arg(long, value_name = "DIRECTORY", default_value = "/usr/local/bin")]
     pub(crate) bin_dir: PathBuf,
-    /// Only restore the plugins that cnm replaced, and list the containers that must be restarted. Works while
-    /// containers run
+    /// Only restore the plugins that cnm replaced, and list the containers that must be restarted. You can use this
+    /// while containers are running
     #[arg(long, conflicts_with = "root")]
     pub(crate) restore_plugins: bool,
     /// Remove only the files below this directory, like DESTDIR, and leave the running system unchanged

@@ -38,22 +38,22 @@ const HELP_WIDTH: usize = 100;
 const COMPLETE_VARIABLE: &str = "CNM_COMPLETE";
 
 const MAIN_HELP: &str = "\
-NETWORK is the name or ID of a network. `cnm network create` writes it to a file in /etc/cni/net.d.
-The networks bridge, host and none exist without a file.
-SANDBOX is the name or ID of a container, or the path of its network namespace: /proc/PID/ns/net,
-with the ID of a process in the container. `cnm sandbox create` creates one without a container.
+NETWORK is the name or ID of a network. `cnm network create` saves each network as a file in
+/etc/cni/net.d. The networks bridge, host and none are built in, and need no file.
+SANDBOX is the name or ID of a container, or the path of its network namespace (/proc/PID/ns/net,
+where PID is a process in the container). `cnm sandbox create` makes a sandbox without a container.
 
 Environment variables:
-  NETCONFPATH     Directory of the networks (default /etc/cni/net.d)
-  CNI_PATH        Directories of the plugins, separated by colons. Default: the directory of cnm if
-                  it has plugins, /opt/cni/bin, /usr/local/libexec/cni, /usr/local/lib/cni,
-                  /usr/libexec/cni, /usr/lib/cni
+  NETCONFPATH     Directory of the network configuration files (default /etc/cni/net.d)
+  CNI_PATH        Directories of the plugins, separated by colons. Default: the directory of the cnm
+                  binary (if it contains plugins), /opt/cni/bin, /usr/local/libexec/cni,
+                  /usr/local/lib/cni, /usr/libexec/cni, /usr/lib/cni
   CNM_TRACE=1     Print each change of links, addresses, routes and sysctls, with its duration
   NO_COLOR=1      Print no colours
   CNI_IFNAME, CNI_ARGS, CAP_ARGS
                   Used in place of --ifname, --args and --cap
 
-`cnm network ls` is the same as `cnm ls`. The names of cnitool work, too: add (connect),
+`cnm network ls` is the same as `cnm ls`. cnitool's command names work, too: add (connect),
 del (disconnect), gc (prune).
 The exit status is 1 if the command has failed, and 2 if the command line is wrong.";
 
@@ -91,11 +91,11 @@ pub(crate) enum Command {
     /// The information comes from overlay-agent on this host. Problems with other hosts are listed at the end, for
     /// example a different MTU or key.
     Overlay,
-    /// Send no new ingress connections to a container, before it is stopped
+    /// Stop sending new ingress connections to a container, so that it can be shut down
     ///
     /// Run the command on the container's host. It returns after the other hosts have been informed. Open connections
-    /// continue. The container still gets new connections for a port on which no other container listens. It stays
-    /// drained until it is stopped or disconnected.
+    /// continue. If no other container listens on a port, this container still gets new connections to that port. The
+    /// container stays drained until it is stopped or disconnected.
     Drain {
         /// Name or ID of the container, or its sandbox
         #[arg(add = ArgValueCandidates::new(candidates::sandboxes))]
@@ -107,9 +107,9 @@ pub(crate) enum Command {
     Completion { shell: Shell },
     /// Install the plugins, commands, drivers, systemd units, shell completion and manual pages
     ///
-    /// Run the command from the unpacked archive, or after `cargo install`. Other projects' plugins with the same names
-    /// are kept in the subdirectory replaced-by-cnm. The command also upgrades an existing installation, because it
-    /// ends with `cnm upgrade`.
+    /// Run the command from the unpacked archive, or after `cargo install`. If another project's plugin has the same
+    /// name as one of cnm's, it is saved in the subdirectory replaced-by-cnm. The last step is `cnm upgrade`, so the
+    /// command also upgrades an existing installation.
     Install(InstallArguments),
     /// Remove cnm from this host, and restore the plugins that it has replaced
     ///
@@ -120,9 +120,9 @@ pub(crate) enum Command {
     Uninstall(UninstallArguments),
     /// Switch daemons and running containers to the installed version
     ///
-    /// Reloads systemd, replaces each running daemon whose binary was replaced, and runs `cnm repair`. Containers stay
-    /// connected. `cnm install`, `make install` and the packages run it. Use it if you have copied the binaries by
-    /// hand.
+    /// Reloads systemd, switches each running daemon to its new binary, and runs `cnm repair`. Containers stay
+    /// connected. You need this command only if you have copied the binaries by hand: `cnm install`, `make install` and
+    /// the packages run it for you.
     Upgrade {
         /// The previously installed version. Needed only if no container has run since the host booted
         #[arg(long, value_name = "VERSION")]
@@ -154,7 +154,7 @@ pub(crate) enum NetworkCommand {
     /// Draw networks with their containers, published ports and problems
     ///
     /// Draws the containers of all runtimes that save their results in /var/lib/cni/results, like podman, nerdctl and
-    /// containerd. As root, the problems that `cnm check` finds are drawn, too.
+    /// containerd. When run as root, it also shows the problems that `cnm check` finds.
     Graph(GraphArguments),
     /// Exit with status 0 if a network exists, and with 1 if not
     Exists {
@@ -193,24 +193,26 @@ pub(crate) enum NetworkCommand {
     /// Follow a connection through this host, and name what stops it
     ///
     /// Sends one probe packet, and reads from the kernel what happens to it and to its reply. The exit status is 0 only
-    /// if both get through. A probe from another machine is created on this host, so that machine is not involved.
+    /// if both get through. If the source is another machine, cnm simulates its packet on this host, and does not
+    /// contact that machine.
     #[command(after_help = trace::TRACE_HELP)]
     Trace(TraceArguments),
     /// Remove unused networks, and everything that belongs to deleted containers
     ///
     /// Removes the interfaces, firewall rules and addresses of deleted containers, and the bridges of deleted networks.
-    /// Then asks whether to remove the networks of `cnm network create` that no container uses. With NETWORK, removes
-    /// only what deleted containers have left in this network.
+    /// Then asks whether to remove the unused networks that were created with `cnm network create`. With NETWORK,
+    /// removes only what deleted containers have left in this network.
     ///
     /// Connected containers stay connected, whichever runtime has started them: cnm finds their interfaces in the
-    /// kernel. Other projects' plugins know only the containers in /var/lib/cni. If a runtime saves its containers
-    /// elsewhere, name them with --keep, or add "disableGC": true to the network's file.
+    /// kernel. But if a network uses other projects' plugins, these may disconnect containers that are not recorded in
+    /// /var/lib/cni. If your runtime records its containers elsewhere, name them with --keep, or add "disableGC": true
+    /// to the network's file.
     ///
     /// Do not run this command while podman or containerd starts containers in the same network: it could disconnect
     /// them.
     #[command(alias = "gc")]
     Prune(PruneArguments),
-    /// Restore what other programs have changed since containers were connected
+    /// Undo the changes that other programs have made since containers were connected
     ///
     /// Restores what `cnm check` finds missing, for example firewall rules after `nft flush ruleset`, a deleted bridge,
     /// or a route in a container. Containers stay connected, and connections that work are not interrupted.
@@ -287,7 +289,7 @@ pub(crate) enum SandboxCommand {
         /// Name of the sandbox
         #[arg(add = ArgValueCandidates::new(candidates::sandboxes))]
         name: String,
-        /// Remove it although it is connected to a network. Run `cnm prune` afterwards
+        /// Remove the sandbox even if it is connected to a network. Run `cnm prune` afterwards
         #[arg(short, long)]
         force: bool,
     },

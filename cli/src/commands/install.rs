@@ -41,7 +41,8 @@ const FIRST_NETWORK: [(&str, &str); 3] = [
     ("docker", "docker network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16 NAME"),
     (
         "podman",
-        "podman network create -d cnm-bridge NAME, or -d overlay in a cluster (podman 4 with CNI: cnm network create NAME)",
+        "podman network create -d cnm-bridge NAME (for several hosts, use -d overlay; if podman 4 uses its CNI \
+         backend, run: cnm network create NAME)",
     ),
     ("nerdctl", "cnm network create NAME, then nerdctl run --network NAME IMAGE"),
 ];
@@ -201,8 +202,8 @@ fn warn_of_hiding_files(layout: &Layout<'_>) {
     if !files.is_empty() {
         let files: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
         eprintln!(
-            "warning: another installation hides this one, because its files are found first: {}\n  remove the \
-             other installation, or install into its directories",
+            "warning: another installation hides this one; these files will be used instead of the new ones: {}\n  \
+             remove the other installation, or install into its directories",
             files.join(", ")
         );
     }
@@ -260,7 +261,7 @@ fn start_units(installation: &mut Installation) -> String {
         }
         text += &units::start_enabled();
     } else if !pending.is_empty() {
-        text += "systemd is not running: let the init system run `cnm repair --watch`\n";
+        text += "systemd is not running: configure your init system to run `cnm repair --watch` as a service\n";
     }
 
     if pending != *installation.pending_units() {
@@ -281,8 +282,9 @@ fn find_plugins() -> Result<(PathBuf, String), Error> {
         binary.set_file_name("host-local");
     }
     let output = run(&Call { arguments: &["--plugins"], ..Call::new(&binary) }).map_err(|error| {
-        Error::io("execute", &binary, error)
-            .with_details("run `cnm install` from the unpacked archive; a package needs no `cnm install`")
+        Error::io("execute", &binary, error).with_details(
+            "run `cnm install` from the unpacked archive; if you installed cnm as a package, skip `cnm install`",
+        )
     })?;
     Ok((binary, String::from_utf8_lossy(&output.stdout).into_owned()))
 }

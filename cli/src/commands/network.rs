@@ -249,7 +249,7 @@ fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&Attachment>>, style: S
         true if is_remote_overlay(network) => "(on other hosts)".into(),
         true => "(built in)".into(),
         false if network.is_from_cached_result => {
-            "(unknown; the network is in the saved results of its containers)".into()
+            "(unknown; cnm knows this network only from its containers' cached CNI results)".into()
         }
         false => network.file.to_string_lossy(),
     };

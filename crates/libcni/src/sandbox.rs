@@ -108,7 +108,7 @@ impl Sandbox {
             ),
             SandboxError::NotANetns => (
                 format!("{path} is a file, but not a network namespace"),
-                format!("if its namespace was unmounted, remove the file with `cnm sandbox rm {name}`"),
+                format!("if the file is left over from a deleted sandbox, remove it with `cnm sandbox rm {name}`"),
             ),
             SandboxError::HostNetns | SandboxError::Unreadable(_) => {
                 (format!("cannot open {path}: {reason}"), String::new())

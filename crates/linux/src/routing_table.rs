@@ -177,7 +177,7 @@ impl RoutingTable {
                     return Ok(format!("the sysctl {key}={value}"));
                 }
             }
-            return Ok(format!("the kernel's check for martian addresses on {link}"));
+            return Ok(format!("the kernel's check for invalid (martian) addresses on {link}"));
         }
         let key = format!("net/ipv4/conf/{link}/forwarding");
         if sysctl::read(&mut self.0, Netns::Host, &key)?.is_some_and(|value| value == "0") {
@@ -196,7 +196,7 @@ impl RoutingTable {
         for rule in &rules {
             // The rejecting rule actions (`FR_ACT_*`) have the same numbers as the route types (`RTN_*`).
             if let Some(action) = reject_type_name(rule.action) {
-                return Ok(Some(format!("the rule {} ({action}) of `ip rule`", rule.priority)));
+                return Ok(Some(format!("the rule {} ({action}) in the output of `ip rule`", rule.priority)));
             }
             // If the rule looks up a table, check whether the table's most specific route for the packet rejects it.
             let of_table = routes.iter().filter(|route| rule.action == FR_ACT_TO_TBL && route.table == rule.table);

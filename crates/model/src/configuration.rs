@@ -81,9 +81,10 @@ pub fn link_name<'a>(conf: &Node<'a>, key: &str) -> Result<Option<&'a str>, Erro
         || name.contains(['/', ':', '%'])
         || name.contains(char::is_whitespace)
     {
-        return Err(
-            conf.invalid_value(key, "expected an interface name of at most 15 bytes without / : % and white space")
-        );
+        return Err(conf.invalid_value(
+            key,
+            "expected an interface name of at most 15 bytes, with no white space, '/', ':' or '%'",
+        ));
     }
     Ok(Some(name))
 }

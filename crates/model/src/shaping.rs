@@ -117,13 +117,13 @@ impl RateLimit {
             return Err(format!("has the rate {}, not {} bytes per second", have.rate, want.rate));
         }
         if have.limit != want.limit && have.limit != reference.limit {
-            return Err(format!("has the limit {}, not {} bytes (the size of its queue)", have.limit, want.limit));
+            return Err(format!("has the limit {}, not {} (the size of its queue, in bytes)", have.limit, want.limit));
         }
         let is_same = |buffer: u32| have.buffer == buffer || have.buffer == buffer.min(LONGEST_BUFFER);
         // COMPAT(0.3.0): that release used CRI-O's placeholder for an unset burst as a real size, so accept that, too.
         if !is_same(want.buffer) && !is_same(reference.buffer) && !is_same(self.literal_bucket().buffer) {
             return Err(format!(
-                "has the buffer {}, not {} (the duration of a burst, in ticks of 64 ns)",
+                "has a burst duration (buffer) of {} ticks instead of {}; a tick is 64 ns",
                 have.buffer, want.buffer
             ));
         }

@@ -73,7 +73,7 @@ pub fn resolve(client: Option<&Container>, name: &str) -> Result<Resolution, Err
                 let from = client.map_or("host", |client| &client.name);
                 let socket = std::net::SocketAddr::new(server, DNS_PORT);
                 let cause = failure(format!("the query to {source} fails: {reason}"))
-                    .with_advice(format!("examine the way to the server: cnm trace {from} {socket}/udp"));
+                    .with_advice(format!("trace the path to the DNS server: cnm trace {from} {socket}/udp"));
                 first_failure.get_or_insert(cause);
             }
         }
@@ -182,7 +182,7 @@ fn query(namespace: &Namespace, server: IpAddr, name: &str, kind: TYPE) -> io::R
         return Err(io::Error::other(format!("it responds with {:?}", response.rcode())));
     }
     if response.answers.is_empty() && response.has_flags(PacketFlag::TRUNCATION) {
-        return Err(io::Error::other("its response needs TCP, which the trace does not use"));
+        return Err(io::Error::other("the response is too large for UDP, and `cnm trace` does not retry over TCP"));
     }
     let addresses = response.answers.iter().filter_map(|record| match &record.rdata {
         RData::A(record) => Some(IpAddr::from(Ipv4Addr::from(record.address))),

@@ -19,7 +19,10 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
     for (number, hex) in BTreeMap::<String, String>::deserialize(deserializer)? {
         let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
         let (Ok(number), Some(bytes)) = (number.parse(), bytes.collect()) else {
-            return Err(D::Error::custom(format!("option {number}: expected a number and hexadecimal digits")));
+            return Err(D::Error::custom(format!(
+                "invalid DHCP option {number:?}: the key must be a number from 0 to 255, and the value must be pairs \
+                 of hexadecimal digits"
+            )));
         };
         options.insert(number, bytes);
     }

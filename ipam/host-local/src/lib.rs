@@ -222,8 +222,10 @@ impl Plugin for HostLocal {
         let conf = Conf::parse(request)?;
         let missing = || {
             let id = &request.container_id;
-            Error::new(DRIFT, format!("host-local: Failed to find address added by container {id}"))
-                .with_details("the address's reservation file is missing, so another container could get the address")
+            Error::new(DRIFT, format!("host-local: Failed to find address added by container {id}")).with_details(
+                "the address's reservation file is missing, so another container could get the address; \
+                 run `cnm repair`, or restart the container",
+            )
         };
         let store = open(request)?;
         let mut store = store.lock_existing()?.ok_or_else(missing)?;

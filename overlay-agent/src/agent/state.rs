@@ -242,15 +242,16 @@ impl StateDirectory {
         if let Some(error) = &self.write_error {
             let advice = format!(
                 "make {path} a writable directory with free space. If `systemctl cat overlay-agent` shows no \
-                 StateDirectory, install the current unit, then run: systemctl daemon-reload; systemctl restart \
-                 overlay-agent. Until then, the agent uses {fallback}, so a reboot may change this host's subnets"
+                 StateDirectory, install the unit file that comes with this version of cnm, then run: systemctl \
+                 daemon-reload; systemctl restart overlay-agent. Until then, the agent uses {fallback}, so a reboot \
+                 may change this host's subnets"
             );
             return Some(Problem::error(format!("overlay-agent cannot save its state: {error}"), advice));
         }
 
         let (error, _) = self.read_error.as_ref().filter(|(_, time)| time.elapsed() < DAMAGE_NOTICE)?;
         let advice = format!("check the file system of {path}. This notice disappears after ten minutes");
-        Some(Problem::warning(format!("overlay-agent has discarded a damaged file of its state: {error}"), advice))
+        Some(Problem::warning(format!("overlay-agent has discarded a damaged file with saved state: {error}"), advice))
     }
 
     /// Reads a state file. A copy in the fallback directory is newer, and takes precedence. If the state directory's
@@ -302,7 +303,7 @@ impl StateDirectory {
         let _ = fs::remove_file(file.path_in(&self.fallback)).and_then(|()| fs::remove_dir(&self.fallback));
         self.unsaved.remove(&file);
         if self.unsaved.is_empty() && self.write_error.take().is_some() {
-            info!("the state is saved in {} again", self.path.display());
+            info!("overlay-agent can save its state in {} again", self.path.display());
             self.read_error = None;
         }
     }

@@ -147,8 +147,10 @@ impl<'a> Owners<'a> {
         let loser_host = host_label(loser.host, this_host);
         let winner_host = host_label(winner.host, this_host);
         let winner_name = winner.record.endpoint.short_name();
-        let what =
-            format!("{address} of {id} on {loser_host} now belongs to an endpoint on {winner_host} ({winner_name})");
+        let what = format!(
+            "address conflict: {address} of {id} on {loser_host} now belongs to an endpoint on {winner_host} \
+             ({winner_name})"
+        );
 
         // During a network partition, two hosts can reserve the same host subnet (a range of addresses for their
         // containers), and so get the same gateway address. Afterwards, one host loses the reservation but still uses
@@ -159,13 +161,14 @@ impl<'a> Owners<'a> {
         });
         let advice = match host_without_subnet {
             Some(host) if endpoint.is_gateway() && winner.record.endpoint.is_gateway() => format!(
-                "both hosts took the same part of the subnet for their containers while they could not reach \
-                 each other. On {}, stop all containers of the network, and start them again. If the network has \
-                 `ingress`, also recreate the network while they are stopped",
+                "both hosts took the same part of the network as their host subnet (the address range for a host's \
+                 containers) while they could not reach each other. On {}, stop all containers of the network, and \
+                 start them again. If the network has `ingress`, also recreate the network while they are stopped",
                 host_label(host, this_host)
             ),
             _ => format!(
-                "if the container has moved, delete it on {loser_host}; otherwise change one endpoint's address"
+                "if the container has moved, delete it on {loser_host}; otherwise give one of the two a different \
+                 address"
             ),
         };
 

@@ -240,7 +240,8 @@ pub(super) fn ports(
         let more = and_more(numbers.len() - 1);
         let verb = if numbers.len() > 1 { "belong" } else { "belongs" };
         let what = format!("port {}/{protocol}{more} of this host {verb} to {taken_by}", numbers[0]);
-        let advice = format!("on this host, such a port does not reach the containers of {name}; publish another port");
+        let advice =
+            format!("this host cannot forward the same port to the containers of {name}; publish another port");
         Problem { host: None, ..network_problem(vni, name, "", &what, advice) }
     });
     (ports, problems.collect())

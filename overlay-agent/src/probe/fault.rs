@@ -61,8 +61,9 @@ impl Fault {
 fn firewall_advice(&LinkSettings { port, encrypted, .. }: &LinkSettings) -> String {
     if encrypted {
         format!(
-            "open the UDP port of WireGuard (4795, or overlay-agent's `port` plus 1) in the firewalls of both \
-             hosts and between them, and UDP port {port} for the interface {ENCRYPTED_UNDERLAY}"
+            "open the UDP port of WireGuard in the firewalls of both hosts and between them. It is 4795 by default \
+             (overlay-agent's `port` + 1). On both hosts, also open UDP port {port} for the interface \
+             {ENCRYPTED_UNDERLAY}"
         )
     } else {
         format!("open UDP port {port} in the firewalls of both hosts and between them")

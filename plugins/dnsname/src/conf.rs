@@ -11,8 +11,8 @@ const SHORT_ID_LENGTH: usize = 12;
 /// The maximum number of aliases of a container. There is a limit because an overlay sends the aliases to all hosts.
 const MAX_ALIASES: usize = 5_000;
 /// The explanation in the warning about a name that is not valid in DNS.
-const VALID_NAMES: &str =
-    "a DNS name has 1 to 63 letters, digits, - and _ between its dots, and at most 253 characters";
+const VALID_NAMES: &str = "a DNS name may contain only letters, digits, '-', '_' and dots. Its length is limited \
+    to 253 characters, and each part between dots must have 1 to 63 characters";
 
 /// The plugin `dnsname`, with its parsed and validated configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -26,15 +26,19 @@ const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 impl Chained for DnsName {
     const TYPE: &'static str = "dnsname";
     const HELP: &'static str = "\
-dnsname: containers of a network find each other by name. List it after the plugin that attaches the container. The program
-cnm-resolver, which is installed with the plugins, answers their queries at 127.0.0.11.
+dnsname: lets the containers of a network find each other by name. List it after the plugin that connects the container.
+The daemon cnm-resolver, which is installed with the plugins, answers DNS queries at 127.0.0.11 in each container.
 Keys:
-  domainName  optional domain of the containers' names, e.g. dns.podman: web is also web.dns.podman
-  internal    true: the host forwards no queries to upstream servers. Default: the setting of the bridge or overlay; other
-              networks are internal if they have no route to a gateway
-A container has the name that the runtime passes in CNI_ARGS (K8S_POD_NAME), the first 12 characters of its id, and the
-aliases in runtimeConfig (capability aliases). A runtime that answers at 127.0.0.11 itself, like Docker, sets gatewayOnly
-in runtimeConfig: then cnm-resolver answers at 169.254.53.53 instead, and at the address of the host.";
+  domainName  optional domain for the container names. With dns.podman, the container web is also web.dns.podman
+  internal    true: queries for other names are not forwarded to the host's DNS servers. If the host is the network's
+              gateway, the default is the key internal of the main plugin (such as bridge). Otherwise, the default is
+              true if the container has no route through a gateway
+A container has these DNS names:
+  - the name that the runtime passes as K8S_POD_NAME in CNI_ARGS
+  - the first 12 characters of its id
+  - the aliases in runtimeConfig (needs the capability aliases)
+Some runtimes, like Docker, have their own DNS server at 127.0.0.11. For them, gatewayOnly is set in runtimeConfig, and
+cnm-resolver answers only at 169.254.53.53 and at the host's gateway address.";
     const KEYS: &'static [&'static str] = &["domainName", "internal"];
     const UNCHAINED: &'static str = "must be called as chained plugin";
 

@@ -34,9 +34,10 @@ pub struct TapNetwork {
 impl Driver for TapNetwork {
     const TYPE: &'static str = "tap";
     const HELP: &'static str = "\
-tap: an interface whose other end is a program in the container, usually a virtual machine.
-Keys: owner, group (ids of the user and the group that may open it), multiQueue, mac, mtu, bridge (in the container; the
-interface becomes its port), selinuxContext, ipam, dns";
+tap: creates a tap device as the container's interface. A program in the container, usually a virtual machine, opens the
+device to send and receive packets.
+Keys: owner, group (ids of the user and the group that may open the device), multiQueue, mac, mtu, bridge (a bridge in
+the container, to which the device is attached), selinuxContext, ipam, dns";
     const KEYS: &'static [&'static str] = &["owner", "group", "multiQueue", "mac", "mtu", "bridge", "selinuxContext"];
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {

@@ -64,26 +64,26 @@ const KEYS: [&str; Bridge::KEYS.len() + OWN_KEYS.len()] = {
 impl Driver for Overlay {
     const TYPE: &'static str = "vxlan-overlay";
     const HELP: &'static str = "\
-vxlan-overlay: connects containers on different hosts to one layer 2 network, with a bridge and a VXLAN device on each host.
-Keys in addition to the bridge plugin's (vlan, vlanTrunk and promiscMode are not supported):
-  vni              VXLAN network identifier, 1 to 16777215, the same on all hosts. The VXLAN device is vx<vni>, the bridge
-                   ov<vni> unless the key bridge has another name
+vxlan-overlay: connects containers on different hosts to one layer 2 network. Each host gets a bridge (ov<vni>, unless
+the key bridge is set) and a VXLAN device (vx<vni>). Both are deleted with the host's last container.
+It accepts the bridge plugin's keys (except vlan, vlanTrunk and promiscMode), and these:
+  vni              VXLAN network identifier, 1 to 16777215, the same on all hosts
   port             UDP port, 4789 by default, the same on all hosts
-  encrypted        true: WireGuard encrypts the packets between the hosts. overlay-agent connects them, and needs UDP port 4795
-  underlay, local  interface, and IP address, by which the other hosts reach this one. Default: the address that
-                   overlay-agent uses; without the agent, the default route's interface
+  encrypted        true: WireGuard encrypts the packets between the hosts. Needs overlay-agent and UDP port 4795
+  underlay, local  the interface (underlay) and IP address (local) at which other hosts reach this host. Default: the
+                   address that overlay-agent uses or, without the agent, the interface of the default route
   controlPlane     how hosts learn where containers are: overlay-agent (default), or evpn for a BGP daemon like FRR
   peers            instead of controlPlane: IP addresses of all hosts, including this one
   group            instead of controlPlane: a multicast group. underlay must be an interface
-  fdb, neighbours  instead of controlPlane: all containers, as [{\"mac\", \"vtep\"}] and [{\"ip\", \"mac\"}]. Nothing is flooded
-  ipam.hostPrefix  with host-local: prefix length of the host subnet from which each host assigns. With overlay-agent, each
-                   host claims a free one; otherwise the last bits of its address select it. Default with a control plane:
-                   24 for a /16 subnet; otherwise no host subnets
-  ingress          true, also in the entry of portmap: published ports answer on every host of the network
-  podNetwork       true for Kubernetes: the network stays without pods, needs overlay-agent, and passes the host's firewall
-  mtu              default: the MTU between the hosts, minus 50 bytes (IPv4) or 70 bytes (IPv6, encrypted)
-With isGateway, each host is the gateway of its containers, with the first address of its host subnet. The bridge and
-the VXLAN device are deleted with the last container.";
+  fdb, neighbours  instead of controlPlane: static lists of all containers. fdb maps MAC addresses to hosts:
+                   [{\"mac\", \"vtep\"}]. neighbours maps IP to MAC addresses: [{\"ip\", \"mac\"}]. Nothing is flooded
+  ipam.hostPrefix  with host-local: prefix length of the host subnet, the address range for one host's containers.
+                   overlay-agent picks a free range; without the agent, the last bits of the host's IP determine it.
+                   Default: 24 in a /16 subnet. With peers, group or fdb, the subnet is not divided by default
+  ingress          true: published ports answer on every host of the network. Set it in the portmap plugin, too
+  podNetwork       true for Kubernetes: the network outlives its pods, and kube-proxy's rules apply. Needs overlay-agent
+  mtu              default: the MTU between the hosts minus 50 bytes, or minus 70 if the hosts use IPv6 or encryption
+With isGateway, each host is the gateway for its own containers, and takes the first address of its host subnet.";
     const KEYS: &'static [&'static str] = &KEYS;
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {

@@ -185,7 +185,9 @@ fn parse_fdb(conf: &Node<'_>) -> Result<Vec<(Mac, IpAddr)>, Error> {
         let mac = parse_mac(&entry)?;
         let vtep = check_vtep(&entry, required_ip(&entry, "vtep")?)?;
         if fdb.iter().any(|(other_mac, other_vtep)| *other_mac == mac && *other_vtep != vtep) {
-            return Err(entry.key_error("mac", format!("fdb lists {mac} with two hosts")));
+            return Err(
+                entry.key_error("mac", format!("fdb lists {mac} with two hosts (vtep); remove one of the entries"))
+            );
         }
         fdb.push((mac, vtep));
     }
@@ -198,7 +200,10 @@ fn parse_neighbours(conf: &Node<'_>, fdb: &[(Mac, IpAddr)]) -> Result<Vec<Neighb
     for entry in conf.list("neighbours")? {
         let neighbour = Neighbour { ip: required_ip(&entry, "ip")?, mac: parse_mac(&entry)? };
         if !macs.contains(&neighbour.mac) {
-            return Err(entry.key_error("mac", format!("fdb has no entry for {}", neighbour.mac)));
+            return Err(entry.key_error(
+                "mac",
+                format!("fdb has no entry for {}; add one that says which host has this MAC address", neighbour.mac),
+            ));
         }
         neighbours.push(neighbour);
     }

@@ -59,7 +59,8 @@ impl From<KernelError> for cni::Error {
     fn from(error: KernelError) -> Self {
         let advice = match error.errno {
             EPERM | EACCES => {
-                "the plugin needs root, or CAP_NET_ADMIN and CAP_SYS_ADMIN, in the user namespace that owns the network namespace"
+                "the plugin needs root, or CAP_NET_ADMIN and CAP_SYS_ADMIN. With rootless containers, it must run in \
+                 their user namespace"
             }
             EOPNOTSUPP => "the running kernel lacks this feature; load its module or remove the option that needs it",
             _ => "",

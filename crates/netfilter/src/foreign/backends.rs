@@ -167,7 +167,9 @@ impl HostFirewall {
                 differences.extend(other_tables::compare(nft, &accepts)?);
                 let is_configured = forwarding.accepts_published.is_some();
                 if is_configured && !nft.ask(&setting_requests(&accepts))?.replies.iter().any(Reply::exists) {
-                    differences.push("table inet cnm lacks the chain that stores `acceptPublishedPorts`".into());
+                    differences.push(
+                        "table inet cnm lacks the chain in which cnm saves the setting `acceptPublishedPorts`".into(),
+                    );
                 }
                 differences.extend(self.compare_zone(intents, &accepts)?);
             }

@@ -136,8 +136,10 @@ fn find_differences(
     let mut differences = Vec::new();
     if is_forbidden(accepts[0].family())? {
         if !plan_deletion(tables, accepts)?.is_empty() {
-            differences
-                .push(format!("cnm's rules accept {}, although the table is in forbiddenTables", accepts[0].subnet));
+            differences.push(format!(
+                "iptables has cnm's accept rules for {}, although its table filter is in forbiddenTables",
+                accepts[0].subnet
+            ));
         }
         return Ok(differences);
     }
@@ -151,7 +153,7 @@ fn find_differences(
             // COMPAT(0.2.0): versions before 0.3.0 put a rule that accepts new connections into the subnet's chain. The
             // last arm reports that rule. Any other additional rule is tolerated.
             _ if use_count == COMPLETE_USE_COUNT || outdated_subnet_rules(tables, accept)?.is_empty() => continue,
-            _ => "opens published ports before the host's own rules can block them",
+            _ => "has an outdated rule that opens published ports before the host's own rules can block them",
         };
         differences.push(format!("chain {}, which accepts {}, {problem}", accept.chain, accept.subnet));
     }

@@ -176,8 +176,10 @@ impl Overlay {
     /// Returns the error for a VNI and port that another network already uses.
     pub(super) fn conflict(self, existing: &Element) -> KernelError {
         let Self { port, vni } = self;
-        let message =
-            format!("vni {vni} at this port belongs to {}; choose another vni on all hosts", existing.comment);
+        let message = format!(
+            "vni {vni} on this UDP port already belongs to {}; choose another vni on all hosts",
+            existing.comment
+        );
         KernelError::new(format!("accept VXLAN packets with vni {vni} at UDP port {port}"), EEXIST, message)
     }
 }

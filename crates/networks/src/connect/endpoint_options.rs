@@ -23,7 +23,8 @@ pub fn parse_mac(text: &str) -> Result<Mac, String> {
     match text.parse() {
         Ok(mac) if Mac::is_assignable(mac) => Ok(mac),
         Ok(_) => {
-            Err("an interface cannot have a multicast address or only zeros; the first byte must be even, like 02"
+            Err("an interface cannot have a multicast address or an all-zero address; the first byte must be even, \
+                 like 02"
                 .into())
         }
         Err(_) => Err("expected a MAC address like 02:00:00:00:00:07".into()),
@@ -97,7 +98,7 @@ impl DriverOptions {
         match self.sysctls.iter().find(disables_ipv6) {
             None => Ok(()),
             Some((name, _)) => Err(Error::config(format!(
-                "--driver-opt: the sysctl {name} would delete the container's IPv6 address of network {}",
+                "--driver-opt: the sysctl {name} would delete the container's IPv6 address in network {}",
                 network.name
             ))
             .with_details("leave out the sysctl, or use a network without IPv6")),

@@ -16,8 +16,8 @@ use crate::text::misspelling::most_similar;
 /// The file with the address pools and default options for new networks.
 pub(crate) const FILE: &str = "/etc/cni/cnm.toml";
 /// An example of valid settings, which is appended to errors about an invalid `cnm.toml`.
-const EXAMPLE: &str = "expected: default-address-pools = [{ base = \"10.80.0.0/14\", size = 24 }], or options like: \
-                       default-network-opts.bridge.mtu = \"1400\"";
+const EXAMPLE: &str = "expected: default-address-pools = [{ base = \"10.80.0.0/14\", size = 24 }], \
+    or a default option for a driver, like default-network-opts.bridge.mtu = \"1400\"";
 
 /// The content of `/etc/cni/cnm.toml`. The keys are named as in Docker's `daemon.json`.
 #[derive(Debug, Default, Deserialize)]

@@ -66,7 +66,7 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
         // notices changed files, killed daemons and an upgraded `cnm` binary.
         let kernel_events = monitors.wait(timeout.min(UPGRADE_INTERVAL)).map_err(|error| {
             Error::internal(format!("cannot read netlink notifications of link and firewall changes: {error}"))
-                .with_details("start `cnm repair --watch` again, unless systemd does so (cnm-repair.service)")
+                .with_details("start `cnm repair --watch` again; if it runs as cnm-repair.service, systemd restarts it")
         })?;
         watcher.record_events(kernel_events.into_iter().chain(polled_events.try_iter()));
 
@@ -208,8 +208,8 @@ fn accept_router_advertisements() {
     match host::accept_advertisements() {
         Ok(changes) => changes.into_iter().for_each(log::info),
         Err(error) => log::error(format!(
-            "cannot let new uplinks accept router advertisements: {error}; the host may lose its IPv6 default route; \
-             correct the error, and run `cnm repair`"
+            "cannot enable IPv6 router advertisements (accept_ra=2) on the host's uplink interfaces: {error}; the \
+             host may lose its IPv6 default route; correct the error, and run `cnm repair`"
         )),
     }
 }

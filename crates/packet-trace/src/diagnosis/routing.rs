@@ -97,8 +97,8 @@ pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error>
     let output = namespace.links.get(&route.links[0]);
     let fault = output.and_then(|output| find_link_fault(namespace, output, hop.checkpoint.headers.length));
     let text = format!(
-        "{} has a route to {}, but does not route the packet; the packet's TTL, IPsec policies and `ip rule` \
-         entries that match ports are not examined",
+        "{} has a route to {}, but does not route the packet. The cause may be something that `cnm trace` does not \
+         check: the packet's TTL, an IPsec policy, or an `ip rule` entry that matches ports",
         namespace.name, packet.to
     );
     Ok(fault

@@ -204,8 +204,8 @@ fn describe_small_mtu(target: &ProbeTarget, severity: Severity) -> Problem {
 fn describe_unreachable(target: &ProbeTarget, further_nodes: usize, tunnel_port: u16, severity: Severity) -> Problem {
     let (path, advice) = match target.transport {
         Transport::DirectRoute => {
-            let advice = "the network between the nodes may drop packets with the addresses of pods: switch off that \
-                          network's source address check, or set MODE to vxlan";
+            let advice = "the network between the nodes may be dropping packets that have a pod's address: switch off \
+                 the source address check in that network (for example, at your cloud provider), or set MODE to vxlan";
             ("by the direct route", advice.to_owned())
         }
         Transport::Tunnel => {

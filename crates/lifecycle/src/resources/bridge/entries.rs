@@ -44,7 +44,9 @@ pub(crate) fn check(session: &mut Session<'_>, entries: &BridgeEntries) -> Resul
     let index = session.index(Netns::Host, bridge)?;
     let neighbours = session.kernel.neighbours(Netns::Host, index)?;
     match addresses.iter().find(|ip| !neighbours.contains(&Neighbour { ip: **ip, mac })) {
-        Some(ip) => Err(missing(format!("neighbour {ip} lladdr {mac} on {bridge} on the host"))),
+        Some(ip) => Err(missing(format!(
+            "neighbour {ip} (MAC address {mac}) in the neighbour table of the host's bridge {bridge}"
+        ))),
         None => Ok(()),
     }
 }

@@ -142,7 +142,7 @@ const fn kind(
         rules,
         elements,
         purpose: "apply the gateway mode of {device}",
-        conflict: "chain {other} of {networks} applies another gateway mode; \"gatewayModeIPv4\" and \
+        conflict: "chain {other} (used by {networks}) applies another gateway mode; \"gatewayModeIPv4\" and \
                    \"gatewayModeIPv6\" must be the same for all networks on a bridge, and cannot change while \
                    containers are connected",
     }

@@ -74,7 +74,8 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
         agent.stop().await;
         files::remove(files::AGENT_CONFIG)?;
         bail!(
-            "node {} is deleted, so overlay-agent is stopped; restart its kubelet to register the node again",
+            "node {} was deleted from Kubernetes, so cnm has stopped overlay-agent; to register the node again, \
+             restart its kubelet",
             settings.node
         );
     };

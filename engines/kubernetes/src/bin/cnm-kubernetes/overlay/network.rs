@@ -44,7 +44,7 @@ pub(crate) async fn run(configurator: Option<Daemon>) -> anyhow::Result<()> {
             && let Some(text) = &conflist
             && failure.ok_or_log(apply(text).await).is_some()
         {
-            log::info(format!("this node has the network {NETWORK}"));
+            log::info(format!("the network {NETWORK} is set up on this node"));
             repairer.start()?;
             applied_conflist = conflist;
         } else if conflist == applied_conflist
