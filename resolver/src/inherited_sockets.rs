@@ -23,7 +23,9 @@ pub(crate) struct InheritedSockets {
 }
 
 impl InheritedSockets {
-    /// Picks the lock and the listening sockets out of the previous resolver's `descriptors`, and closes the rest.
+    /// Takes over the `descriptors` that the previous resolver has left open. Keeps the listening sockets and the lock,
+    /// and closes all other descriptors. The lock is an open directory, whose flock(2) stops a second resolver from
+    /// running.
     pub(crate) fn new(descriptors: Vec<OwnedFd>) -> Self {
         let mut inherited = Self::default();
         for file in descriptors.into_iter().map(File::from) {
@@ -37,6 +39,7 @@ impl InheritedSockets {
         inherited
     }
 
+    /// Stores `socket` if it is a listening TCP socket or a UDP socket. Closes any other socket.
     fn add_socket(&mut self, socket: OwnedFd) -> io::Result<()> {
         let netns = linux::netns_of_socket(socket.as_fd())?.metadata()?.ino();
         if getsockopt(&socket, sockopt::AcceptConn)? {

@@ -68,8 +68,9 @@ impl Sockets {
     /// Binds a UDP socket and a TCP socket in the calling thread's network namespace. After an upgrade, reuses the
     /// sockets that this process has `inherited` from the old resolver instead.
     pub(crate) fn bind(address: SocketAddr, inherited: &mut InheritedSockets) -> io::Result<Self> {
-        // If `address` is an IPv4 loopback address like 127.0.0.11:253, the TCP socket uses 127.0.0.1:253 instead. This
-        // bypasses a transparent proxy in the container, which intercepts TCP to all IPv4 addresses except 127.0.0.1.
+        // A container may run a transparent proxy that intercepts TCP connections to all IPv4 addresses except
+        // 127.0.0.1. So if `address` is a loopback address like 127.0.0.11:253, the TCP socket listens on 127.0.0.1:253
+        // instead. cnm's firewall rules redirect the TCP queries there.
         let tcp_address = netfilter::tcp_socket_address(address);
         let udp = match inherited.take_udp(address) {
             Some(socket) => socket,
@@ -96,8 +97,10 @@ impl Sockets {
     }
 }
 
+/// Answers the queries that arrive on a UDP socket. Each query that is forwarded upstream gets its own task.
 async fn serve_udp(socket: Rc<UdpSocket>, handler: Rc<Handler>) {
-    // Other tasks get only a weak reference, so that the socket closes at once when the sandbox is deleted.
+    // The tasks that forward queries get only a weak reference to the socket. They must not keep the socket open after
+    // the container's network namespace has been deleted.
     let listening_socket = Rc::downgrade(&socket);
     // Dropping the set aborts the queries that are still being forwarded.
     let mut forwarded = JoinSet::new();
@@ -131,8 +134,10 @@ fn send_or_drop(socket: &UdpSocket, response: &[u8], peer: SocketAddr) {
     let _ = sendto(socket.as_raw_fd(), response, &SockaddrStorage::from(peer), MsgFlags::empty());
 }
 
-/// Accepts TCP connections, and serves each in its own task. The UDP socket `listening_socket` only identifies the
-/// network namespace, so that `handler` can forward queries from inside the sandbox.
+/// Accepts TCP connections, and serves each in its own task.
+///
+/// `handler` may have to forward a query from inside the container's network namespace. It finds that namespace through
+/// the UDP socket `listening_socket`, which is not used for anything else here.
 async fn serve_tcp(listener: Rc<TcpListener>, listening_socket: Weak<UdpSocket>, handler: Rc<Handler>) {
     // Dropping the set closes all connections.
     let mut connections = JoinSet::new();
@@ -141,6 +146,7 @@ async fn serve_tcp(listener: Rc<TcpListener>, listening_socket: Weak<UdpSocket>,
             sleep(ERROR_PAUSE).await;
             continue;
         };
+        // Remove the finished tasks from the set.
         while connections.try_join_next().is_some() {}
         // Close the connection if the client has too many connections, or may not use this resolver.
         let Some(permit) = handler.admit_connection(peer) else { continue };
@@ -154,6 +160,7 @@ async fn serve_tcp(listener: Rc<TcpListener>, listening_socket: Weak<UdpSocket>,
     }
 }
 
+/// Answers the queries of one TCP connection, one after the other.
 async fn serve_connection(
     mut stream: TcpStream,
     peer: SocketAddr,

@@ -1,6 +1,7 @@
 //! The status of the cluster, which this host's `overlay-agent` reports for `cnm overlay` and for the metrics.
 //!
-//! A host subnet is the range of an overlay's subnet from which one host assigns addresses.
+//! The agents of a cluster send each other heartbeats over UDP, and share a secret *cluster key*. A *host subnet* is
+//! the range of an overlay's subnet from which one host assigns addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -25,9 +26,10 @@ pub struct Status {
     pub address: Option<SocketAddr>,
     /// The address ranges (host subnets) from which this host assigns container addresses.
     pub subnets: BTreeSet<IpNet>,
-    /// The layout version of the nftables sets in which the agent lists the hosts that may send VXLAN packets.
+    /// The format version of the nftables sets in which the agent lists the hosts that may send VXLAN packets.
     ///
-    /// A lower number than `cnm`'s `FIREWALL_LAYOUT` means that the agent was not restarted after an upgrade.
+    /// The `cnm` command compares this number with its own constant `FIREWALL_LAYOUT`. If the agent's number is lower,
+    /// the agent has not been restarted since an upgrade.
     // COMPAT(0.1.0-beta): that version omits the field.
     pub firewall_layout: u32,
     /// The other hosts.
@@ -58,17 +60,17 @@ pub struct Host {
     /// If `alive` and `down` are both false, the host sends no heartbeats but still answers pings. Probably only its
     /// agent has stopped, so its containers stay connected.
     pub alive: bool,
-    /// Whether the host is down: no heartbeats arrive, and the host either answers no pings or has no valid cluster
-    /// key.
+    /// Whether the host counts as down: its heartbeats have stopped, and it does not answer pings. If the host has no
+    /// valid cluster key, the missing heartbeats alone are enough.
     ///
-    /// The local agent deletes the FDB and neighbour entries for the containers of such a host. The host stays in the
-    /// status for a day, or as long as address ranges are reserved for it.
+    /// When a host is down, the local agent deletes the FDB and neighbour entries for that host's containers. The host
+    /// stays in the status for a day, or as long as address ranges are reserved for it.
     #[serde(default)]
     pub down: bool,
     /// The version of the host's agent, if known.
     ///
-    /// COMPAT(0.1.0): a local agent of 0.1.0-beta never reports this field. A local agent of 0.1.0 omits it for hosts
-    /// that run 0.1.0-beta.
+    /// COMPAT(0.1.0): the field can be missing if the agent that reports this status is old. Version 0.1.0-beta always
+    /// omits the field. Version 0.1.0 omits it when describing a host that runs 0.1.0-beta.
     #[serde(default)]
     pub version: Option<String>,
     /// Time since the last heartbeat of the host's agent arrived, directly or relayed by other hosts.

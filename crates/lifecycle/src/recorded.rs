@@ -2,12 +2,15 @@
 //! DEL.
 //!
 //! From prevResult, these commands learn the container's interface, its MAC address, and its network namespace (the
-//! *sandbox*).
+//! *sandbox*). The parameter `owner` identifies the container and the interface for which the plugin was called.
 
 use cni::{AddResult, Code, Error, Interface};
 use model::{Driver, Isolation, Kernel, Mac, Netns, Owner, Resource};
 
-/// Returns prevResult (`previous`). Fails if it is missing, unless the driver creates no link.
+/// Returns prevResult (`previous`), and fails if the runtime has not passed it.
+///
+/// The exception is a plugin that creates no interface, such as `loopback`. Such a plugin gets an empty result instead
+/// of the error.
 pub(crate) fn require_prev_result<D: Driver>(
     driver: &D,
     owner: &Owner,
@@ -15,7 +18,8 @@ pub(crate) fn require_prev_result<D: Driver>(
 ) -> Result<AddResult, Error> {
     match previous {
         Some(previous) => Ok(previous.clone()),
-        // A driver without a link works without prevResult, like the reference plugin `loopback`.
+        // The plugin creates no interface. Do not demand prevResult, because the reference plugin `loopback` also works
+        // without it.
         None if driver.endpoint(owner, Mac::PLACEHOLDER).link.is_none() => Ok(AddResult::default()),
         None => Err(Error::config("Required prevResult missing")
             .with_details("the container runtime must pass the result of ADD as prevResult")),

@@ -44,20 +44,22 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
     Ok(if used { Vec::new() } else { created })
 }
 
-/// Whether the parent of `link` is one of the host's links `parents`. A veth does not count: its `parent` is only its
-/// peer, which is deleted together with it.
+/// Whether `link` is stacked on one of the host links in `parents`, as a macvlan or VLAN is stacked on its parent.
+///
+/// A veth never counts as stacked. Its field `parent` names the other end of the veth pair, and the kernel deletes both
+/// ends together.
 fn is_stacked_on(link: &Link, parents: &[Link]) -> bool {
     link.parent_netns.is_none()
         && link.kind != LinkKind::Veth
         && parents.iter().any(|parent| parent.index == link.parent)
 }
 
-/// Whether `link`, which is in a namespace other than the host's, is the interface of one of the network's containers,
-/// such as a macvlan. `group` is the link group with which cnm labels the network's links.
+/// Whether `link` is a container's interface in the network, for example a macvlan. The caller has found `link` outside
+/// the host's namespace. `group` is the link group with which cnm labels the network's links.
 ///
-/// Veths, bridges, VXLAN and ifb devices do not count, because cnm puts them into the group only on the host. If such a
-/// link has the group in another namespace, it belongs to a second cnm, which runs inside a container and has a network
-/// of the same name.
+/// Veths, bridges, VXLAN and ifb devices do not count, because cnm labels these kinds of links only on the host. If
+/// such a link has the label in another namespace, it belongs to a second cnm that runs inside a container and has a
+/// network of the same name.
 fn is_container_interface(link: &Link, group: u32) -> bool {
     link.group == group
         && !matches!(link.kind, LinkKind::Veth | LinkKind::Bridge { .. } | LinkKind::Vxlan(_) | LinkKind::Ifb)

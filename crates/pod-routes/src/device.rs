@@ -1,8 +1,9 @@
 //! Creates and configures the VXLAN or WireGuard device (the *tunnel device*) that carries pods' packets to other
 //! Kubernetes nodes. Also finds the uplink, by which the tunnel's packets leave this node.
 //!
-//! The device has the node's gateway addresses (the first address of each `podCIDR`), so that other nodes can ping this
-//! node even while it has no pods.
+//! The node's [`Mode`] selects the device: `wireguard` uses a WireGuard device, and `vxlan` and `direct` use a VXLAN
+//! device. The device has the node's gateway addresses (the first address of each `podCIDR`), so that other nodes can
+//! ping this node even while it has no pods.
 
 use std::fs::File;
 use std::io::Read;

@@ -45,7 +45,8 @@ impl DaemonClient<'_> {
         };
         let line = serde_json::to_string(request).map_err(|error| failed(error.into()))?;
 
-        // Retry: an idle daemon may exit just before it would accept the connection.
+        // The daemon exits when it is idle. If it exits after this process has connected, but before it has accepted
+        // the connection, the request gets no response. So retry, which starts a new daemon.
         for _ in 0..MAX_ATTEMPTS {
             let stream = self.connect().map_err(failed)?;
             match socket::ask(&stream, &line, Framing::Line, RESPONSE_TIMEOUT) {
@@ -114,7 +115,7 @@ impl DaemonClient<'_> {
                     "stop the other daemon and its socket unit, if any: systemctl disable --now {unit} {socket_unit}"
                 )
             }
-            // The peer is PID 1, so the daemon uses systemd's socket activation.
+            // The socket was created by PID 1, which means that systemd starts the daemon by socket activation.
             None if id == 1 => "stop the other daemon: systemctl disable --now cni-dhcp.socket cni-dhcp.service; \
                 if its units have other names, see: systemctl list-sockets"
                 .into(),

@@ -38,8 +38,8 @@ impl From<fs::Metadata> for Stat {
 pub(crate) trait FileSystem {
     /// Opens the network's lock file, and creates it if it is missing.
     fn open_lock(&self, path: &Path) -> io::Result<File> {
-        // Use the reference plugin's flags and mode. `O_CREAT` is a custom flag, because `OpenOptions::create` requires
-        // write access.
+        // Open the file read-only and with the mode 0750, like the reference plugin. `OpenOptions::create` works only
+        // with write access, so pass `O_CREAT` through `custom_flags`.
         OpenOptions::new().read(true).mode(0o750).custom_flags(OFlag::O_CREAT.bits()).open(path)
     }
 
@@ -85,7 +85,7 @@ pub(crate) trait FileSystem {
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)
     }
 
-    /// Reads a newly opened file. A file below 1 KiB takes a single read(2).
+    /// Returns the content of a newly opened file. If the file is smaller than 1 KiB, this needs only one read(2) call.
     fn read(&self, file: &File) -> io::Result<Vec<u8>> {
         let mut buffer = [0; 1024];
         let mut file = file;

@@ -22,8 +22,10 @@ use crate::config::Config;
 use crate::kernel::TunnelAddresses;
 use crate::probe::examine;
 
-/// The agent's configuration, signals, Unix socket and open requests. None of them depends on the host's address.
+/// The state that survives when the agent restarts its main loop after a change of the host's address. It includes the
+/// configuration, the signal handlers, the Unix socket, and the requests that still await a response.
 pub(super) struct Process {
+    /// The host on which the agent runs. Tests pass a simulated host.
     pub(super) machine: Box<dyn Machine>,
     config_path: PathBuf,
     /// The file that lists the containers for which `cnm drain` was run.
@@ -36,16 +38,16 @@ pub(super) struct Process {
     pub(super) waiting_requests: Vec<(PendingRequest, Instant)>,
     /// The overlay plugin's latest `Admit` request for each network with the option `ingress` (the routing mesh).
     ///
-    /// The routing mesh works only if this host has reserved (claimed) its containers' address range in the cluster.
-    /// That claim is missing if the containers were connected before the agent's first start. The agent then makes the
-    /// claim after it has read the containers from the kernel. It needs these requests for that, because the kernel
-    /// does not show which networks have `ingress`.
+    /// The routing mesh works only if this host has reserved its containers' address range in the cluster. ADD normally
+    /// asks the agent to reserve the range. If containers were connected before the agent's first start, the agent
+    /// reserves their range later, once it has read the containers from the kernel. The kernel does not show which
+    /// networks have `ingress`, so the agent learns that from the requests in this map.
     pub(super) ingress_requests: BTreeMap<Vni, AdmitRequest>,
     /// The status requests whose pings and port tests are still running.
     pub(super) examinations: JoinSet<(PendingRequest, examine::Results)>,
     /// Notified when names of this host's containers have changed.
     pub(super) names_changed: Arc<Notify>,
-    /// The address that this host had before, and when it changed.
+    /// The host's previous IP address, and the time of the change. `cnm overlay` warns about a recent change.
     pub(super) previous_address: Option<(IpAddr, Instant)>,
     pub(super) tunnel_addresses: TunnelAddresses,
 }
@@ -63,8 +65,8 @@ impl Process {
             metrics::serve(address, server.client()).await?;
         }
 
-        // Report readiness now, because the socket already queues requests. Waiting for the host's address could delay
-        // the boot for a long time.
+        // Tell systemd that the agent is ready, because the socket already queues requests. The host may not have an IP
+        // address yet, but waiting for one could delay the boot for a long time.
         system::notify::ready().unwrap_or_else(|error| warn!("cannot notify the service manager: {error}"));
 
         let config_path = config_path.to_owned();
@@ -86,6 +88,7 @@ impl Process {
         })
     }
 
+    /// Stores `request` in `ingress_requests` if it is an `Admit` request for a network with the option `ingress`.
     pub(super) fn remember_ingress_request(&mut self, request: &Request) {
         if let Request::Admit(request) = request
             && request.ingress

@@ -20,7 +20,8 @@ use crate::networks::Vni;
 /// The tunnel addresses that this process has replaced.
 #[derive(Debug, Default)]
 pub(crate) struct TunnelAddresses {
-    /// Each VXLAN device's original tunnel address, by link index. It is restored when the host has it again.
+    /// The source address that each VXLAN device had before the agent first changed it, by link index. If the host gets
+    /// that address back, the agent switches the device back to it.
     originals: BTreeMap<u32, IpAddr>,
 }
 
@@ -66,8 +67,9 @@ impl TunnelAddresses {
 
 /// Chooses the source address for a VXLAN device from the host's `addresses`. Returns `None` if none is usable.
 ///
-/// The order of preference is:
-/// 1. `original`, the address that the device had before the agent replaced it.
+/// The result is the first of these addresses that the host has:
+/// 1. `original`. It is set if the host has lost the device's address earlier, and the agent has switched the device to
+///    a substitute.
 /// 2. The device's current address.
 /// 3. An address of the interface to which the device is bound, or `host_address` if the device is not bound.
 fn choose(vxlan: &Vxlan, original: Option<IpAddr>, host_address: IpAddr, addresses: &[(u32, IpNet)]) -> Option<IpAddr> {
@@ -85,8 +87,8 @@ fn choose(vxlan: &Vxlan, original: Option<IpAddr>, host_address: IpAddr, address
 
     replacements.into_iter().find(|address| {
         let is_link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
-        // Replace a WireGuard address only with another WireGuard address. With an
-        // underlay address, an encrypted network would send its packets in clear text.
+        // Replace a WireGuard address only with another WireGuard address. With any other source address, an encrypted
+        // network would send its packets in clear text.
         let has_same_protection = is_wireguard_address(*address) == is_wireguard_address(vxlan.local);
         address.is_ipv4() == vxlan.local.is_ipv4() && has_same_protection && !is_link_local
     })

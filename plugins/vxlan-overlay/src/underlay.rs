@@ -1,7 +1,11 @@
 //! Finds this host's address and interface for the VXLAN packets, and the MTU between the hosts.
 //!
-//! The *underlay* is the network between the hosts. The *tunnel address* (`local`) is this host's address in the
-//! underlay, and the *peers* are the hosts that the configuration lists.
+//! The *underlay* is the network between the hosts. The *tunnel address* is this host's address in the underlay, and
+//! the *peers* are the hosts that the configuration lists.
+//!
+//! The configuration key `local` sets the tunnel address. The key `underlay` names either an interface or the tunnel
+//! address. [`UnderlayConf`] holds these keys, and [`UnderlayConf::resolve`] combines them with the host's addresses
+//! and routes into an [`Underlay`].
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -27,8 +31,12 @@ pub(crate) struct Underlay {
     pub(crate) named_device: Option<String>,
     /// The interface that has the address `local`. `None` if it is `lo` or a dummy device.
     pub(crate) local_device: Option<String>,
-    /// The interfaces on which VXLAN packets from other hosts arrive. The list can be empty if this host's tunnel
-    /// address is on `lo` or on a dummy device, because the packets then arrive on some other interface.
+    /// The interfaces on which VXLAN packets from other hosts arrive. This is normally one interface: the one to which
+    /// the VXLAN device is bound, or else the one that has the tunnel address.
+    ///
+    /// The exception is an unbound VXLAN device whose tunnel address is on `lo` or a dummy device. The packets then
+    /// arrive on some other interface. If the host has a route to a peer, the list is empty. Otherwise the list has the
+    /// interfaces of the default routes.
     pub(crate) interfaces: Vec<String>,
     /// Index of the interface to which the VXLAN device is bound, and through which it sends all packets. 0 if the
     /// device is not bound, so that the routing table chooses the interface.
@@ -145,8 +153,8 @@ impl UnderlayConf {
         let path_mtu = path_mtu(request, host, &routes)?;
         let local_device = Some(local_device).filter(reaches_other_hosts);
 
-        // Find the interfaces that lead to the other hosts. The MTU of these interfaces is the fallback if `path_mtu`
-        // is unknown.
+        // Find the interfaces that lead to the other hosts. `path_mtu` is the smallest MTU on the routes to the peers,
+        // and is `None` if there is no such route. In that case, the smallest MTU of these interfaces is used instead.
         let interfaces = match bound_device.as_ref().or(local_device.as_ref()) {
             Some(device) => vec![device.clone()],
             None if path_mtu.is_none() => default_route_links(host)?,
@@ -181,8 +189,11 @@ impl UnderlayConf {
         }
     }
 
-    /// Chooses the tunnel address, and returns it with the interface that has it. `device` is the interface that the
-    /// configuration selects.
+    /// Chooses the tunnel address. Returns the address and the interface to which it is assigned.
+    ///
+    /// `device` is the interface that the configuration names, if any. If the configuration sets no address, the first
+    /// choice is `preferred`. That address must be assigned to `device`, or to any of the host's interfaces if `device`
+    /// is `None`.
     fn choose_address(
         &self,
         command: Command,
@@ -322,13 +333,15 @@ fn is_vpn(link: &Link) -> bool {
     ["wireguard", "tun", "ovpn", "ovpn-dco", "xfrm", "vti", "vti6"].contains(&link.kind.name())
 }
 
-/// Returns the subnets in which other hosts are reached through the VPN interface `vpn`. Each subnet gets an
-/// `unreachable` route, so that packets to it do not leak through the default route while the VPN is down.
+/// Returns the subnets that contain the other hosts, for an overlay that runs over the VPN interface `vpn`. Each subnet
+/// gets an `unreachable` route, so that packets to it do not leak through the default route while the VPN is down.
 ///
-/// The result has the subnet of this host's tunnel address `local`. For ADD, it also has the destinations of two kinds
-/// of routes through `vpn`: routes to a single address, and routes to a subnet that contains `local`.
+/// If this host's tunnel address `local` is 10.8.0.2/24, for example, the result has:
+/// - The subnet of that address, 10.8.0.0/24.
+/// - Each single address that is routed through the VPN, such as 10.9.0.7/32.
+/// - Each subnet that is routed through the VPN and contains `local`, such as 10.8.0.0/16.
 ///
-/// CHECK ignores the VPN's routes. It would otherwise fail for each route that the VPN has gained since ADD.
+/// Only ADD looks at the routes. CHECK would otherwise fail for each route that the VPN has gained since ADD.
 fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> Result<BTreeSet<IpNet>, Error> {
     let addresses = host.addresses(vpn.index).map_err(kernel_error)?;
     let mut subnets: BTreeSet<IpNet> = addresses.iter().filter(|net| net.addr() == local).map(IpNet::trunc).collect();

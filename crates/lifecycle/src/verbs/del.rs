@@ -67,7 +67,7 @@ impl<D: Driver> Verbs<'_, D> {
                     failures.add(bridge::entries::delete(kernel, bridge, link.as_ref(), previous));
                 }
             }
-            // The driver creates no link.
+            // A plugin such as `loopback` creates no link. Its ADD only brings `lo` up, so bring `lo` down again.
             None if kernel.has_sandbox() => failures.add(bring_down(kernel, &endpoint.resources)),
             None => {}
         }
@@ -83,8 +83,8 @@ impl<D: Driver> Verbs<'_, D> {
 
 /// Rolls back a failed ADD. `link_index` is the index of the container's host-side veth, if there is one.
 ///
-/// As in DEL, a DHCP lease is released before the container's link is deleted. An address from any other IPAM plugin is
-/// released afterwards.
+/// A DHCP lease is released first, because the release is sent through the container's link. Any other IPAM plugin is
+/// called last, so that no other container gets an address that is still in use.
 pub(crate) fn undo<D: Driver>(
     driver: &D,
     kernel: &mut dyn LockableKernel,
@@ -147,12 +147,12 @@ fn bring_down(kernel: &mut dyn Kernel, resources: &[Resource]) -> Result<(), Err
     failures.into_result()
 }
 
-/// Reconstructs the descriptions of the firewall rules that ADD has created for a container's interface. Takes the
-/// container's IP addresses from the alias of `link`, the host-side veth.
+/// Works out which firewall rules (intents) ADD has requested for a container's interface. The rules depend on the
+/// container's IP addresses, which this function reads from the alias of `link`, the host-side veth.
 ///
 /// Returns `None` if the alias belongs to another attachment or does not list the addresses.
 fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option<Vec<Intent>> {
-    // If the addresses are too long for the alias, ADD writes `[?]` in their place, so they cannot be read back.
+    // ADD lists the container's IP addresses in the veth's alias. If the list does not fit, ADD writes `[?]` instead.
     if OwnerTag::read(&link.alias) != Some(owner.tag()) || link.alias.contains("[?]") {
         return None;
     }
@@ -163,8 +163,8 @@ fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option
     intents_of_result(driver, owner, &AddResult { ips, ..AddResult::default() })
 }
 
-/// Reconstructs the descriptions of the firewall rules that ADD has created for a container's interface. Takes the
-/// container's addresses from `result`, the result of ADD.
+/// Works out which firewall rules (intents) ADD has requested for a container's interface. The rules depend on the
+/// container's IP addresses, which this function reads from `result`, the result of ADD.
 ///
 /// Returns `None` if `result` is not sufficient, for example if it lacks the MAC address for the `macspoofchk` rules.
 /// The firewall then has to search all of its rules for the container's rules.

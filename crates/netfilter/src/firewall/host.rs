@@ -1,14 +1,16 @@
 //! Defines [`HostFirewall`], and its methods that install and compare nftables rules.
 //!
 //! - An *intent* is a plugin's request, such as "masquerade this subnet".
+//! - The parameter `owner` identifies the container's interface (the *endpoint*) for which the plugin runs.
 //! - *Accept rules* are rules that cnm adds to other programs' firewalls, to let containers' packets through.
-//! - A *shared chain* has cnm's rules for one bridge or subnet. Its *owners* are the networks and endpoints that need
-//!   it. The chain is deleted with its last owner.
+//! - A *shared chain* has cnm's rules for one bridge or subnet. cnm records which networks and endpoints need the
+//!   chain, and deletes the chain when the last of them is gone. `has_new_owners` refers to these networks and
+//!   endpoints, not to the parameter `owner`.
 //! - A *layout* is a version of the chains and sets in cnm's nftables tables.
-//! - The argument `owner` identifies the container and network for which the plugin runs.
 //!
-//! `install` (for ADD) and `compare` (for CHECK) are in the parent module. A repair calls `compare` and then `install`
-//! on the same `HostFirewall`, whose `has_…` fields pass the findings from one step to the next.
+//! The entry points are in the parent module: ADD calls `install`, and CHECK calls `compare`. To repair damaged rules,
+//! cnm calls `compare` and then `install` on the same `HostFirewall`. Fields such as `has_differences` pass the
+//! findings from one step to the next.
 
 use firewall_settings::FirewallSettings;
 use model::errno::{EAFNOSUPPORT, EINVAL, ENOENT, EOPNOTSUPP};
@@ -34,10 +36,11 @@ use crate::wire::{Nft, Reply, cache};
 /// in that namespace.
 #[derive(Debug)]
 pub struct HostFirewall {
-    /// The names of the overlays in which `restore_vxlan_filter` has found an intact VXLAN filter: the rules that drop
-    /// VXLAN packets from unknown senders. The filter shows that the overlay uses `overlay-agent`.
+    /// The names of the overlays that are known to use `overlay-agent`. Such an overlay has a VXLAN filter: rules that
+    /// drop VXLAN packets from unknown senders.
     ///
-    /// If another program deletes the filter later, this list shows that the overlay needs the filter back.
+    /// `restore_vxlan_filter` adds an overlay to this list when it finds the overlay's filter intact. If another
+    /// program deletes the filter later, the next call knows from this list that it must restore the filter.
     pub(super) agent_overlays: Vec<String>,
     /// The socket for nf_tables, opened on first use.
     nft: Option<Result<Nft, KernelError>>,
@@ -46,8 +49,10 @@ pub struct HostFirewall {
     layout_replies: Vec<Reply>,
     /// The result of checking that the kernel has the modules for cnm's rules. `None` until the first check.
     has_modules: Option<Result<(), KernelError>>,
-    /// Whether `compare` has found a subnet missing from its firewalld zone. If so, `add_to_zones` adds the subnets
-    /// even if cnm has recorded them as added.
+    /// Whether `compare` has found that a subnet or interface is missing from its firewalld zone.
+    ///
+    /// cnm keeps a list of what it has added to the zones, and `add_to_zones` normally skips everything on that list.
+    /// If this flag is set, the list cannot be trusted, so `add_to_zones` skips nothing.
     pub(crate) is_missing_from_zone: bool,
     /// The subnets and interfaces that must be added to firewalld's zones. `install` only collects them here, because
     /// firewalld can be slow. `add_to_zones` adds them later, after the host lock is released.
@@ -59,12 +64,12 @@ pub struct HostFirewall {
     /// Whether `install` has found rules that `nft -f` may have restored from a saved ruleset. Such rules can belong to
     /// deleted containers.
     pub(crate) has_found_restored_rules: bool,
-    /// Whether `install` has found that a network or endpoint needs a per-bridge or per-subnet chain that it did not
-    /// use before. The network's configuration may have changed, so `install` then searches for chains that are left
-    /// from the earlier configuration.
+    /// Whether `install` has registered a network or endpoint as a new user of a per-bridge or per-subnet chain. This
+    /// can mean that the network's configuration has changed, so `install` then searches for chains that are left from
+    /// the earlier configuration.
     pub(crate) has_new_owners: bool,
-    /// Whether `install` has found that the network's existing rules were created with another value of
-    /// `acceptPublishedPorts`.
+    /// Whether `install` has found that the setting `acceptPublishedPorts` has changed since the network's rules were
+    /// created. If so, `install` searches for chains that are left from the earlier setting.
     pub(crate) has_changed_accept_setting: bool,
     pub(crate) is_own_address: IsOwnAddress,
     /// Whether firewalld is running. `None` until the first check.
@@ -145,11 +150,12 @@ impl HostFirewall {
         let Some(nft) = self.nft()? else { return Ok(()) };
         for table in upgrade::outdated_tables(&layout_replies) {
             if table == INET {
-                // Upgrade cnm's accept rules in other programs' firewalls before cnm's own table, because only an
-                // outdated table triggers this step. In the opposite order, a process that is killed between the two
-                // steps would leave the accept rules outdated forever.
+                // Upgrade cnm's accept rules in other programs' firewalls first, and cnm's own table second. The
+                // outdated table is the only sign that an upgrade is due. If the table came first and the process were
+                // then killed, the accept rules would stay outdated forever.
                 //
-                // Ignore errors, which would otherwise fail every DEL. CHECK reports rules that stay outdated.
+                // Ignore an error, because returning it would make every DEL fail. CHECK reports accept rules that are
+                // still outdated.
                 let _ = upgrade_accepts(nft);
             }
             upgrade::upgrade(nft, table)?;
@@ -157,7 +163,8 @@ impl HostFirewall {
         Ok(())
     }
 
-    /// Checks whether a backend can be used.
+    /// Checks that the host supports `backend`. The iptables backend needs the iptables binaries. The nftables backend
+    /// needs kernel 5.8 or newer, and certain kernel modules.
     pub(crate) fn check_backend(&mut self, backend: Backend) -> Result<(), KernelError> {
         if backend == Backend::Iptables {
             return programs::check(Family::V4);
@@ -191,6 +198,8 @@ impl HostFirewall {
             required.remove_accepts();
         }
 
+        // `Intent::Forward` comes only from the `firewall` plugin. It names the iptables chain for the administrator's
+        // own rules.
         let configured_admin_chain = intents.iter().find_map(|intent| match intent {
             Intent::Forward(forwarding) => Some(forwarding.admin_chain.as_str()),
             _ => None,
@@ -200,13 +209,14 @@ impl HostFirewall {
         let accepts = required.accepts();
         let mut requests = iptables_accept::requests(&accepts);
         if !accepts.is_empty() {
-            // Also ask the kernel whether firewalld's table exists. Keep this request at the end of the list: the code
-            // below passes the last reply to `plan_zone`.
+            // Also ask the kernel whether firewalld's nftables table exists, which shows that firewalld is running.
+            // This request must be the last one, because `plan_zone` below is given the last reply.
             requests.push(FIREWALLD_REQUEST);
         }
 
-        // `install_with` sends `requests` and calls this closure with the replies. The closure returns the changes that
-        // create the accept rules in iptables. It also saves the replies for the steps after the installation.
+        // cnm's own rules and the accept rules in iptables-nft are created together. `install_with` sends `requests` to
+        // the kernel and passes the replies to this closure, which returns the changes that create the accept rules.
+        // The closure also saves the replies for `has_other_accept_setting` and `plan_zone` below.
         let mut last_replies = Vec::new();
         let mut plan_iptables_accepts = |nft: &mut Nft, replies: &[Reply]| {
             last_replies = replies.to_vec();
@@ -226,10 +236,11 @@ impl HostFirewall {
         self.has_changed_accept_setting |= is_firewall_plugin && has_other_accept_setting(&accepts, &last_replies);
         self.restore_in_other_tables(&accepts)?;
 
-        // Tell `create_in_legacy` whether the subnet is new: iptables-legacy may still lack cnm's accept rules for a
-        // new subnet. The subnet is new if its nftables chains were just created. It also counts as new if `nft -f` has
-        // restored the chains from a saved ruleset (`had_loaded_owners`), because `nft` does not restore
-        // iptables-legacy.
+        // The host may also use iptables-legacy, where a new subnet has no accept rules yet. So tell `create_in_legacy`
+        // whether the subnet is new. A subnet counts as new in two cases:
+        // - Its nftables chains were just created.
+        // - `nft -f` has restored its chains from a saved ruleset (`had_loaded_owners`). Such a ruleset does not
+        //   include iptables-legacy.
         let is_new = findings.has_new_chains || findings.had_loaded_owners;
         let state = if is_new { iptables_accept::SubnetState::New } else { iptables_accept::SubnetState::Known };
         iptables_accept::create_in_legacy(self.required_nft()?, &accepts, admin_chain, state)?;
@@ -255,17 +266,17 @@ impl HostFirewall {
         }
 
         self.required_nft()?;
-        // COMPAT(0.2.0): report no conflicts if cnm's table is still from that release or an earlier one. The keys of
-        // its sets may have another format, so the search would have to upgrade the table, but this function must
-        // change nothing.
+        // COMPAT(0.2.0): in a table that 0.2.0 or an earlier release has created, the keys of the sets may have a
+        // different format. Such a table can be searched only after an upgrade. This function must not change anything,
+        // so it reports no conflicts instead.
         if upgrade::outdated_tables(&self.layout_replies).any(|table| table == INET) {
             return Ok(Vec::new());
         }
         ruleset::find_conflicts(self.required_nft()?, &required, owner, intents)
     }
 
-    /// Installs the nftables rules that drop invalid packets and clamp the TCP MSS, for subnets that the iptables
-    /// backend masquerades. Does nothing if the kernel does not support these rules.
+    /// Adds the nftables rules that a subnet gets even if iptables does its masquerading. These rules drop invalid
+    /// packets and clamp the TCP MSS. Does nothing if the kernel does not support them.
     pub(crate) fn install_filter_beside_iptables(&mut self, owner: &Owner, intents: &[Intent]) {
         let required = RequiredObjects::filter_beside_iptables(owner, intents);
         let is_supported = kernel_version().is_none_or(|version| version >= OLDEST_KERNEL);
@@ -298,8 +309,9 @@ impl HostFirewall {
         self.required_nft()?.transact(|nft| Ok((Some(nft.generation()?), other_tables::plan_correction(nft, accepts)?)))
     }
 
-    /// Returns a message for each chain, set element or accept rule that a plugin's requests (`intents`) need, but that
-    /// is missing or different in the kernel.
+    /// Compares the kernel's state with the rules that a plugin has requested (`intents`). Returns one message for each
+    /// chain, set element or rule that is missing or has changed. This includes cnm's accept rules in iptables, and the
+    /// subnets in firewalld's zones.
     pub(crate) fn compare_nftables(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
         let required = RequiredObjects::for_intents(owner, intents);
         if required.is_empty() {

@@ -1,12 +1,14 @@
 //! Types that describe the contents of cnm's nftables tables. Each firewall feature, such as masquerading, declares its
 //! sets and chains with them. The module `ruleset` creates, compares and deletes these objects in the kernel.
 //!
-//! - A [`Base`] is the part of a feature that exists once per host: its sets and maps, and the chains that are attached
-//!   to netfilter hooks. These chains look each packet up in the sets and maps.
-//! - A [`SharedChain`] has the rules for one bridge or subnet. Elements in the maps of a `Base` send packets to it.
+//! - A [`Base`] holds the objects that all networks share when they use a feature: sets, maps, and the chains that are
+//!   attached to netfilter hooks. These chains look each packet up in the sets and maps.
+//! - A [`SharedChain`] has the rules for one bridge or subnet. Packets reach it through a verdict map of the `Base`, in
+//!   which the bridge or subnet has an element that jumps to the chain.
 //! - The map [`CHAIN_OWNERS`] acts as a reference count, and sees no packets. Each network that needs a shared chain
 //!   adds an element that refers to the chain. The kernel refuses to delete the chain while such an element exists.
-//! - If a set element belongs to a single endpoint, its comment begins with the endpoint's [`OwnerTag`].
+//! - If a set element belongs to a single endpoint (a container's interface), its comment begins with the endpoint's
+//!   [`OwnerTag`], a hash that identifies the endpoint.
 //!
 //! Methods like [`Chain::create`] do not change the kernel. They return [`Step`]s: the operations of an nftables
 //! transaction, which the caller commits.
@@ -31,16 +33,17 @@ pub(crate) const BRIDGE: Table = Table { family: TableFamily::Bridge, name: "cnm
 /// Any change of a chain, a set or a rule needs a new number. Otherwise hosts with running containers keep the old
 /// rules. If the change affects what `overlay-agent` writes, also increase [`model::FIREWALL_LAYOUT`].
 pub(crate) const VERSION: &str = "layout-4";
-/// COMPAT(0.2.0): the values of [`VERSION`] in cnm 0.1.0 and 0.2.0. Both releases can work with the current tables.
+/// COMPAT(0.2.0): the names of the empty chains that cnm 0.1.0 and 0.2.0 expect in cnm's tables.
 ///
-/// An old binary checks whether it can use a table by looking for an empty chain that is named after its own layout
-/// version. If that chain were missing, the binary would consider the table outdated, and replace it. So the tables
-/// keep an empty chain with each of these names.
+/// Each release looks for an empty chain that is named after its own layout version ([`VERSION`]). If that chain is
+/// missing, the release considers the table outdated, and replaces it. 0.1.0 and 0.2.0 can work with the current
+/// tables, so the tables contain their chains, too.
 pub(super) const COMPATIBLE_VERSIONS: [&str; 2] = ["layout-2", "layout-3"];
 /// The comment on the tables `inet cnm` and `bridge cnm`.
 pub(super) const TABLE_COMMENT: &str = "container networks; made by cnm 0.4.0 or newer";
 
-/// Returns the steps that create one of cnm's tables, and the empty chains that state its layout version (`layout-4`).
+/// Returns the steps that create one of cnm's tables with its version markers. A marker is an empty chain that is named
+/// after a layout version. The table gets one for [`VERSION`], and one for each of [`COMPATIBLE_VERSIONS`].
 pub(super) fn create_versioned_table(table: Table) -> impl Iterator<Item = Step> {
     let chains =
         COMPATIBLE_VERSIONS.into_iter().chain([VERSION]).map(move |name| Step::EnsureChain(table, name.into()));
@@ -75,13 +78,13 @@ pub(crate) static CHAIN_OWNERS: Set = map("chain_users", &[DataType::Mark; 4]);
 pub(crate) struct Chain {
     pub(crate) table: Table,
     pub(crate) name: String,
-    /// The hook of a base chain.
+    /// The netfilter hook to which the chain is attached. `None` for a regular chain, which has no hook.
     pub(crate) hook: Option<Hook>,
     pub(crate) rules: Vec<Rule>,
 }
 
 impl Chain {
-    /// Returns a base chain of table `inet cnm`.
+    /// Returns a chain in table `inet cnm` that is attached to a netfilter hook.
     pub(crate) fn with_hook(name: &str, hook: Hook, rules: Vec<Rule>) -> Self {
         Self { table: INET, name: name.to_owned(), hook: Some(hook), rules }
     }
@@ -98,10 +101,12 @@ impl Chain {
     }
 }
 
-/// Whether each of `chains` has the expected number of rules, judging by the kernel's use counts in `replies`.
+/// Whether each of `chains` has the expected number of rules in the kernel. `replies` has the kernel's description of
+/// each chain, in the same order.
 ///
-/// A use count also includes the jumps to the chain. So the result is right only if nothing outside of `chains` jumps
-/// to them.
+/// The kernel reports no rule count, but only a *use count*: the number of the chain's rules plus the number of jumps
+/// to the chain. This function knows only the jumps that come from `chains`, so its result is wrong if any other chain
+/// jumps to one of them.
 pub(crate) fn have_all_rules(chains: &[Chain], replies: &[Reply]) -> bool {
     // A chain's use count is the number of its rules plus the number of jumps to it.
     let use_count = |chain: &Chain| {
@@ -112,8 +117,8 @@ pub(crate) fn have_all_rules(chains: &[Chain], replies: &[Reply]) -> bool {
     counted.eq(chains.iter().map(|chain| Some(use_count(chain))))
 }
 
-/// The part of a firewall feature, such as masquerading, that exists once per host: its sets, and the chains that look
-/// packets up in them.
+/// The sets and chains that a firewall feature, such as masquerading, needs only once per host. The chains look packets
+/// up in the sets, and all networks that use the feature share them.
 ///
 /// The ADD of the first endpoint that needs the feature creates all these objects in one transaction. They are never
 /// deleted, because deleting a chain that is attached to a hook delays the next transaction by about 10 ms.
@@ -136,11 +141,12 @@ impl Base {
     }
 }
 
-/// A kind of shared chain, such as masquerading: how its chains are named, and which rules and elements they get.
+/// A kind of [`SharedChain`], for example the chains that masquerade a subnet. The kind defines how these chains are
+/// named, which rules they contain, and which set elements direct packets to them.
 #[derive(Debug)]
 pub(crate) struct ChainKind {
-    /// The prefix of the chain names: `<prefix>-<interface>` or `<prefix>-<interface>-<subnet>`, followed by
-    /// `//<argument>` for each argument.
+    /// The first part of each chain's name, such as `ipmasq` in `ipmasq-cni0-10.1.2.0/24`. It is followed by the
+    /// interface, the subnet (if any), and `//<argument>` for each of [`SharedChain::arguments`].
     pub(crate) prefix: &'static str,
     pub(crate) scope: Scope,
     /// The sets and chains that must exist once per host, so that packets reach the chains of this kind.
@@ -158,15 +164,20 @@ pub(crate) struct ChainKind {
 /// Which packets a `SharedChain` handles: an interface's or a subnet's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
+    /// The chain handles the packets of one interface.
     Interface,
-    /// A subnet on one interface.
+    /// The chain handles the packets of one subnet on one interface.
     Subnet,
-    /// A subnet on one interface, or on all interfaces if the interface name is empty.
+    /// The chain handles the packets of one subnet. Naming an interface is optional: if the name is empty, the chain
+    /// applies to all interfaces.
     AnySubnet,
 }
 
-/// A chain in `inet cnm` for one interface or subnet, which several networks can share. Its name, such as
-/// `ipmasq-cni0-10.1.2.0/24`, determines its rules and elements, so DEL needs no configuration.
+/// A chain in `inet cnm` for one interface or subnet, which several networks can share.
+///
+/// The chain's name, such as `ipmasq-cni0-10.1.2.0/24`, encodes all fields of this struct. From the name alone, cnm can
+/// therefore work out the chain's rules, and the set elements that direct packets to the chain. This lets DEL clean up
+/// without the network's configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedChain {
     pub(crate) kind: &'static ChainKind,
@@ -244,18 +255,19 @@ impl SharedChain {
 
     /// Returns the element of [`CHAIN_OWNERS`] that keeps this chain from being deleted while one endpoint needs it.
     ///
-    /// Normally the whole network owns a chain, and the cnm plugin that creates the containers' interfaces releases the
-    /// chain when the last endpoint leaves. If another project's plugin creates the interfaces, no plugin would release
-    /// the chain. In that case, each endpoint is an owner itself.
+    /// Normally one element stands for the whole network. The cnm plugin that creates the containers' interfaces
+    /// deletes that element when the last container leaves. If another project's plugin creates the interfaces, nothing
+    /// would delete the network's element. In that case, each endpoint gets its own element instead.
     pub(crate) fn endpoint_owner_element(&self, owner: &Owner) -> Element {
         self.owner_element(hash_to_key(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
     }
 
-    /// Returns the element of [`CHAIN_OWNERS`] for the network or endpoint with this 8-byte hash.
+    /// Returns the element of [`CHAIN_OWNERS`] that records that a network or endpoint needs this chain. `hash` is the
+    /// 8-byte hash of that network or endpoint.
     ///
-    /// The element carries private user data (`has_writer_mark`), which is lost if the ruleset is saved and then
-    /// restored with `nft -f`. So if cnm later finds the element without this data, the chain may have come from a
-    /// saved ruleset, and may not match the network's current configuration.
+    /// cnm marks the element with private user data (`has_writer_mark`). The mark is lost if the ruleset is saved and
+    /// then restored with `nft -f`. A missing mark therefore warns cnm that the chain may come from a saved ruleset,
+    /// and may not match the network's current configuration.
     pub(crate) fn owner_element(&self, hash: Key, comment: String) -> Element {
         let name = self.name();
         let key = hash.bytes(&hash_to_key(&OwnerTag::short_hash(&name)).into_bytes());
@@ -289,6 +301,7 @@ fn escape(text: &str) -> String {
     text.bytes().map(escape_byte).collect()
 }
 
+/// Reverses [`escape`]. Returns `None` if `name` is malformed.
 fn unescape(name: &str) -> Option<String> {
     let mut parts = name.split('/');
     let mut bytes = parts.next()?.as_bytes().to_vec();

@@ -1,7 +1,8 @@
 //! Finds and deletes the nftables rules of the reference plugins (containernetworking/plugins), for containers that
 //! were started before cnm replaced these plugins. The module `iptables` handles their iptables rules.
 //!
-//! The parameter `owner` identifies an attachment. Its rules are recognised by their comments.
+//! The parameter `owner` identifies an attachment: one container's connection to one network. This module recognises an
+//! attachment's rules by their comments, which contain the container id or a hash of the attachment.
 
 use std::collections::HashSet;
 
@@ -9,18 +10,19 @@ use model::{KernelError, Owner, OwnerTag};
 
 use crate::wire::{ListedRule, Nft, Reply, Request, Step, Table, TableFamily};
 
-/// The table of the reference `bridge` with `ipMasqBackend: nftables`. Each address has a rule whose comment identifies
-/// the attachment.
+/// The table in which the reference plugin `bridge` masquerades containers, if `ipMasqBackend` is `nftables`. Each
+/// container address has one rule, whose comment identifies the attachment.
 const MASQUERADE_TABLE: Table = Table { family: TableFamily::Inet, name: "cni_plugins_masquerade" };
 const MASQUERADE_CHAIN: &str = "masq_checks";
-/// The table of the reference `bridge` with `macspoofchk`.
+/// The table in which the reference plugin `bridge` creates the rules for its option `macspoofchk`.
 const SPOOF_CHECK_TABLE: Table = Table { family: TableFamily::Bridge, name: "nat" };
-/// The tables of the reference `portmap` with `backend: nftables`.
+/// The tables in which the reference plugin `portmap` publishes ports, if `backend` is `nftables`.
 const PORT_TABLES: [Table; 2] = [
     Table { family: TableFamily::Ipv4, name: "cni_hostport" },
     Table { family: TableFamily::Ipv6, name: "cni_hostport" },
 ];
-/// The chains of [`PORT_TABLES`] in which the comment of a rule is the container id.
+/// The chains in which the reference plugin `portmap` puts a container's rules. Each of these rules has the container
+/// id as its comment.
 const PORT_CHAINS: [&str; 3] = ["hostports", "hostip_hostports", "masquerading"];
 
 /// Returns the transaction steps that delete some rules of `chain`. `select` gets each rule's comment, and returns true
@@ -35,10 +37,12 @@ fn plan_rule_deletions(
     Ok(rules.map(|ListedRule { chain, handle, .. }| Step::DeleteRule(table, chain, handle)).collect())
 }
 
-/// Commits deletions even if the ruleset has changed since the rules were listed.
+/// Commits the deletions in `steps`, without checking whether the ruleset has changed since the caller listed the
+/// rules.
 ///
-/// That is safe, because the kernel never reuses a rule's handle. If the reference plugin deletes the same rules
-/// concurrently, the commit fails, and the runtime repeats DEL.
+/// This cannot delete a wrong rule, because rules are deleted by handle, and the kernel never reuses a handle. At
+/// worst, a concurrent process, such as the reference plugin, has already deleted one of the rules. Then the commit
+/// fails, and the runtime repeats DEL.
 fn commit(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
     // Use several transactions, so that each fits into the socket's buffer.
     const DELETIONS_PER_TRANSACTION: usize = 256;
@@ -54,11 +58,12 @@ fn plan_masquerade_deletion(nft: &mut Nft, owner: &Owner) -> Result<Vec<Step>, K
     })
 }
 
+/// Whether a reference plugin has created masquerading rules for the attachment.
 pub(crate) fn has_masquerading(nft: &mut Nft, owner: &Owner) -> Result<bool, KernelError> {
     plan_masquerade_deletion(nft, owner).map(|steps| !steps.is_empty())
 }
 
-/// Deletes the masquerading and `macspoofchk` rules that the reference `bridge` has created for an attachment.
+/// Deletes the masquerading and `macspoofchk` rules that the reference plugin `bridge` has created for an attachment.
 pub(crate) fn delete(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
     let id = format!("{}-{}", owner.container, owner.ifname);
     // The reference plugin has two `macspoofchk` chains per attachment, and the first jumps to the second. Delete them
@@ -80,7 +85,8 @@ pub(crate) fn delete(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
     commit(nft, &steps)
 }
 
-/// For GC, deletes the reference plugin's masquerading rules in `network`, except for the attachments in `valid`.
+/// Deletes the stale masquerading rules that the reference plugin `bridge` has left in `network`. A rule is stale if
+/// its attachment is not in `valid`, the attachments that the runtime has passed to GC.
 ///
 /// The reference plugin's `macspoofchk` chains stay, because they do not say which network they belong to.
 pub(crate) fn remove_invalid(nft: &mut Nft, network: &str, valid: &HashSet<OwnerTag>) -> Result<(), KernelError> {
@@ -92,8 +98,10 @@ pub(crate) fn remove_invalid(nft: &mut Nft, network: &str, valid: &HashSet<Owner
     commit(nft, &steps)
 }
 
-/// Returns the steps that delete the reference `portmap`'s rules for a container. These rules do not name a network, so
-/// the container loses its ports in all networks, as it does with the reference plugin's DEL.
+/// Returns the steps that delete a container's rules from the tables of the reference plugin `portmap`.
+///
+/// These rules do not name a network, so the container loses its published ports in all networks. The reference
+/// plugin's own DEL has the same effect.
 fn plan_port_deletion(nft: &mut Nft, owner: &Owner) -> Result<Vec<Step>, KernelError> {
     let replies = nft.ask(&PORT_TABLES.map(Request::Table))?.replies;
     let mut steps = Vec::new();
@@ -105,11 +113,12 @@ fn plan_port_deletion(nft: &mut Nft, owner: &Owner) -> Result<Vec<Step>, KernelE
     Ok(steps)
 }
 
+/// Whether the reference plugin `portmap` has published ports for the container.
 pub(crate) fn has_ports(nft: &mut Nft, owner: &Owner) -> Result<bool, KernelError> {
     plan_port_deletion(nft, owner).map(|steps| !steps.is_empty())
 }
 
-/// Deletes the rules with which the reference `portmap` has published a container's ports.
+/// Deletes the rules with which the reference plugin `portmap` has published a container's ports.
 pub(crate) fn delete_ports(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
     let steps = plan_port_deletion(nft, owner)?;
     commit(nft, &steps)

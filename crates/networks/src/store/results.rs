@@ -8,7 +8,8 @@ use libcni::configuration::NetworkConfig;
 use libcni::endpoint::{Locator, NetnsState};
 use libcni::runtime::Runtime;
 
-/// Adds the networks that the `attachments` of existing containers use, but `networks` lacks.
+/// Adds to `networks` each network that is known only from a saved CNI result. `attachments` lists the saved results,
+/// each with a copy of its network's configuration. Results of deleted containers are ignored.
 ///
 /// `networks` may include cnm's built-in networks `bridge`, `host` and `none`. If a container uses a different network
 /// with such a name, like nerdctl's own `bridge`, that network replaces the built-in one.
@@ -20,9 +21,11 @@ pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, attach
             continue;
         }
         let Ok(saved) = NetworkConfig::from_saved(&attachment.config, &runtime.config_dir) else { continue };
-        // Skip the attachment if it uses the built-in network after all, if its saved configuration names a different
-        // network, or if its container is gone.
+        // A saved network with a built-in network's name may be that built-in network itself, or another tool's
+        // network. The main plugin and the bridge name tell the two apart.
         let uses_built_in = same_name.is_some_and(|built_in| has_same_bridge(built_in, &saved));
+        // Add nothing if the network is the built-in one, if the saved configuration has a different network name than
+        // the attachment, or if the container is gone.
         if uses_built_in || saved.name != attachment.network || locator.netns_state(attachment) == NetnsState::Deleted {
             continue;
         }

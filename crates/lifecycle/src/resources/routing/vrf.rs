@@ -33,9 +33,9 @@ pub(crate) fn join(session: &mut Session<'_>, config: &VrfPort) -> Result<(), Er
             .with_details("in `plugins`, put the `vrf` plugin after the plugin that creates the interface"));
     };
 
-    // Joining a VRF deletes the link's routes and IPv6 addresses, so collect them now and add them again below. If an
-    // earlier call has put the link into a VRF, the kernel may have deleted them already. In that case, use the
-    // addresses and routes that `config` lists.
+    // Joining a VRF deletes the link's routes and IPv6 addresses, so read them from the kernel first, and add them
+    // again below. If the link has already joined a VRF, for example in an earlier ADD, its routes and addresses may be
+    // gone. In that case, take them from `config`.
     let (addresses, routes) = if was_in_deleted_vrf || link.master == vrf {
         (config.addresses.clone(), config.routes.clone())
     } else if link.master == 0 {
@@ -64,8 +64,9 @@ pub(crate) fn join(session: &mut Session<'_>, config: &VrfPort) -> Result<(), Er
 /// VRF's `table` instead. Any other route keeps its table.
 fn move_route(session: &mut Session<'_>, mut route: Route, table: u32) -> Result<(), Error> {
     if route.table.is_none_or(|table| table == TABLE_MAIN) {
-        // Joining the VRF normally removes the link's routes from `main`. The kernel keeps the next hops of IPv6
-        // multipath routes, however, so delete them here.
+        // When a link joins a VRF, the kernel removes the link's routes from `main`, except for the next hops of IPv6
+        // multipath routes. Any IPv6 route with a gateway may be such a next hop, so delete it explicitly. ESRCH means
+        // that the kernel has already removed it.
         if route.dst.addr().is_ipv6() && route.gateway.is_some() {
             apply_all(session.kernel, Netns::Sandbox, &[Change::DeleteRoute(route.clone())], &[ESRCH])?;
         }
@@ -136,7 +137,7 @@ fn ensure(session: &mut Session<'_>, config: &VrfPort) -> Result<Vrf, Error> {
     Ok(Vrf { index: link.index, table })
 }
 
-/// Returns the first routing table that no VRF of the sandbox has.
+/// Returns the lowest routing table number that is neither reserved by the kernel nor used by a VRF in the sandbox.
 fn unused_table(kernel: &mut dyn Kernel) -> Result<u32, Error> {
     let links = kernel.links(Netns::Sandbox, ALL_LINKS)?;
     let is_used =
@@ -144,8 +145,10 @@ fn unused_table(kernel: &mut dyn Kernel) -> Result<u32, Error> {
     Ok((1..).find(|table| !is_used(*table)).unwrap_or(1))
 }
 
-/// Returns the IPv6 addresses and the routes that a link loses when it joins a VRF, because the kernel brings it down
-/// and up. Subnet routes are omitted: the kernel creates them again.
+/// Returns the IPv6 addresses and the routes that the kernel will delete when `link` joins a VRF.
+///
+/// The result omits what the kernel creates again by itself: link-local addresses, and the routes to the link's own
+/// subnets.
 fn removed_by_kernel(kernel: &mut dyn Kernel, link: &Link) -> Result<(Vec<Address>, Vec<Route>), Error> {
     let is_link_local = |net: &IpNet| matches!(net, IpNet::V6(net) if net.addr().is_unicast_link_local());
     let mut addresses = kernel.addresses(Netns::Sandbox, link.index)?;
@@ -163,7 +166,8 @@ fn removed_by_kernel(kernel: &mut dyn Kernel, link: &Link) -> Result<(Vec<Addres
     Ok((addresses.into_iter().map(Address::without_dad).collect(), routes))
 }
 
-/// Checks that the link is a port of the VRF. Addresses and routes are checked by the plugin that has created them.
+/// Checks that the VRF exists with the configured routing table, and that the container's interface belongs to it. The
+/// interface's addresses and routes are checked by the plugin that has created them.
 pub(crate) fn check(session: &mut Session<'_>, config: &VrfPort) -> Result<(), Error> {
     let VrfPort { vrf: name, link, .. } = config;
     let vrf = session.link(Netns::Sandbox, name)?.ok_or_else(|| missing(format!("VRF {name} in the sandbox")))?;

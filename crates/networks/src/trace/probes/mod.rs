@@ -98,6 +98,7 @@ struct Prober<'a> {
 }
 
 impl<'a> Prober<'a> {
+    /// Returns the sender of the test packets, and starts it on first use.
     fn sender(&mut self) -> Result<&mut HostProbes<'a>, Error> {
         let sender = self.sender.take().map_or_else(|| HostProbes::start(self.host), Ok)?;
         Ok(self.sender.insert(sender))
@@ -115,8 +116,8 @@ impl ProbedConnection {
     }
 }
 
-/// Converts the error of one probe to an unknown result, so that the other probes go on. For example, a container may
-/// have just ended.
+/// Converts the error of one probe to the result `unknown`, so that the remaining probes still run. A probe can fail,
+/// for example, because its container has just ended.
 fn inconclusive(error: Error) -> Cause {
     Cause::new(CauseKind::Unknown, error.to_string())
 }

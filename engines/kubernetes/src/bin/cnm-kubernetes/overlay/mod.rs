@@ -35,8 +35,8 @@ use crate::api;
 use crate::policy::{NodeState, PolicyThread};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// The timeout for listing all nodes. The daemon cannot signal that it is alive while it waits, so a longer wait would
-/// fail its liveness probe.
+/// The timeout for listing all nodes. While `cnm-kubernetes` waits for the list, it does not update the file that its
+/// liveness probe checks. A longer wait would therefore fail the probe.
 const LIST_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The kind of pod network that a node runs.
@@ -52,10 +52,10 @@ pub(crate) async fn choose_pod_network(settings: &Settings, client: &Client) -> 
     Ok(find_overlay_settings(settings, client).await?.map_or(PodNetwork::Routed, PodNetwork::Overlay))
 }
 
-/// Returns the overlay's settings, or `None` if this node does not use the mode `overlay`.
+/// Returns the overlay's subnets, MTU and encryption, or `None` if this node does not use the mode `overlay`.
 ///
-/// Looks at cnm's manifest (`settings`) and the node's installed CNI configuration first. Asks the Kubernetes API only
-/// if these two do not determine the mode and its settings.
+/// Looks first at the environment variables from cnm's manifest (`settings`), and at the CNI configuration that is
+/// installed on the node. Asks the Kubernetes API only if these two sources are not enough.
 async fn find_overlay_settings(settings: &Settings, client: &Client) -> anyhow::Result<Option<OverlaySettings>> {
     if !matches!(settings.mode, None | Some(Mode::Overlay)) {
         return Ok(None);
@@ -100,8 +100,10 @@ async fn ask_cluster(settings: &Settings, client: &Client) -> anyhow::Result<Opt
     settings_from_nodes(settings, &nodes)
 }
 
-/// Runs the mode `overlay` until SIGTERM. Starts the child process `cnm-kubernetes agent`, which generates the CNI
-/// configuration. This process installs that configuration on the node, and runs `cnm repair --watch`.
+/// Runs the mode `overlay` until SIGTERM.
+///
+/// Starts the child process `cnm-kubernetes agent`, which generates the CNI configuration. The parent process installs
+/// that configuration on the node, and runs `cnm repair --watch`.
 pub(crate) async fn run(settings: &Settings, overlay: OverlaySettings, client: Client) -> anyhow::Result<()> {
     log::info(
         "this cluster uses the mode `overlay`, as in cnm 0.2.0; to switch to another mode, set MODE in cnm's manifest",
@@ -141,7 +143,8 @@ async fn report_policies(thread: PolicyThread) {
     }
 }
 
-/// Keeps the overlay's settings in cnm's annotation on this Node up to date. New nodes read the settings from there.
+/// Publishes the overlay's settings in the annotation `cnm.dev/pod-network` of this node's Node object, so that new
+/// nodes can read them there. Watches the Node, and writes the annotation again if it is missing or differs.
 async fn advertise(client: Client, name: String, advertisement: Advertisement) {
     let mut events = api::watch_nodes(&client, Some(&name));
     let mut failure = LastFailure::default();
