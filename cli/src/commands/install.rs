@@ -1,5 +1,8 @@
 //! `cnm install`: puts the binaries where container runtimes and systemd search for them.
 //!
+//! All CNI plugins are one *multicall binary*, `cnm-plugins`, which is installed under the name of each plugin. In the
+//! same way, the binary `cnm` is also installed under the names of cnm's network drivers for podman.
+//!
 //! This module decides which file goes where, and `crate::installation` writes the files. Then [`upgrade`] restarts the
 //! daemons and updates the running containers' networking. With `--root DIR`, the files are only written below `DIR`,
 //! for an image or a package.
@@ -27,9 +30,9 @@ use crate::installation::units::{self, DEFAULT_UNITS, is_default_plugin_dir, sys
 use crate::installation::{Installation, Item, share_directory, warn};
 use crate::output::Output;
 
-/// The binaries in `--bin-dir`.
+/// The binaries that are installed into `--bin-dir`.
 const COMMANDS: [&str; 2] = ["cnm", "overlay-agent"];
-/// Where each shell searches for completion scripts, below `share`.
+/// The path of each shell's completion script, relative to a directory like `/usr/local/share`.
 const COMPLETIONS: [(Shell, &str); 3] = [
     (Shell::Bash, "bash-completion/completions/cnm"),
     (Shell::Zsh, "zsh/site-functions/_cnm"),
@@ -91,6 +94,7 @@ struct Layout<'a> {
     /// The multicall binary, which contains all plugins. The other binaries to install are in the same directory.
     plugin_binary: PathBuf,
     plugin_names: Vec<&'a str>,
+    /// The names of cnm's network drivers for podman, such as `cnm-bridge`.
     driver_names: Vec<&'a str>,
     /// The name and the template of each systemd unit.
     units: &'a [(&'a str, &'a str)],
@@ -104,8 +108,8 @@ struct Layout<'a> {
 fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result<Vec<Item<'a>>, Error> {
     let Layout { plugin_binary, plugin_names, driver_names, units, plugin_dir, bin_dir, driver_dir, unit_dir } = layout;
     let mut files = vec![
-        // Install the resolver in the plugin directory, where the plugin `dnsname` searches for it. Install it before
-        // the plugins, because the new `dnsname` needs a resolver of its own version.
+        // Install cnm's DNS server, `cnm-resolver`, in the plugin directory, where the plugin `dnsname` searches for
+        // it. Install it before the plugins, because the new `dnsname` needs the same version of `cnm-resolver`.
         Item::Binary { source: plugin_binary.with_file_name(dns::PROGRAM), path: plugin_dir.join(dns::PROGRAM) },
         Item::Plugins { source: plugin_binary.clone(), directory: plugin_dir, names: plugin_names },
         Item::Drivers { source: plugin_binary.with_file_name("cnm"), directory: driver_dir, names: driver_names },
@@ -114,8 +118,8 @@ fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result
     for command in COMMANDS {
         let source = plugin_binary.with_file_name(command);
         let path = bin_dir.join(command);
-        // Skip a binary that is missing or already in place: `cargo install` may have left out the agent, or put `cnm`
-        // into `bin_dir`.
+        // Skip a binary that is missing or already in place. Both can happen after `cargo install`: the user may not
+        // have built `overlay-agent`, and cargo may have put `cnm` directly into `bin_dir`.
         if source.exists() && !is_same_file(&source, &path) {
             files.push(Item::Binary { source, path });
         }
@@ -166,7 +170,8 @@ fn install_and_activate(
     Ok(output)
 }
 
-/// Describes where the files are. `backup_dirs` hold the plugins that the installation has replaced.
+/// Returns the command's output, which says where the files were installed. `backup_dirs` are the directories with the
+/// backups of any plugins that were replaced.
 fn summarize(layout: &Layout<'_>, backup_dirs: &BTreeSet<PathBuf>) -> Output {
     let mut parts = vec![
         ("commands", &layout.bin_dir),
@@ -191,7 +196,8 @@ fn summarize(layout: &Layout<'_>, backup_dirs: &BTreeSet<PathBuf>) -> Output {
     Output::new(text, json)
 }
 
-/// Warns if the shell, runtimes or systemd find the files of another installation first.
+/// Warns if another installation hides the new files. That happens if its files come earlier in the search path of the
+/// shell, a container runtime or systemd.
 fn warn_of_hiding_files(layout: &Layout<'_>) {
     let unit_names: Vec<&str> = layout.units.iter().map(|(name, _)| *name).collect();
     let mut files = hiding_files(hidden::COMMAND_PATH, &layout.bin_dir, &COMMANDS);
@@ -226,7 +232,8 @@ fn next_step(plugin_dir: &Path) -> String {
     text += "next: to connect several hosts, run `cnm cluster init` on the first one. To create a network:\n";
     let mut has_runtime = false;
     for (program, commands) in FIRST_NETWORK {
-        // The second argument is a package name for the error message, which is not used here.
+        // Check whether this runtime is installed. The second argument of `find` only appears in its error message,
+        // which is discarded here.
         if programs::find(program, program).is_ok() {
             has_runtime = true;
             text += &format!("  with {program}: {commands}\n");
@@ -245,7 +252,10 @@ fn documentation<'a>(share: &Path) -> Vec<Item<'a>> {
     files.into_iter().map(|(path, text)| Item::Text { path, text }).collect()
 }
 
-/// Enables the newly installed systemd units, and starts all enabled units. Returns a line of output for each.
+/// Enables the newly installed systemd units, and starts all enabled units. Returns one line of output for each unit
+/// that it has enabled or started.
+///
+/// A unit that cannot be enabled stays in `pending_units`, so that the next `cnm install` tries again.
 fn start_units(installation: &mut Installation) -> String {
     let pending = std::mem::take(installation.pending_units());
     let mut text = String::new();

@@ -1,5 +1,6 @@
-//! Calls the plugins of a network for one attachment: ADD and CHECK in the order of the configuration, DEL in reverse
-//! order. A *request* is the JSON that a plugin gets on stdin.
+//! Calls the plugins of a network for one *attachment*, which is one container's connection to that network. ADD and
+//! CHECK call the plugins in the order of the configuration, and DEL calls them in reverse order. A *request* is the
+//! JSON that a plugin gets on stdin.
 //!
 //! [`attach`] also saves the attachment in a file, with the network's configuration and the result of ADD. CHECK and
 //! DEL pass this *saved result* to the plugins as `prevResult`. [`detach`] deletes the file.
@@ -82,8 +83,9 @@ impl<'a> PluginChain<'a> {
         if let Some(result) = prev_result {
             request["prevResult"] = json!(result);
         }
-        // Nomad kills a container whose CHECK fails, so cnm's plugins check only the essentials of a Nomad container.
-        // Here the caller is cnm, which kills no container, so request the full check with `ALL_PROBLEMS`.
+        // Nomad kills a container whose CHECK fails. So for a container of Nomad, cnm's plugins normally check only the
+        // essentials. But this request comes from cnm and not from Nomad, so a failure kills nothing. Ask for the full
+        // check with `ALL_PROBLEMS`.
         if self.attachment.args.iter().any(|(key, _)| key == "NOMAD_ALLOC_ID") {
             request[ALL_PROBLEMS] = true.into();
         }
@@ -98,8 +100,9 @@ impl<'a> PluginChain<'a> {
     /// Returns the request for ADD: [`PluginChain::request`] plus cnm-specific keys.
     ///
     /// - `STRICT_PORTS` makes `portmap` fail if it cannot publish a port.
-    /// - `KEEP_NEXT_ADDRESS` is for Docker's and podman's networks. `host-local` searches for a free address after the
-    ///   one that it assigned last. With this key, a static address does not move that starting point.
+    /// - `KEEP_NEXT_ADDRESS` is added in Docker's and podman's networks. `host-local` assigns addresses round-robin,
+    ///   and normally continues after the last address that it has assigned, even if that was a static address. With
+    ///   this key, static addresses do not affect where it continues.
     fn add_request(&self, plugin: &Plugin, prev_result: Option<&Object>) -> Value {
         let mut request = self.request(plugin, prev_result);
         if plugin.kind() == PluginKind::Portmap {
@@ -108,17 +111,21 @@ impl<'a> PluginChain<'a> {
         if plugin.ipam().is_some() && matches!(self.network.metadata.origin, Origin::Podman | Origin::Docker) {
             request[KEEP_NEXT_ADDRESS] = true.into();
         }
-        // Ask `host-local` to remember the container's addresses for a restart. Skip that while Docker is starting the
-        // container, which the key `STARTING_UNTIL` shows. In that case, cnm's Docker driver has already chosen the
-        // addresses and recorded that they belong to this container.
+        // Ask `host-local` to give the container the same addresses after a restart. This is unnecessary in an ADD from
+        // cnm's Docker driver, which has already chosen the addresses and recorded that they belong to this container.
+        // Such an ADD is recognised by the key `STARTING_UNTIL`, which the driver sets while Docker is starting the
+        // container.
         if !self.attachment.capabilities.contains_key(STARTING_UNTIL) {
             self.enable_stable_addresses(&mut request);
         }
         request
     }
 
-    /// Makes `host-local` give a restarted container its earlier addresses, if cnm or one of its drivers has created
-    /// the network. A configuration with its own `ipam.args` stays unchanged.
+    /// Adds `ipam.args.stableAddresses` to `request`, so that `host-local` gives a restarted container its earlier
+    /// addresses.
+    ///
+    /// This applies only to networks that were created by `cnm network create`, or with cnm's drivers for Docker and
+    /// podman. A request that already has `ipam.args` stays unchanged.
     fn enable_stable_addresses(&self, request: &mut Value) {
         let ipam = &request["ipam"];
         let is_host_local = ipam["type"].as_str().map(PluginKind::from_name) == Some(PluginKind::HostLocal);
@@ -127,11 +134,11 @@ impl<'a> PluginChain<'a> {
         }
     }
 
-    /// Calls ADD of all plugins and returns the last result. If a plugin fails, calls DEL of that plugin and all
-    /// earlier ones.
+    /// Calls ADD of all plugins and returns the last result. If a plugin fails, rolls back by calling DEL of that
+    /// plugin and all earlier ones. The rollback is skipped if it could delete an interface that existed before ADD.
     ///
     /// # Errors
-    /// The error of the plugin that failed, and errors of DEL.
+    /// The error of the plugin whose ADD failed. If the rollback fails too, its errors are appended to the details.
     fn add(&self, ifname_state: IfnameState) -> Result<Object, Error> {
         let mut result = None;
         for (index, plugin) in self.network.plugins.iter().enumerate() {
@@ -160,6 +167,7 @@ impl<'a> PluginChain<'a> {
         let prev_result = if self.version >= Version::V0_4_0 { prev_result } else { None };
         let errors = plugins.iter().rev().filter_map(|plugin| {
             let mut request = self.request(plugin, prev_result);
+            // Let `host-local` remember which container had the released addresses, in case that container restarts.
             self.enable_stable_addresses(&mut request);
             self.send(Command::Del.as_str(), plugin, &request).err()
         });
@@ -235,8 +243,8 @@ pub fn attach(
     runtime.refuse_ignored_keys(network)?;
 
     let chain = PluginChain::new(runtime, network, attachment)?;
-    // If the interface name is free, save the attachment before ADD, so that a later DEL can clean up if this process
-    // is killed. If the name is taken, such a DEL would delete somebody else's interface.
+    // Save the attachment before ADD, so that a later DEL can clean up if this process is killed. Do not save it yet if
+    // the container already has an interface with this name, because that DEL would delete the existing interface.
     if ifname_state == IfnameState::Free {
         runtime.cache.write(attachment)?;
     }
@@ -303,16 +311,17 @@ pub fn join_errors(errors: &[Error]) -> Error {
     Error::new(code, errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
 }
 
-/// Whether a plugin has rejected its configuration with the same error twice: in ADD, and in the DEL that rolls this
-/// ADD back. Such a plugin has created nothing, so DEL's error need not be reported.
+/// Whether ADD has failed because of an invalid configuration, and the DEL that rolls it back has failed with the same
+/// error. In that case the plugin has created nothing, so DEL's error need not be reported.
 fn is_same_config_error(add_error: &Error, del_error: &Error) -> bool {
-    // Recognise a misspelt IPAM type by its message: that error has only the generic `Code::Internal`, as in the
-    // reference plugins.
+    // A misspelt `ipam.type` is a configuration error, too. It can only be recognised by its message, because its code
+    // is the generic `Code::Internal`, as in the reference plugins.
     let is_config_error = add_error.msg.contains("failed to find plugin")
         || matches!(
             add_error.code,
             Code::InvalidConfig | Code::Decoding | Code::IncompatibleVersion | Code::UnsupportedField
         );
+    // A message names the command that has failed, so the two messages differ in that word.
     is_config_error && del_error.msg == add_error.msg.replacen("(ADD)", "(DEL)", 1)
 }
 

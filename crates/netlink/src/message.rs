@@ -51,6 +51,7 @@ impl<'a> Message<'a> {
 /// Returns the messages in a datagram.
 pub fn messages(mut datagram: &[u8]) -> impl Iterator<Item = Message<'_>> {
     std::iter::from_fn(move || {
+        // `struct nlmsghdr` has the message's length at offset 0, followed by its type, flags and sequence number.
         let header = datagram.get(..HEADER_LENGTH)?;
         let size = (read_u32(header) as usize).clamp(HEADER_LENGTH, datagram.len());
         let message = Message {
@@ -64,7 +65,8 @@ pub fn messages(mut datagram: &[u8]) -> impl Iterator<Item = Message<'_>> {
     })
 }
 
-/// Iterates over attributes: (type, value). Stops at an attribute with an invalid length.
+/// An iterator that yields the type and the value of each netlink attribute. It stops at an attribute with an invalid
+/// length.
 #[derive(Debug, Clone, Copy)]
 pub struct Attributes<'a> {
     bytes: &'a [u8],
@@ -86,6 +88,7 @@ impl<'a> Iterator for Attributes<'a> {
     type Item = (u16, &'a [u8]);
 
     fn next(&mut self) -> Option<Self::Item> {
+        // An attribute begins with its length and its type, 2 bytes each. The length includes these 4 bytes.
         let length = usize::from(u16::from_ne_bytes(self.bytes.get(..2)?.try_into().ok()?));
         let kind = u16::from_ne_bytes(self.bytes.get(2..4)?.try_into().ok()?);
         let value = self.bytes.get(4..length)?;
@@ -117,6 +120,7 @@ pub fn acknowledgement(message: &Message<'_>) -> Option<Result<(), Refusal>> {
     if message.kind != NLMSG_ERROR && message.kind != NLMSG_DONE {
         return None;
     }
+    // The payload begins with the negated errno, which is 0 for success.
     let errno = read_u32(message.payload).cast_signed().wrapping_neg();
     if errno == 0 {
         return Some(Ok(()));

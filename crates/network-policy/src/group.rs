@@ -21,8 +21,8 @@ pub(crate) enum Group {
     /// Pairs of a selected pod's address and a port number. The number is that pod's container port with the given
     /// name, like 8080 for `http`.
     NamedPort(PodSelector, PortName),
-    /// The gateway addresses of the nodes whose IP address is in one of these ranges (first and last address). A node's
-    /// gateway address is the first address of its `podCIDR`.
+    /// The gateway addresses of the nodes whose IP address is in one of these inclusive ranges. A node's gateway
+    /// address is the first address of its `podCIDR`.
     ///
     /// To allow a node, operators write the node's IP address into an `ipBlock`. But the node's packets to the pods of
     /// other nodes have the gateway address as their source, so the gateway address must be allowed too.
@@ -30,8 +30,8 @@ pub(crate) enum Group {
 }
 
 impl Group {
-    /// Returns the firewall condition that matches this group's addresses. Equal groups of different policies get the
-    /// same condition.
+    /// Returns the `Condition` with which a firewall rule looks up a packet in this group's nftables set. The string in
+    /// the condition identifies the group, so equal groups of different policies get the same condition.
     pub(crate) fn condition(&self) -> Condition {
         match self {
             Self::Pods(selector) => Condition::Peers(selector.to_string()),

@@ -4,8 +4,10 @@
 //! periodically to compare everything with the kernel.
 //!
 //! The terms in this file:
-//! - A *peer* is another node that runs cnm.
-//! - *Entries* are the routes, neighbours, FDB entries and WireGuard peers that lead to other nodes.
+//! - `local` is this node, and a *peer* is another node that runs cnm.
+//! - The *underlay* is the network between the nodes, and the *uplink* is this node's interface in it.
+//! - *Entries* are the routes, neighbours, FDB entries, WireGuard peers and nftables set elements that are needed to
+//!   reach other nodes.
 //! - An *advertisement* is the content of cnm's annotation on a Node, which says how to reach that node.
 //! - The *wiring* is the outcome of a synchronization: this node's advertisement, its MTU, and its path to each peer.
 //! - *Pod subnets* are a few large subnets that cover the `podCIDRs` of all nodes. Each has an `unreachable` route, so
@@ -39,7 +41,8 @@ const IPV6_MIN_MTU: u32 = 1280;
 pub struct Settings {
     /// The name of this node.
     pub node: String,
-    /// How packets get to other nodes. Never [`Mode::Overlay`].
+    /// How packets get to other nodes. This is never [`Mode::Overlay`], because this crate does not implement that
+    /// mode.
     pub mode: Mode,
     /// The MTU of the pods. The default is the largest MTU that fits into the tunnel.
     pub mtu: Option<u32>,
@@ -49,7 +52,8 @@ pub struct Settings {
     pub vxlan_port: Option<u16>,
     /// The UDP port of WireGuard. The default is 4796.
     pub wireguard_port: Option<u16>,
-    /// Whether this node advertises that it enforces NetworkPolicies.
+    /// Whether this node enforces NetworkPolicies. The router does not enforce them itself; it only advertises this
+    /// value in cnm's annotation on the Node.
     pub network_policy: bool,
 }
 
@@ -106,8 +110,8 @@ impl Router {
 
     /// Records which `podCIDRs` are in the CNI configuration that is already installed on this node.
     ///
-    /// COMPAT(0.3.0): that release accepted a `podCIDR` that is part of the LAN's subnet. [`Router::synchronize`]
-    /// refuses a new `podCIDR` of that kind, but only warns about one that is already installed.
+    /// COMPAT(0.3.0): that release accepted a `podCIDR` inside the subnet of the nodes' LAN. [`Router::synchronize`]
+    /// normally refuses such a `podCIDR`. If the installed configuration already has it, the result is only a warning.
     pub fn set_installed_pod_cidrs(&mut self, pod_cidrs: Vec<IpNet>) {
         self.installed_pod_cidrs = pod_cidrs;
     }
@@ -166,8 +170,10 @@ impl Router {
         update
     }
 
-    /// Updates only the kernel entries that lead to the node `name`. Returns `NeedsFullSync` instead if the node's
-    /// change also affects other nodes, the firewall rules or the list of problems.
+    /// Updates only the routes and tunnel entries that lead to the node `name`.
+    ///
+    /// Returns `NeedsFullSync` instead if that is not enough: the node's change may also affect other nodes, the
+    /// firewall rules, or the problems that [`Router::synchronize`] reports.
     fn update_peer(&mut self, name: &str) -> anyhow::Result<Update> {
         if name == self.settings.node {
             return Ok(Update::NeedsFullSync);
@@ -187,8 +193,10 @@ impl Router {
         }
 
         let old_peer = wiring.peers.remove(name);
-        // An unreachable peer (one with an `obstacle`) changes the list of problems, which only `synchronize` computes.
-        // If two peers share a kernel entry, updating one peer could delete the entry that the other needs.
+        // Two cases need a full synchronization:
+        // - The peer is or was unreachable (it has an `obstacle`). Only `synchronize` updates the reported problems.
+        // - The peer shares a kernel entry with another peer. Updating this peer alone could delete an entry that the
+        //   other peer still needs.
         for peer in old_peer.iter().chain(&new_peer) {
             if peer.obstacle.is_some() || wiring.peers.values().any(|other| other.shares_entry_with(peer)) {
                 return Ok(Update::NeedsFullSync);
@@ -249,7 +257,8 @@ impl Router {
             entries.add_unreachable_route(*subnet);
         }
 
-        // The rules that check the tunnel's senders must exist before the tunnel is brought up.
+        // Write the nftables rules before the tunnel is brought up, because they ensure that only other nodes can send
+        // VXLAN packets to this node.
         self.changes += self.table.synchronize(&self.plan_rules(&local, &uplink, &wiring), &entries.elements)?;
         self.changes += device::configure(kernel, &tunnel, mac, mtu, &local.pod_cidrs)?;
         for subnet in &local.pod_cidrs {
@@ -293,7 +302,8 @@ impl Router {
         pod_subnets::save(&self.pod_subnets).with_context(|| format!("write {}", pod_subnets::FILE))
     }
 
-    /// Decides what this node advertises, and how it reaches each other node.
+    /// Decides how this node reaches each other node, and what it advertises to them in the annotation on its Node
+    /// object.
     fn plan_wiring(&self, local: &Node, uplink: &Uplink, tunnel: &Link, mtu: u32) -> anyhow::Result<Wiring> {
         let mode = self.settings.mode;
         let network_policy = self.settings.network_policy;
@@ -301,11 +311,14 @@ impl Router {
         if self.settings.port() != mode.default_port() {
             advertisement.port = Some(self.settings.port());
         }
+        // An annotation on the Node can set the address to which other nodes send tunnel packets. If that is not the
+        // node's source address, assume that NAT translates between the two.
         let is_behind_nat = local.annotated_address().is_some_and(|address| address != uplink.source);
         match mode {
-            // Two nodes skip the tunnel if their advertised addresses are in the same subnet. Behind NAT, that is
-            // unreliable: separate private networks may happen to use the same subnet. So this node advertises no
-            // addresses, and the other nodes reach it through the tunnel.
+            // In the mode `direct`, each node advertises its uplink's addresses, and two nodes bypass the tunnel if
+            // these addresses are in the same subnet. Behind NAT, this test is unreliable, because separate private
+            // networks may happen to use the same subnet. So a node behind NAT leaves the list empty, which makes the
+            // other nodes use the tunnel.
             Mode::Direct if is_behind_nat => {}
             Mode::Direct => advertisement.addresses.clone_from(&uplink.addresses),
             Mode::Wireguard => advertisement.public_key = Some(device::configure_wireguard(self.settings.port())?),
@@ -334,6 +347,7 @@ impl Router {
         })
     }
 
+    /// Returns the settings from which the rules of the pod network's nftables table are built.
     fn plan_rules(&self, local: &Node, uplink: &Uplink, wiring: &Wiring) -> PodRules {
         let mode = self.settings.mode;
         let vxlan = VxlanEndpoint {

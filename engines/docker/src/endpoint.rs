@@ -84,8 +84,9 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
         None => network,
     };
 
-    // `RequestAddress` has reserved the container's addresses under a placeholder container id. They are released
-    // below, so that ADD can assign them. Lock exclusively, so that no other container takes them in between.
+    // `RequestAddress` has reserved the container's addresses under a placeholder container id. This function releases
+    // that reservation just before ADD, so that ADD can assign the addresses to the real container. Lock the network
+    // exclusively, so that no other container takes them in between.
     let connector = Connector::lock(runtime, &network.name, LockMode::Exclusive, netns)?;
     // Docker before version 27 creates the container's network namespace only after `Join`.
     let has_sandbox = named_netns::is_namespace(Path::new(netns));
@@ -104,8 +105,8 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
         capabilities: Object::from_iter([
             ("ips".into(), json!(addresses)),
             ("mac".into(), json!(mac)),
-            // cnm's resolver normally listens at 127.0.0.11 in the container, but Docker's embedded DNS server occupies
-            // that address. So tell the resolver to use only its other addresses: the network's gateway and
+            // cnm's DNS server normally listens at 127.0.0.11 in the container, but Docker's embedded DNS server
+            // occupies that address. So make cnm's server listen only at its other addresses: the network's gateway and
             // 169.254.53.53.
             (GATEWAY_ONLY.into(), json!(true)),
             // If Docker has requested no IPv6 address, keep ADD from assigning one: the container may have IPv6
@@ -135,8 +136,8 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
 /// `Leave` would be too early for this, because Docker calls it before it removes the interface from the container.
 pub(crate) fn delete(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
     let endpoint_id = &request.id;
-    // Continue even if the network's file is damaged. `Join` has saved the configuration and the arguments of ADD, and
-    // DEL needs nothing else.
+    // Continue even if the driver cannot read the network's saved settings. DEL needs only the attachment, in which
+    // `Join` has saved the CNI configuration and the arguments of ADD.
     let network = read_network(runtime, request).inspect_err(|error| eprintln!("{error}")).ok();
     let _network_lock = network.as_ref().map(|network| lock_network(&network.name, LockMode::Exclusive)).transpose()?;
     if let Some(attachment) = find_attachment(runtime, endpoint_id)? {
@@ -170,8 +171,9 @@ fn reserve_again(runtime: &Runtime, network: &NetworkConfig, addresses: impl Int
 
 /// Returns the CNI configuration of an endpoint's network.
 ///
-/// The configuration needs the network's name, but Docker's calls contain only its id. The driver fetches the name from
-/// Docker's API and saves it, at the latest while it handles `RequestAddress`. Until then, this function fails.
+/// Fails if the driver does not know the network's name yet. The configuration needs the name, but Docker's calls
+/// contain only the network's id. So the driver fetches the name from Docker's API and saves it. That happens no later
+/// than the first `RequestAddress` for a container of the network.
 pub(crate) fn read_network(runtime: &Runtime, request: &EndpointRequest) -> Result<NetworkConfig, Error> {
     let id = &request.network_id;
     let network = saved::read::<DockerNetwork>(&saved::path(id))?.filter(|network| network.name.is_some());

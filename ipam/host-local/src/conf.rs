@@ -1,4 +1,7 @@
-//! Parses and validates the configuration of the plugin `host-local`.
+//! Parses and validates the configuration of the IPAM plugin `host-local`.
+//!
+//! A *range* is a subnet, or a part of one, from which addresses are assigned. A *range set* is a list of ranges, and a
+//! container gets one address from each set. For example, a dual-stack network has one IPv4 set and one IPv6 set.
 
 use std::path::PathBuf;
 
@@ -32,7 +35,8 @@ pub(crate) struct Conf {
     /// search for a free address begins at 10.1.2.51. With the configuration key `cnm.dev/keep-next-address`, the next
     /// search begins where it would have begun without that ADD. cnm's podman and Docker drivers set this key.
     pub(crate) next_search: NextSearch,
-    /// Detects addresses that are in use without a reservation, for example by the host or its router.
+    /// Checks whether the host or its router uses an address, so that no container gets it. The check is active only if
+    /// the containers are connected directly to the host's LAN.
     pub(crate) find_lan_user: FindLanUser,
 }
 
@@ -59,8 +63,8 @@ impl Conf {
             sets.push((ipam.path().to_owned(), vec![read_range(&ipam, subnet)?]));
         }
         read_sets(&ipam.list("ranges")?, &mut sets)?;
-        // With the capability `ipRanges`, the runtime passes the ranges in `runtimeConfig`, which STATUS does not get.
-        // So STATUS accepts such a configuration without ranges.
+        // A configuration with the capability `ipRanges` may have no ranges of its own, because the runtime passes them
+        // in `runtimeConfig`. STATUS gets no `runtimeConfig`, so it must not fail for the missing ranges.
         let has_ranges_later = request.command == Command::Status
             && request.conf().object("capabilities")?.map_or(Ok(false), |declared| declared.flag("ipRanges"))?;
         let mut sets =
@@ -101,8 +105,10 @@ fn exclude_auxiliary_addresses(ipam: &Node<'_>, sets: &mut [RangeSet], requested
     Ok(())
 }
 
-/// Whether the containers are connected directly to the host's LAN. The host and its router may then use addresses in
-/// the containers' subnet, which must be skipped. In other networks, the host has only the gateway address.
+/// Whether the containers are connected directly to the host's LAN.
+///
+/// If so, the host and its router may have addresses in the containers' subnet, and no container may get these
+/// addresses. In other networks, the host has only the gateway address.
 fn is_on_lan(conf: &Node<'_>) -> Result<bool, Error> {
     Ok(match conf.text("type")?.map(PluginKind::from_name) {
         Some(PluginKind::Macvlan | PluginKind::Ipvlan | PluginKind::Vlan | PluginKind::HostDevice) => true,
@@ -149,6 +155,7 @@ fn read_range(range: &Node<'_>, subnet: ipnet::IpNet) -> Result<RangeConf, Error
     Ok(RangeConf { subnet, start: range.ip("rangeStart")?, end: range.ip("rangeEnd")?, gateway: range.ip("gateway")? })
 }
 
+/// Validates and builds the range sets. Each item of `confs` is a set's JSON path, for error messages, and its ranges.
 fn check_sets(confs: &[(String, Vec<RangeConf>)], version: Version) -> Result<Vec<RangeSet>, Error> {
     if confs.is_empty() {
         return Err(Error::config("ipam: no IP ranges specified").with_details("set ipam.subnet or ipam.ranges"));

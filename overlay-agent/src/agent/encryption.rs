@@ -1,4 +1,7 @@
-//! Keeps the WireGuard peers in sync with the cluster's hosts, and refuses encrypted networks if WireGuard is unusable.
+//! Manages the WireGuard device that carries the packets of encrypted overlay networks between the cluster's hosts.
+//!
+//! The agent keeps the device's peers in sync with the list of hosts. If this host cannot use WireGuard, the agent
+//! refuses to connect containers to encrypted networks.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -43,7 +46,8 @@ impl Encryption {
         Self { tunnels: Err("the kernel has no WireGuard".into()), addresses: underlay.into(), error: None }
     }
 
-    /// Updates the WireGuard peers, and advertises this host's public key and endpoint.
+    /// Makes the WireGuard peers match the cluster's hosts. Also advertises to the other hosts how they reach this host
+    /// through WireGuard: its public key and its UDP endpoint.
     pub(crate) fn update(&mut self, cluster: &mut Cluster, config: &Config) {
         let Ok(tunnels) = &mut self.tunnels else { return };
         let hosts = cluster.tunnel_hosts();
@@ -59,7 +63,8 @@ impl Encryption {
         }
     }
 
-    /// Returns a problem if the network is encrypted, but this host cannot use WireGuard. `host` is this host's name.
+    /// Checks whether a container's request to join a network must be refused, because the network is encrypted and
+    /// this host cannot use WireGuard. If so, returns the `Problem` to report. `host` is this host's name.
     pub(crate) fn find_problem(&self, request: &AdmitRequest, host: &str) -> Option<Problem> {
         if !request.definition.encrypted {
             return None;

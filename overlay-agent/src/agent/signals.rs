@@ -1,5 +1,7 @@
-//! The signals that the agent handles. The handlers are installed before anything else starts, because SIGHUP would end
-//! the process otherwise.
+//! Receives the signals that the agent handles: SIGHUP reloads the configuration, and SIGTERM stops the agent.
+//!
+//! The agent installs the handlers first thing at startup, because a SIGHUP that arrives without a handler terminates
+//! the process.
 
 use std::io;
 
@@ -14,7 +16,7 @@ pub struct Signals(pub(crate) mpsc::UnboundedReceiver<Signal>);
 pub enum Signal {
     /// SIGHUP: read the configuration again.
     Reload,
-    /// SIGTERM.
+    /// SIGTERM: stop the agent.
     Terminate,
 }
 

@@ -77,17 +77,17 @@ Keys and values that the CNI reference plugin does not have:
             resources.push(SharedResource::Link(host_access::link(&self.host_macvlan(), self)));
         }
 
-        // If ADD may create links on the host, the last DEL must delete them. ADD may create every link in `resources`
-        // except a parent that must already exist, such as `eth0` (`created_as: None`).
+        // If ADD may create links on the host, the DEL of the last container must delete them. The only resource that
+        // ADD never creates is a parent like `eth0`, which must already exist (`created_as: None`).
         let creates_links =
             resources.iter().any(|resource| !matches!(resource, SharedResource::Parent { created_as: None, .. }));
         Network {
             resources,
             lifetime: if creates_links { LinkLifetime::UntilLastEndpoint } else { LinkLifetime::UntilGc },
             endpoint_links: EndpointLinks::InSandboxes { kind: "macvlan" },
-            // `hostAccess` creates a macvlan for the host, and `internal` creates a dummy parent. Name both links even
-            // if these options are off: they may have been on during ADD, and DEL and GC must still find the links and
-            // their routes.
+            // The option `hostAccess` creates a macvlan for the host, and `internal` creates a dummy parent. List the
+            // names of these two links even if the options are off. The options may have been on during ADD, and then
+            // DEL and GC must still find the links and their routes.
             access_link: Some(self.host_macvlan()),
             optional_links: vec![self.internal_parent(), self.host_macvlan()],
             ..Network::default()
@@ -123,9 +123,9 @@ Keys and values that the CNI reference plugin does not have:
             if self.uplink == Uplink::Internal {
                 result.routes.retain(|route| !leaves_network(route, &result.ips));
             }
-            // Let the kernel announce the container's addresses (gratuitous ARP) as soon as the link comes up. A
-            // macvlan passes frames from that moment on, so the announcement need not be delayed as it is for a bridge
-            // port.
+            // Configure the link's addresses and routes, and let the kernel announce the addresses (gratuitous ARP) as
+            // soon as the link comes up. Unlike a bridge port, a macvlan passes frames from that moment on, so the
+            // announcement is not lost.
             join.endpoint.extend(announced_link_resources(link, &result));
             if self.host_access {
                 host_access::add_addresses_and_routes(

@@ -149,7 +149,8 @@ pub(crate) fn is_set(conf: &Node<'_>, key: &str) -> bool {
     conf.get(key).is_ok_and(|value| value.is_some_and(|value| !value.is_null()))
 }
 
-/// Checks that `address`, the value of `node`, can be the address of another host.
+/// Checks that `address` can be another host's VXLAN address (VTEP). `node` is the JSON value that contains the
+/// address, and is used for the error message.
 fn check_vtep(node: &Node<'_>, address: IpAddr) -> Result<IpAddr, Error> {
     if address.is_multicast() || address.is_unspecified() || address.is_loopback() {
         return Err(node.invalid("expected the address of another host"));

@@ -10,15 +10,18 @@
 //! The first rule is called the container's *jump*. The second marks connections from the container's own subnet for
 //! masquerading (hairpin NAT). The third redirects the connections to the container.
 //!
-//! In this module, an `Owner` identifies the attachment whose ports are published, and a `Redirection` describes one
-//! DNAT rule.
+//! The code uses these types:
+//! - An `Owner` identifies an attachment, which is one container's connection to one network.
+//! - A `Publication` holds the ports to publish for one address of the container.
+//! - A `Redirection` describes one DNAT rule: a host port, and the container address and port that it leads to.
 //!
 //! cnm differs from the reference plugin in three ways:
 //!
 //! - It drops packets from outside whose source or destination is a loopback address.
 //! - It does not redirect loopback addresses other than 127.0.0.1.
-//! - If a container publishes a port on two networks, clients in each network reach the container's address in that
-//!   network. Outside clients reach the container through the first network that gives the container a default route.
+//! - It lets a container publish the same host port in several networks. A client in one of these networks reaches the
+//!   container's address in that network. Outside clients reach the container's address in the first network that gives
+//!   it a default route, because the replies follow that route.
 
 mod chains;
 mod planner;
@@ -44,6 +47,8 @@ fn plan_deletion(
     deleted: &mut Vec<Redirection>,
 ) -> Result<Vec<Change>, KernelError> {
     let mut changes = Vec::new();
+    // Delete the container's DNAT chain. Also delete its SNAT chain, which exists only if a reference plugin before
+    // version 0.7 has published the ports. `from` is the shared chain that jumps to `chain`.
     for (chain, from) in [(dnat_chain(owner), HOSTPORT_DNAT), (old_snat_chain(owner), OLD_SNAT)] {
         if tables.has_chain(NAT, &chain)? {
             let rules = tables.rules(NAT, &chain, &|_| true)?;
@@ -56,7 +61,8 @@ fn plan_deletion(
     Ok(changes)
 }
 
-/// Returns the containers that have published ports in `network`. Omits a container if `keep` returns true for its id.
+/// Returns the stale containers of `network` that still have rules for published ports. `keep` gets a container id, and
+/// returns true if that container is still valid.
 fn find_stale_owners(
     tables: &mut Tables<'_>,
     network: &str,
@@ -75,8 +81,8 @@ fn find_stale_owners(
 
 /// Publishes a container's ports in one network.
 ///
-/// The container may already publish the same host ports in its other networks. Returns the redirections of those
-/// ports.
+/// The container may already publish the same host ports in its other networks. Returns the DNAT rules that these ports
+/// have in those networks. The caller needs them to keep the conntrack entries of their connections.
 pub(crate) fn install(
     nft: Option<&mut Nft>,
     owner: &Owner,
@@ -103,10 +109,10 @@ pub(crate) fn compare(
     Ok(missing.iter().map(RequiredRule::to_string).collect())
 }
 
-/// Lists the redirections of all containers, in both variants of iptables.
+/// Lists the DNAT rules of all containers' published ports, from both `iptables-legacy` and `iptables-nft`.
 pub(crate) fn list_redirections(mut nft: Option<&mut Nft>) -> Result<Vec<Redirection>, KernelError> {
     let mut redirections = Vec::new();
-    // A `program` is a variant of iptables (legacy or nft, IPv4 or IPv6) that may have the chain.
+    // Search each variant of iptables (legacy or nft, IPv4 or IPv6) in which `CNI-HOSTPORT-DNAT` may exist.
     for program in find_iptables_variants(nft.as_deref_mut(), NAT, Some(HOSTPORT_DNAT))? {
         let mut iptables = Iptables::new(program, nft.as_deref_mut());
         let rules = iptables.read(&[NAT], |tables| tables.all_rules(NAT, &|rule| parse_redirection(rule).is_some()))?;
@@ -126,9 +132,9 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
     let mut owners = Vec::new();
     for owner in jumps.iter().filter_map(|jump| owner(&jump.rule)).collect::<HashSet<_>>() {
         let rules = tables.rules(NAT, &dnat_chain(&owner), &|_| true)?;
-        // Only cnm puts a RETURN rule into a container's chain; the reference plugin does not. Report a chain with that
-        // rule as `is_traceable`, which means that cnm may delete it as stale once the container has no link on the
-        // host.
+        // A RETURN rule proves that cnm has created the container's chain, because the reference plugin adds no such
+        // rule. With this proof (`is_traceable`), cnm may delete the chain as stale once the container has no link on
+        // the host.
         let is_created_by_cnm = rules.iter().any(|listed| listed.rule.target == Some(Target::Return));
         let target = rules.iter().find_map(|listed| parse_redirection(&listed.rule));
         owners.extend(target.map(|redirection| RuleOwner {
@@ -139,7 +145,8 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
     Ok(owners)
 }
 
-/// Deletes an attachment's published ports, and appends their redirections to `deleted`, possibly with duplicates.
+/// Deletes the rules of an attachment's published ports. Appends a `Redirection` to `deleted` for each deleted DNAT
+/// rule, possibly more than once.
 pub(crate) fn remove(
     mut nft: Option<&mut Nft>,
     owner: &Owner,
@@ -149,8 +156,10 @@ pub(crate) fn remove(
     change_all(nft, &programs, NAT, |_, tables| plan_deletion(tables, owner, deleted))
 }
 
-/// Deletes the published ports of the containers in `network`. Skips a container if `keep` returns true for its id.
-/// Appends the redirections of the deleted ports to `deleted`, possibly with duplicates.
+/// Deletes the rules of published ports for the stale containers of `network`. `keep` gets a container id, and returns
+/// true if that container is still valid.
+///
+/// Appends a `Redirection` to `deleted` for each deleted DNAT rule, possibly more than once.
 pub(crate) fn remove_invalid(
     mut nft: Option<&mut Nft>,
     network: &str,

@@ -22,7 +22,8 @@ pub(super) static ELEMENTS: Cache<(Table, &str), Element> = Cache::new();
 /// The cached lists of chains. The key is a table, or `None` for the chains of all tables.
 pub(super) static CHAINS: Cache<Option<Table>, ListedChain> = Cache::new();
 /// Records which tasks, such as deleting unused chains, have run since the ruleset last changed, so that
-/// `Nft::once_per_generation` can skip them. The key is the task's name, and the cached list is empty.
+/// `Nft::once_per_generation` can skip them. The key is the task's name. Only the presence of an entry matters, so each
+/// entry holds an empty list.
 pub(super) static TASKS: Cache<&str, ()> = Cache::new();
 
 /// Enables caching for this process: after a [`HostFirewall`](crate::HostFirewall) has read a list of nftables chains

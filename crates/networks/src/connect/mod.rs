@@ -1,8 +1,11 @@
 //! Implements `cnm connect`, `cnm disconnect` and `cnm check`, each for one container in one network.
 //!
-//! These commands act as a CNI runtime: they call the network's plugins with ADD, DEL or CHECK. Their target is a
+//! These commands act as a CNI runtime: they call the network's plugins with ADD, DEL or CHECK. They work on a
 //! *sandbox*: a container's network namespace, or a bare network namespace without a container. The sandbox's
 //! connection to a network is an *attachment*, which is saved on disk with its configuration and ADD's result.
+//!
+//! A `Selector` holds the network, sandbox and interface as the user has named them on the command line. The variable
+//! `target` is that selector after the network and the sandbox have been looked up.
 
 pub mod attach;
 pub mod endpoint_options;
@@ -101,17 +104,20 @@ pub fn connect(
     check_addresses(&network, &options.ips, &connector.attachments)?;
     let mappings = attachment.port_mappings();
     if !mappings.is_empty() {
+        // Check that the requested host ports are free. `held` lists the host ports that containers already publish.
         let mut held = held_ports::list(runtime, &connector.attachments)?;
-        // Only other containers' ports can conflict with the new ports. There is no conflict at all if this network
-        // lets containers share a host port, for example to load-balance it (`ingress`).
+        // Only other containers' ports can conflict with the new ports. Even those do not conflict if this network lets
+        // containers share a host port, for example with the load balancing of the option `ingress`.
         held.retain(|port| port.holder.container_id != attachment.container_id && !held_ports::shares_ports(&network));
         check_host_ports(&mappings, default_host_ip(&network), &held)?;
     }
 
-    // Call ADD. The last argument is a callback for the result; `Ok` returns the result unchanged.
+    // Call ADD. The last argument is a function that could process ADD's result further. Nothing is needed here, so
+    // pass `Ok`.
     let connected = connector.connect(&network, &attachment, Ok);
     attachment.result = Some(connected.map_err(|error| default_bridge::explain(&network, error))?);
-    // Write `resolv.conf` and `nsswitch.conf` for a bare network namespace. A container gets them from its runtime.
+    // If the user has named a bare network namespace (`is_sandbox`), write its `resolv.conf` and `nsswitch.conf`. A
+    // container gets these files from its runtime instead.
     if target.is_sandbox() {
         name_files::update(runtime, &attachment.netns, connector.attachments.iter().chain([&attachment]));
     }
@@ -164,7 +170,8 @@ fn check_addresses(network: &NetworkConfig, ips: &[IpAddr], attachments: &[Attac
     let name = &network.name;
     let subnets = network.ip_subnets();
     for ip in ips {
-        // IPAM plugins other than host-local may not list their subnets in the configuration.
+        // Skip the subnet check if the configuration lists no subnets, which is possible with IPAM plugins other than
+        // `host-local`.
         if !subnets.is_empty() && !subnets.iter().any(|subnet| subnet.contains(ip)) {
             let msg = format!("{ip} is not in a subnet of network {name} ({})", network.subnets().join(", "));
             return Err(Error::config(msg).with_details("choose an address in these subnets, or leave it out"));
@@ -213,6 +220,7 @@ fn add_settings(
         }
     };
 
+    // Pass the IP and MAC addresses as capability values if a plugin accepts them. Otherwise use `CNI_ARGS`.
     let ips: Vec<String> = options.ips.iter().map(ToString::to_string).collect();
     match &ips[..] {
         [] => {}
@@ -235,6 +243,7 @@ fn add_settings(
 
     let has_container_dns = has_capability("aliases") || network.has_plugin(PluginKind::Dnsname);
     if has_container_dns && let Some(name) = name {
+        // The plugin `dnsname` takes the container's DNS name from this argument.
         add_argument(POD_NAME, name);
     }
     if has_capability("aliases") {
@@ -251,13 +260,13 @@ fn add_settings(
     Ok(())
 }
 
-/// Frees the interface name that `cnm connect` is about to use, when the saved attachment `earlier` already has it.
+/// Handles a name conflict: `cnm connect` is about to use the same interface name as the saved attachment `earlier`.
 ///
-/// If the interface is gone, as after a reboot, `earlier` is stale. It is then disconnected, provided that it belongs
-/// to the network that is being connected.
+/// Disconnects `earlier` if it is stale and belongs to the network that is being connected. It is stale if its
+/// interface is gone, as after a reboot, or if its ADD never finished.
 ///
 /// # Errors
-/// If the interface is still connected. ADD would then fail, and during the rollback some plugins would delete the
+/// If `earlier` is still connected. A new ADD would fail, and during the rollback some plugins would delete the
 /// existing interface. The error suggests a free name that begins with `prefix`, such as `eth1` for `eth`.
 fn remove_earlier_attachment(
     runtime: &Runtime,
@@ -305,7 +314,8 @@ pub struct Disconnected {
     pub is_saved: bool,
 }
 
-/// Calls DEL, even if the sandbox is not connected.
+/// Disconnects a sandbox from a network by calling the plugins' DEL. DEL is called even if the sandbox is not
+/// connected, to remove any stale state.
 ///
 /// # Errors
 /// If there is no such container or sandbox, or a plugin fails. After a failure, the attachment stays saved, so that
@@ -319,6 +329,8 @@ pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOpt
         None => (unsaved_attachment(runtime, &target, &attachments, options)?, false),
     };
 
+    // Call DEL. `resolve` corrects the saved namespace path if it is outdated, so that DEL does not enter another
+    // container's namespace.
     match detach(runtime, &Locator::default().resolve(&attachment)) {
         Err(error) if options.force => {
             runtime.warn(format!("{error}; --force ignores this, so stale state may remain"));
@@ -326,7 +338,8 @@ pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOpt
         }
         detached => detached?,
     }
-    // If another project's portmap has replaced cnm's portmap since ADD, its DEL has left cnm's rules in place.
+    // Another project's `portmap` may have replaced cnm's `portmap` since the ports were published. That plugin's DEL
+    // leaves cnm's nftables rules in place, so delete them here.
     if !attachment.port_mappings().is_empty() && !runtime.is_own_plugin("portmap") {
         HostFirewall::new(linux::is_own_address).delete_ports_in_nftables(&attachment.owner())?;
     }
@@ -337,7 +350,8 @@ pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOpt
     Ok(Disconnected { attachment, is_saved })
 }
 
-/// Builds an attachment for a sandbox that has no saved one, so that DEL can still remove stale state.
+/// Builds the attachment to pass to DEL when none is saved for this sandbox and network. DEL can then still remove
+/// stale state.
 fn unsaved_attachment(
     runtime: &Runtime,
     target: &ResolvedSelector<'_>,
@@ -369,7 +383,7 @@ fn unsaved_attachment(
 /// The result of [`check`].
 #[derive(Debug)]
 pub struct Checked {
-    /// The attachment that the user has named.
+    /// The attachment that the command line has selected for the check.
     pub attachment: Attachment,
     /// Whether the plugins were called. They are not called if the network has `disableCheck`.
     pub is_checked: bool,
@@ -390,8 +404,11 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     };
 
     let mut network = network_of(runtime, &attachment)?;
-    // Check against the network's current `acceptPublishedPorts`, not the value that was saved at ADD.
+    // Take `acceptPublishedPorts` from the network's current configuration, and not from the copy that was saved at
+    // ADD. This key controls firewall rules that all containers of the network share, so the saved value may be
+    // outdated.
     runtime.refresh_accept_published_ports(&mut network);
+    // The saved namespace path may not work in this process, so look for a path that does.
     let located = attachment.with_netns(&Locator::default().path(&attachment));
     let is_checked = PluginChain::new(&runtime.for_network(&network), &network, &located)?.check()?;
     // Check that the container's default routes are ordered by their networks' `--gw-priority`.

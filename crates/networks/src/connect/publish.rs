@@ -90,6 +90,8 @@ pub(super) fn add_ports(
             .with_details("use a network with the plugin `portmap`, for example one from `cnm network create NAME`"));
     }
 
+    // Collect the host ports that must not be chosen: those that are already published, and those that the user has
+    // requested explicitly.
     let all_attachments = other_attachments.iter().chain([&*attachment]);
     let published_ports = all_attachments.flat_map(Attachment::port_mappings).map(|mapping| mapping.host_port);
     let requested_ports = requests

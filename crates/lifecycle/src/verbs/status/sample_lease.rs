@@ -12,8 +12,8 @@ use model::plugin_kind::PluginKind;
 /// Each entry has the subnet's network address in place of a container's address. Invalid ranges are skipped, because
 /// the IPAM plugin reports them.
 ///
-/// Some drivers pass a modified `ipam` object to the IPAM plugin. `ipam_conf` is that object. If it is `None`, the
-/// `ipam` object of `request` is used.
+/// The subnets are read from the `ipam` object in `request`. If the network's driver modifies that object before it
+/// calls the IPAM plugin, pass the modified object as `ipam_conf`, which then takes precedence.
 pub(super) fn sample_lease(request: Option<&Request>, ipam_conf: Option<&Json>) -> AddResult {
     let mut lease = AddResult::default();
     let Some(ipam) = ipam_conf.map(Node::root).or_else(|| request?.ipam().ok()?) else { return lease };
@@ -34,6 +34,8 @@ pub(super) fn sample_lease(request: Option<&Request>, ipam_conf: Option<&Json>) 
     lease
 }
 
+/// Returns the made-up result entry for one address range of `host-local`, or `None` if the range has no `subnet` or is
+/// invalid.
 fn sample_address(range: &Node<'_>) -> Option<Ip> {
     let subnet = range.cidr("subnet").ok()??;
     let gateway = range.ip("gateway").ok()?.or_else(|| first_address(subnet));

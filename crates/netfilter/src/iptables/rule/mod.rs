@@ -41,21 +41,21 @@ pub(crate) struct Condition<T> {
 /// A match extension (`-m`).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Match {
-    /// `comment --comment`
+    /// `-m comment --comment TEXT`
     Comment(String),
     /// `--dport` of the match `tcp`, `udp` or `sctp`, depending on the rule's protocol.
     DestinationPort(u16),
-    /// `multiport --dports`, at most 15
+    /// `-m multiport --dports PORT,…`, with at most 15 ports
     DestinationPorts(Vec<u16>),
-    /// `mark --mark value/mask`
+    /// `-m mark --mark VALUE/MASK`
     Mark(u32, u32),
-    /// `addrtype --dst-type LOCAL`
+    /// `-m addrtype --dst-type LOCAL`
     LocalDestination,
-    /// `iprange --dst-range`
+    /// `-m iprange --dst-range FIRST-LAST`
     DestinationRange(Ipv4Addr, Ipv4Addr),
-    /// `conntrack --ctstate RELATED,ESTABLISHED`
+    /// `-m conntrack --ctstate RELATED,ESTABLISHED`
     Established,
-    /// `conntrack --ctstate DNAT`
+    /// `-m conntrack --ctstate DNAT`
     Redirected,
     /// An option that cnm does not parse. Holds the text that `iptables-save` prints, like `-m limit --limit 3/min`. If
     /// the rule was read by netlink, holds only the name, like `limit`.
@@ -73,11 +73,11 @@ pub(crate) enum Target {
     /// `-g CHAIN`
     Goto(String),
     Masquerade,
-    /// `SNAT --to-source`
+    /// `-j SNAT --to-source ADDRESS`
     Snat(IpAddr),
-    /// `DNAT --to-destination`
+    /// `-j DNAT --to-destination ADDRESS:PORT`
     Dnat(SocketAddr),
-    /// `MARK --set-xmark value/mask`
+    /// `-j MARK --set-xmark VALUE/MASK`
     SetMark(u32, u32),
     /// A target that cnm does not parse, like `REJECT`. Holds the text that `iptables-save` prints, with the target's
     /// options. If the rule was read by netlink, holds only the target's name.
@@ -110,9 +110,11 @@ impl Rule {
         fn name(text: &str) -> &str {
             text.split(' ').find(|word| !word.starts_with('-')).unwrap_or_default()
         }
+        // Remove the target and the comments. What remains are the conditions that a packet must meet.
         let mut conditions = Self { target: None, ..self.without_comments() };
         let is_unconditional = conditions == Self::default();
-        // Logging rules often have a rate limit, so `-m limit` does not count as a condition for them.
+        // A rule that logs all packets often has a rate limit. To recognise such a rule, check whether it has any
+        // condition besides `-m limit`.
         conditions.matches.retain(|rule_match| !matches!(rule_match, Match::Other(text) if name(text) == "limit"));
         let has_at_most_limit = conditions == Self::default();
 

@@ -1,9 +1,13 @@
 //! Publishes ports that only certain packets may reach. The keys `conditionsV4` and `conditionsV6` of the plugin
 //! `portmap` select these packets with nft matches, such as `["ip", "saddr", "192.0.2.0/24"]`.
 //!
-//! Each attachment gets its own chain `published-TAG`, which has the DNAT rules. The *tag* consists of two hashes that
-//! identify the attachment; the code calls the attachment `owner`. In the shared chain `publish-conditional`, a rule
-//! tests the conditions and jumps to the attachment's chain. That rule's comment begins with the tag.
+//! An *attachment* is one container's connection to one network, and an `Owner` identifies it. The attachment's *tag*
+//! is a pair of hashes: one of the network's name, and one of the interface name and container id. A `Publication`
+//! holds the ports and conditions for one address of the container.
+//!
+//! Each attachment gets its own chain `published-TAG`, which has the DNAT rules. In the shared chain
+//! `publish-conditional`, a rule tests the conditions and jumps to the attachment's chain. That rule's comment begins
+//! with the tag.
 //!
 //! The conditions are written in the syntax of nft(8), so ADD runs that binary to add the rules. DEL needs only
 //! netlink: it finds the chain by its name, and the jump rules by their comment.
@@ -24,8 +28,10 @@ fn with_conditions<'a>(publications: &[&'a Publication]) -> Vec<&'a Publication>
     publications.iter().copied().filter(|publication| !publication.conditions.is_empty()).collect()
 }
 
-/// Adds the DNAT rules for the `publications` that have conditions (portmap's `conditionsV4` or `conditionsV6`), and
-/// ignores the other publications. The chain [`CONDITIONAL_CHAIN`] must exist.
+/// Adds the rules for an attachment's ports that are published with portmap's `conditionsV4` or `conditionsV6`. The
+/// chain [`CONDITIONAL_CHAIN`] must exist.
+///
+/// Each item of `publications` holds the ports for one address of the container. Items without conditions are ignored.
 pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication]) -> Result<(), KernelError> {
     let publications = with_conditions(publications);
     if publications.is_empty() {
