@@ -20,13 +20,13 @@ pub struct RuleOwner {
     pub device: Option<String>,
     /// The address of the rules' container or subnet, if the rules name one.
     pub address: Option<IpAddr>,
-    /// Whether cnm can prove that the rules are stale once their owner is gone. The proof needs two things: the rules
-    /// are certainly cnm's, and cnm knows which link to look for to see whether the owner exists.
+    /// Whether cnm knows enough about the rules to delete them when their owner is gone. That is the case if cnm has
+    /// certainly created the rules, and knows which link would show that the owner still exists.
     ///
-    /// False for most of cnm's iptables rules, because they look like the reference plugins' rules. Without the proof,
-    /// cnm deletes rules that look stale only in two cases:
-    /// - cnm has created links for the rules' network, and the bridge to which their container was attached still
-    ///   exists.
+    /// The field is false for most of cnm's iptables rules, because they look like the rules of the CNI reference
+    /// plugins. If the field is false and the owner seems to be gone, cnm deletes the rules only in two cases:
+    /// - cnm has created a link for the rules' network, so the network is evidently cnm's. This case also requires that
+    ///   the container's bridge still exists.
     /// - An ADD cannot install its own rules, because existing rules conflict with them.
     pub is_traceable: bool,
 }
@@ -35,12 +35,12 @@ pub struct RuleOwner {
 /// The variant depends on how much the rule reveals about its owner, for example in its comment.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum RuleOwnerId {
-    /// All endpoints of the network with this name.
+    /// The network with this name owns the rules. All its endpoints share them.
     Network(String),
     /// A single endpoint owns the rules.
     Endpoint {
-        /// A hash of the network's name and a hash of the interface name and container id. The comments of the
-        /// endpoint's rules begin with this pair.
+        /// The pair of hashes with which the comments of the endpoint's rules begin. The first hash identifies the
+        /// network, and the second identifies the container's interface.
         tag: OwnerTag,
         /// The name of the endpoint's network. A long name is truncated.
         network: String,
@@ -54,8 +54,8 @@ pub enum RuleOwnerId {
         subnet: IpNet,
         /// The comment that each of the subnet's accept rules carries.
         comment: String,
-        /// Whether the subnet's rules are redundant, because cnm has since added rules for a known network that accept
-        /// the same subnet on the same interface.
+        /// Whether the rules are redundant. That is the case if cnm has added other rules that accept the same subnet
+        /// on the same interface, and knows which network those other rules belong to.
         is_replaced: bool,
     },
 }
@@ -71,8 +71,8 @@ pub struct RuleConflict {
 }
 
 impl RuleOwner {
-    /// Parses a rule's comment to find the network or endpoint that owns the rule. Returns `None` unless the comment
-    /// begins with an [`OwnerTag`] and names the network.
+    /// Parses a rule's comment to find the network or endpoint that owns the rule. The comment must begin with an
+    /// [`OwnerTag`], and contain `, net: NAME`. Returns `None` for any other comment.
     ///
     /// `device` and `address` are the interface and the address that the rule matches. `device` is empty if the rule
     /// matches no particular interface.
@@ -83,20 +83,21 @@ impl RuleOwner {
         let id = if tag == OwnerTag::shared(&network) {
             RuleOwnerId::Network(network)
         } else if tag.endpoint == OwnerTag::shared("").endpoint {
-            // The tag is a hash of the network's name and a hash of the endpoint. Here the endpoint hash is all zeros,
-            // so a whole network owns the rule. But the name in the comment does not match the network hash. The name
-            // must have been truncated, so the network is unknown.
+            // The tag's endpoint hash is all zeros, which means that a whole network owns the rule. But the tag's
+            // network hash is not the hash of `network`, or the first branch would have matched. So the name in the
+            // comment was truncated, and the network's real name is unknown.
             return None;
         } else {
             RuleOwnerId::Endpoint { tag, network }
         };
-        // cnm can look for a network by its name alone. To look for an endpoint, it needs the rule's interface.
+        // To check whether the owner still exists, cnm searches for the owner's links. For a network, the name is
+        // enough to find them. For an endpoint, cnm must also know the interface that the rule matches.
         let is_traceable = !device.is_empty() || matches!(id, RuleOwnerId::Network(_));
         Some(Self { id, device: (!device.is_empty()).then(|| device.to_owned()), address, is_traceable })
     }
 
-    /// Returns the `RuleOwner` for a container's chain in the iptables table `nat`. A reference plugin may have created
-    /// the chain, so the result is not marked as certainly cnm's ([`RuleOwner::is_traceable`]).
+    /// Returns the `RuleOwner` for a container's chain in the iptables table `nat`. A CNI reference plugin may have
+    /// created the chain, so cnm must be cautious about deleting it: [`RuleOwner::is_traceable`] is false.
     #[must_use]
     pub const fn of_container(owner: Owner, address: IpAddr) -> Self {
         Self { id: RuleOwnerId::Container(owner), device: None, address: Some(address), is_traceable: false }

@@ -1,4 +1,5 @@
-//! Bridge ports: flags and VLANs.
+//! Types that describe the settings of a port of a Linux bridge: its flags (`bridge link`) and its VLANs
+//! (`bridge vlan`).
 
 use std::fmt;
 

@@ -1,13 +1,15 @@
-//! Implements the trait `Firewall` for [`HostFirewall`], by passing each intent to its backend (nftables or iptables).
-//! ADD calls `install`, CHECK calls `compare`, DEL calls `remove`, and GC calls `remove_invalid`. A repair calls
-//! `compare` and then `install`.
+//! Installs, checks and removes the firewall rules that the plugins request. This file implements the trait `Firewall`
+//! for [`HostFirewall`], and passes each request to its backend (nftables or iptables).
+//!
+//! ADD calls `install`, CHECK calls `compare`, DEL calls `remove`, and GC calls `remove_invalid`. A *repair*
+//! (`cnm repair`) restores the rules of running containers: it calls `compare` and then `install`.
 //!
 //! - An *intent* is a plugin's request, such as "masquerade this subnet".
 //! - `owner` identifies the container's interface for which the plugin was called.
-//! - *Accept rules* are rules that cnm adds to other programs' firewalls, so that they forward containers' packets.
-//!   `FirewallSettings` reads the settings for these rules from `cnm-firewall.json`.
+//! - *Accept rules* are rules that cnm adds to other programs' firewalls, so that those firewalls forward containers'
+//!   packets. `FirewallSettings` reads the settings for these rules from `cnm-firewall.json`.
 //! - The *reference plugins* are the CNI project's plugins, which cnm replaces. Containers that they have connected may
-//!   still be running, so `compare` and `remove` also handle their rules.
+//!   still be running, so `compare` and `remove` also handle the reference plugins' rules.
 
 pub(crate) mod host;
 mod ingress;
@@ -76,25 +78,25 @@ impl Firewall for HostFirewall {
     fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         // COMPAT(0.2.0): if that release or an earlier one has created cnm's nftables tables, upgrade them first.
         self.upgrade()?;
-        // `install` does not change firewalld's zones. It only fills `planned_members` with the subnets and interfaces
-        // that `add_to_zones` later adds to these zones. Discard the entries from the previous `install`.
+        // `planned_members` collects the subnets and interfaces that must be added to firewalld's zones. `install` only
+        // fills this list, and `add_to_zones` calls firewalld later. Discard the entries of the previous `install`.
         self.planned_members.clear();
         let intents = &self.resolve_auto_backends(intents);
         let result = self.install_intents(owner, intents);
         if has_accept_rules(intents) {
-            // Fail if `cnm-firewall.json` is invalid. This check comes after `install_intents`, so that a repair
-            // restores the rules that isolate networks even with an invalid file. These rules do not depend on it.
+            // Fail if `cnm-firewall.json` is invalid, but only after `install_intents` has run. The rules that isolate
+            // networks from each other do not depend on that file, and a repair must restore them in any case.
             FirewallSettings::read()?;
         }
 
         // If the network's configuration has changed, chains from its earlier configuration may contradict the new
-        // rules. To find such chains, cnm must dump the nftables map `chain_users`, which records who uses each chain.
-        // The dump is slow, so search only after one of these signs of a change:
+        // rules, and must be deleted. Searching for them is slow: cnm must dump the nftables map `chain_users`, which
+        // records who uses each chain. So search only if there is a sign that such chains exist:
         // - The new rules conflict with existing rules.
         // - The network or container has started to use a chain that it did not use before.
         // - `nft -f` has loaded the chains from a saved ruleset.
-        // - `compare` has found a difference.
-        // - The existing rules were created with another value of the setting `acceptPublishedPorts`.
+        // - An earlier call of `compare` has found missing or changed rules.
+        // - The existing rules were created with a different value of the setting `acceptPublishedPorts`.
         let is_conflict = result.as_ref().is_err_and(|error| error.errno == EEXIST);
         let may_contradict = is_conflict
             || self.has_new_owners
@@ -115,16 +117,16 @@ impl Firewall for HostFirewall {
     }
 
     fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
-        // COMPAT(0.1.0-beta): the network's rules may still be from an old release like that one, which created fewer
-        // rules. Do not report the missing rules: the next ADD or repair adds them.
+        // COMPAT(0.1.0-beta): that release and earlier ones created fewer rules. If the network's rules are still from
+        // such a release, report no differences. The next ADD or repair adds the missing rules.
         if self.has_outdated_rules(&owner.network)? {
             return Ok(Vec::new());
         }
         if has_accept_rules(intents)
             && let Err(error) = FirewallSettings::read()
         {
-            // Return an invalid `cnm-firewall.json` as a difference, not as an error. A repair begins with this
-            // comparison, and an error would keep it from restoring the rules that isolate networks.
+            // `cnm-firewall.json` is invalid. Report that in the list of differences instead of failing. A repair calls
+            // `compare` first, so a failure here would keep it from restoring the rules that isolate networks.
             return Ok(vec![error.to_string()]);
         }
         let intents = self.resolve_auto_backends(intents);
@@ -243,8 +245,8 @@ impl HostFirewall {
 
     /// COMPAT(0.1.0-beta): upgrades the nftables rules and sets that cnm 0.1.0-beta has created for overlays.
     ///
-    /// The old `overlay-agent` writes to the old sets for as long as it runs. So the only caller is the new agent, when
-    /// it starts.
+    /// Only the new `overlay-agent` calls this function, when it starts. The sets cannot be upgraded sooner, because
+    /// the old agent keeps writing to them for as long as it runs.
     pub fn upgrade_overlays(&mut self) -> Result<(), KernelError> {
         self.upgrade()?;
         self.nft()?.map_or(Ok(()), |nft| overlays::upgrade(nft, overlays::Caller::OverlayAgent))
@@ -252,8 +254,9 @@ impl HostFirewall {
 
     /// Makes the firewall accept an overlay's VXLAN packets only from `hosts`.
     ///
-    /// This applies only to an overlay whose hosts a control plane discovers (`VxlanSenders::Dynamic`). For any other
-    /// overlay, the call does nothing. The caller does not need the host lock.
+    /// The call has an effect only if the overlay's hosts are discovered at run time, for example by `overlay-agent`
+    /// (`VxlanSenders::Dynamic`). The caller need not hold the lock that the plugins take to change the firewall
+    /// (`HostLock`).
     pub fn set_vxlan_hosts(&mut self, network: &str, port: u16, vni: u32, hosts: &[IpAddr]) -> Result<(), KernelError> {
         self.upgrade()?;
         vxlan_senders::set_hosts(self.required_nft()?, network, (port, vni), hosts)

@@ -7,7 +7,7 @@
 //!   `peers4_3`.
 //!
 //! The table's base chains are the same for all policies. They use verdict maps, keyed by the pod's interface, to send
-//! each packet to the chain of the pod's filter.
+//! each packet to the chain of the pod's filter. These maps are part of `LINK_SETS`.
 //!
 //! The pods must be filtered at every moment, so a filter's chain is never edited. It is replaced in three steps:
 //!
@@ -34,7 +34,7 @@ use crate::nftables::definition::Chain;
 use crate::wire::attributes::NFTA_COUNTER_PACKETS;
 use crate::wire::{Element, Nft, Reply, Request, Step, expressions};
 
-/// The name of the table.
+/// The name of the nftables table that enforces NetworkPolicies: `cnm-policy`.
 pub const NAME: &str = TABLE.name;
 /// The maximum number of netlink messages per transaction in `create_sets_and_chains`. The limit bounds the memory that
 /// a set with many pods needs.
@@ -63,7 +63,10 @@ struct WrittenObjects {
 }
 
 impl PolicyTable {
-    /// Opens a socket, without creating the table. `link_group` is the link group of the pods' interfaces on the node.
+    /// Opens a netlink socket for nftables. The table is not created until the first [`PolicyTable::apply`].
+    ///
+    /// `link_group` is the group number (`ip link set … group`) by which the rules recognise the pods' host-side
+    /// interfaces.
     pub fn open(link_group: u32) -> Result<Self, KernelError> {
         Ok(Self { nft: Nft::open(&[])?.0, fixed_chains: layout::fixed_chains(link_group), written: None })
     }
@@ -162,6 +165,7 @@ impl PolicyTable {
         written.chains.retain(|filter, _| ruleset.filters.contains_key(filter));
 
         let mut steps = Vec::new();
+        // Queues a step, and commits the queue whenever it is full.
         let mut push = |step| {
             steps.push(step);
             if steps.len() < MAX_CREATION_STEPS { Ok(()) } else { self.commit(&std::mem::take(&mut steps)) }
@@ -262,6 +266,7 @@ impl PolicyTable {
 }
 
 impl WrittenObjects {
+    /// Returns the numbers that the names of these sets and chains use, such as 7 for `ingress_7`.
     fn numbers(&self) -> BTreeSet<u32> {
         self.sets.values().map(|sets| sets.number).chain(self.chains.values().copied()).collect()
     }

@@ -1,11 +1,12 @@
 //! The rules for ingress ports: ports that all hosts of an overlay publish, as in Docker's routing mesh.
 //!
-//! A host that receives a connection to such a port may forward it to a container on another host. The forwarding host
-//! does not DNAT to the container's own address, but to an *ingress address*: an alias for the container (from
-//! 240.0.0.0/4 for IPv4). Each host has its own aliases, so the source address of a reply shows through which host the
-//! reply must return.
+//! A host that receives a connection to such a port may forward it by DNAT to a container on another host. The replies
+//! must return through the forwarding host, because only that host can undo the DNAT. So the DNAT target is not the
+//! container's own address, but an *ingress address* (from 240.0.0.0/4 for IPv4). Each host has its own range of
+//! ingress addresses, and assigns one of them to each remote container. The container replies from that address, which
+//! identifies the forwarding host.
 //!
-//! This file defines three groups of rules:
+//! This file defines three groups of rules. A [`Base`] consists of sets and chains that exist once per host.
 //!
 //! - [`BASE`] and [`ADDRESSES`] keep machines outside the overlay from sending directly to ingress addresses. ADD
 //!   creates these rules (see [`Intent::Ingress`](model::Intent)).
@@ -31,13 +32,13 @@ use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Sc
 use crate::nftables::port_maps::{CONDITIONAL_CHAIN, TO_HOST_LABEL};
 use crate::wire::{DataType, Hook, HookPoint, Nft, Rule, Selector, Set, Value, Verdict};
 
-/// Maps the name of an overlay's bridge to its [`ADDRESSES`] chain. That chain filters the packets to ingress
-/// addresses, which are this host's aliases for containers on other hosts.
+/// Maps the name of an overlay's bridge to the overlay's [`ADDRESSES`] chain. That chain filters packets to ingress
+/// addresses. The routing mesh uses these addresses as DNAT targets for containers on other hosts.
 static CHAINS_BY_OUTPUT4: Set = map("ingress_addresses4", &[DataType::Ifname]);
 static CHAINS_BY_OUTPUT6: Set = map("ingress_addresses6", &[DataType::Ifname]);
 
-/// The chain at the forward hook that passes packets for ingress addresses (aliases for containers on other hosts) to
-/// the [`ADDRESSES`] chain of their output bridge.
+/// The chain at the forward hook that picks out packets to ingress addresses (the routing mesh's DNAT targets for
+/// containers on other hosts). It looks up a packet's output bridge, and jumps to that bridge's [`ADDRESSES`] chain.
 pub(super) static BASE: Base = Base {
     table: INET,
     sets: &[&CHAIN_OWNERS, &CHAINS_BY_OUTPUT4, &CHAINS_BY_OUTPUT6],
@@ -55,8 +56,11 @@ pub(super) static BASE: Base = Base {
 /// The ports of the routing mesh that a container on this host serves.
 static LOCAL_PORTS: Set = set("ingress_local_ports", &[DataType::Protocol, DataType::Port]);
 
-/// Load-balances the ingress ports that also have a container on this host ([`LOCAL_PORTS`]). These chains run before
-/// iptables, where Docker's own DNAT rule for such a port would send all connections to the local container.
+/// The chains that start the load balancing for [`LOCAL_PORTS`]: the ingress ports that a container on this host
+/// serves.
+///
+/// These chains run before iptables. Otherwise Docker's own DNAT rule for such a port would send all connections to the
+/// local container.
 pub(super) static LOCAL_PORTS_BASE: Base = Base {
     table: INET,
     sets: &[&LOCAL_PORTS],
@@ -64,9 +68,10 @@ pub(super) static LOCAL_PORTS_BASE: Base = Base {
     chains: || {
         let chain = |name, point| {
             let rule = Rule::default().lookup(&[Selector::L4PROTO, Selector::DPORT], &LOCAL_PORTS).daddr_local();
-            // Jump to `CONDITIONAL_CHAIN`, where the load-balancing rules begin. Before that, set the conntrack label
-            // that means "sent to an address of the host". The hairpin NAT rules need the label, because they run after
-            // DNAT has replaced the destination.
+            // The rule does two things:
+            // - It sets the conntrack label that means "sent to an address of the host". The hairpin NAT rules need
+            //   this label, because they run after DNAT and cannot see the original destination in the packet.
+            // - It jumps to `CONDITIONAL_CHAIN`, which leads to the load-balancing rules.
             let rule = rule.set_label(TO_HOST_LABEL).verdict(Verdict::Jump(CONDITIONAL_CHAIN.into()));
             let rule = rule.comment("before the container runtime's own rule for the port");
             // Priority -101 puts the chain just before the DNAT rules of iptables, which have priority -100.
@@ -76,11 +81,11 @@ pub(super) static LOCAL_PORTS_BASE: Base = Base {
     },
 };
 
-/// The TCP ingress ports at which a container's refusal (TCP reset) is dropped once, so that the client repeats its SYN
-/// and can reach another container.
+/// The TCP ports of the routing mesh on which a refused connection gets a second try. If a container answers a SYN with
+/// a reset, the firewall drops the reset. The client then repeats its SYN, and can reach another container.
 static RETRY_PORTS: Set = set("ingress_retry_ports", &[DataType::Port]);
-/// The clients (address and port) whose connection a container has recently refused. The firewall has dropped that TCP
-/// reset, so that the client tries again. While a client is in this set, further resets reach it.
+/// The clients (address and port) that have recently got a second try: a container refused their connection, and the
+/// firewall dropped the TCP reset. While a client is in this set, the firewall lets further resets through to it.
 static RETRIED4: Set = retried("ingress_retried4", &[DataType::Ipv4, DataType::Port]);
 static RETRIED6: Set = retried("ingress_retried6", &[DataType::Ipv6, DataType::Port]);
 
@@ -103,8 +108,9 @@ static RETRY_BASE: Base = Base {
     empty_chains: &[],
     chains: || {
         let rule = |(family, retried)| {
-            // Match a refusal no matter whose DNAT rule has redirected the connection. It may be Docker's rule, which
-            // handles a new container's port until `overlay-agent` learns of the container.
+            // Match the TCP reset of a container that refuses a connection. `redirected` accepts DNAT by any program,
+            // not only by cnm, because Docker's DNAT rule handles a new container's port until `overlay-agent` learns
+            // of the container.
             let refused = Rule::default().refusal().redirected().lookup(&[Selector::CT_ORIGINAL_DPORT], &RETRY_PORTS);
             let first = refused.family(family).once_per_key(&[Selector::daddr(family), Selector::DPORT], retried);
             first.verdict(Verdict::Drop).comment("the client tries again, and gets a container that listens")
@@ -114,8 +120,9 @@ static RETRY_BASE: Base = Base {
     },
 };
 
-/// The chain that keeps machines outside an overlay from sending directly to ingress addresses (aliases for containers
-/// on other hosts). They could otherwise reach container ports that are not published.
+/// The chain that keeps machines outside an overlay from sending directly to ingress addresses. The routing mesh uses
+/// these addresses as DNAT targets for containers on other hosts. By sending to them directly, a machine could reach
+/// container ports that are not published.
 ///
 /// The chain lets two kinds of packets pass: packets from the overlay itself, and packets that were sent to a published
 /// port of this host and then redirected by DNAT.
@@ -148,8 +155,8 @@ pub(crate) fn has_overlay(nft: &mut Nft) -> Result<bool, KernelError> {
     Ok(!nft.elements(&[&CHAINS_BY_OUTPUT4, &CHAINS_BY_OUTPUT6])?.is_empty())
 }
 
-/// Returns the chain that keeps machines outside an overlay from sending directly to ingress addresses, which are
-/// aliases for containers on other hosts. `device` is the overlay's bridge.
+/// Returns the [`ADDRESSES`] chain for the overlay whose bridge is `device`. The chain keeps machines outside the
+/// overlay from sending directly to ingress addresses, the routing mesh's DNAT targets for containers on other hosts.
 pub(crate) fn addresses_chain(device: &str, family: Family) -> SharedChain {
     SharedChain::of_subnet(&ADDRESSES, device, ingress_addresses(family))
 }
