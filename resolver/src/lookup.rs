@@ -33,12 +33,13 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>]) -> Lookup {
     if let Some((network, addresses)) = networks.iter().find_map(|network| Some((network, network.resolve(name)?))) {
         return match query.kind {
             A | AAAA | ANY => respond(&address_records(query, addresses)),
-            // A container's alias like `example.com` may also exist in the public DNS. So leave other record types,
-            // such as MX, to the upstream server.
+            // The query is not for an address, but for another type such as MX. If the container has a network alias
+            // like `example.com`, the public DNS may have such records for that name, so ask the upstream server.
             _ if network.is_public_alias(name) => Lookup::OtherRecords,
             _ => respond(&[]),
         };
     }
+    // Answer reverse lookups of containers' addresses.
     if let Some(ip) = reverse_address(name)
         && let Some(container) = networks.iter().find_map(|network| network.name_of(ip))
     {

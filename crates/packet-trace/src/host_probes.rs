@@ -2,8 +2,9 @@
 //! host's last firewall rule, so that no container or other machine gets them.
 //!
 //! The probes show whether published ports can be reached, and whether containers can reach other machines. The
-//! *tracer*, a set of temporary nftables chains, reports a probe at each netfilter hook, and drops it at the end. Each
-//! report is a `Hop`, and the hops of one packet are its *path*. An `Entrance` is the link at which a probe is
+//! *tracer*, a set of temporary nftables chains, reports a probe at each netfilter hook, and drops it at the end. A
+//! `Session` installs these chains and collects their reports. Each report is a `Hop`, whose `checkpoint` has the
+//! packet's headers at that hook. The hops of one packet are its *path*. An `Entrance` is the link at which a probe is
 //! injected.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -86,9 +87,10 @@ impl<'a> HostProbes<'a> {
             for protocol in [Protocol::Tcp, Protocol::Udp] {
                 let probe = Probe { protocol, source: any, destination: any, id, number: 0, size: 0 };
                 for signature in probe.signatures() {
-                    // Skip the patterns for VXLAN packets, because probes are dropped before they enter a tunnel. Also
-                    // skip the pattern that matches by destination address: it has the dummy probe's address (0.0.0.0
-                    // or ::), which no real probe uses.
+                    // Skip two kinds of patterns:
+                    // - Patterns for VXLAN packets, because probes are dropped before they enter a tunnel.
+                    // - Patterns that match an IP address, because the dummy probe's address (0.0.0.0 or ::) does not
+                    //   occur in real probes.
                     let is_needed = !signature.is_tunnelled && signature.pattern.destination.is_none();
                     if is_needed && !signatures.contains(&signature) {
                         signatures.push(signature);
@@ -144,6 +146,7 @@ impl<'a> HostProbes<'a> {
             }
             Observation::Passed { .. } => {}
         }
+        // The request has passed, so probe the reply next. `exit` is the request as it would have left the host.
         let exit = path.last().map(|hop| hop.checkpoint);
         let Some((exit, connection)) = exit.zip(probe.connection()) else { return Ok(None) };
 
@@ -152,8 +155,9 @@ impl<'a> HostProbes<'a> {
         let mut conntrack = Conntrack::open()?;
         conntrack.create_tcp(connection, exit.headers.source)?;
         let reply_loss = self.probe_reply(container, probe, exit);
-        // Clean up the conntrack entry. If that fails, the entry has expired or was flushed during the test. A firewall
-        // may then have dropped the reply only because the entry was missing, so report no fault.
+        // Delete the conntrack entry again. If the deletion fails, the entry has expired or was flushed during the
+        // test. The result is then unreliable, because a firewall may have dropped the reply just for lack of the
+        // entry. Report no fault in that case.
         let is_conclusive = conntrack.delete_one(connection).is_ok();
         if is_conclusive { reply_loss } else { Ok(None) }
     }
@@ -162,9 +166,8 @@ impl<'a> HostProbes<'a> {
     /// the probe's output link, and the probe's headers after NAT.
     fn probe_reply(&mut self, container: Entrance<'_>, probe: Probe, exit: Checkpoint) -> Result<Option<Cause>, Error> {
         let Some(device) = self.host.links.get(&exit.output) else { return Ok(None) };
-        // Firewall rules may set a `ct mark` on a connection when they see its request. The conntrack entry lacks that
-        // mark, because `probe_outbound` has created the entry after the request had passed. So send the request a
-        // second time.
+        // Send the request a second time, so that firewall rules can set their `ct mark` on the connection's conntrack
+        // entry. They could not mark it the first time, because `probe_outbound` created the entry only afterwards.
         self.inject(container, &probe, Role::Request, &probe.request())?;
 
         let uplink = Entrance::of_machine(self.host, &self.neighbour_entries, device, probe.destination.ip())?;
@@ -190,8 +193,8 @@ impl<'a> HostProbes<'a> {
         })
     }
 
-    /// Whether a packet that is sent out on the link with the index `output` cannot reach `link`. A packet can reach
-    /// `link` if `output` is `link` itself, its bridge, or another port of that bridge.
+    /// Whether a packet would miss `link` if the host sent it out on the link with the index `output`. Returns `false`
+    /// if `output` is `link` itself, the bridge of `link`, or another port of that bridge.
     fn leads_away(&self, output: u32, link: &Link) -> bool {
         let segment = |link: &Link| if link.master == 0 { link.index } else { link.master };
         self.host
@@ -271,9 +274,9 @@ impl<'a> HostProbes<'a> {
             icmp_error_hops: Vec::new(),
         };
         let mut cause = diagnosis.explain_loss(path)?;
-        // Do not blame the host if the probe has vanished between two netfilter hooks, because real packets may still
-        // pass. For example, an IPsec policy drops the injected, unencrypted reply, but accepts a real one. The kind
-        // `Untraced` counts as a fault of this host, so change it to `Unknown`.
+        // If the probe was last seen at the end of a netfilter hook, it has vanished between two hooks. Real packets
+        // may still pass there: for example, an IPsec policy drops the injected, unencrypted reply, but accepts a real
+        // one. So change the cause from `Untraced`, which counts as a fault of this host, to `Unknown`.
         if cause.kind == CauseKind::Untraced && path.last().is_some_and(|hop| hop.checkpoint.position == Position::Last)
         {
             cause.kind = CauseKind::Unknown;

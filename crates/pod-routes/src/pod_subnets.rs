@@ -38,19 +38,25 @@ pub(crate) fn is_pod_subnet_route(route: &Route) -> bool {
 }
 
 /// Computes the subnets that get an `unreachable` route on the node `local`. They cover the `podCIDRs` of all `nodes`.
-/// The `previous` subnets are included, so that the `podCIDRs` of deleted nodes stay covered.
+///
+/// `previous` is the result of the last call. Its subnets are kept, so that the `podCIDRs` of deleted nodes stay
+/// covered. `underlay` has the LANs and addresses that the nodes themselves use.
 pub(crate) fn plan(local: &Node, nodes: &Nodes, underlay: &Underlay, previous: Vec<IpNet>) -> Vec<IpNet> {
-    // Discard the previous subnets if they lack this node's podCIDR: the node may have joined another cluster.
+    // Start with the subnets that were computed last time (`previous`). But start afresh if they do not contain this
+    // node's podCIDR, because the node may have joined another cluster since.
     let is_same_cluster = previous.iter().any(|subnet| subnet.contains(&local.pod_cidrs[0]));
     let mut subnets = if is_same_cluster { previous } else { Vec::new() };
-    // Drop previous subnets that overlap the nodes' own networks (`underlay`).
+    // Remove any subnet that overlaps the nodes' own LANs or addresses (`underlay`), because its `unreachable` route
+    // would cut off the machines there.
     subnets.retain(|subnet| underlay.find_overlap(*subnet).is_none());
 
     for node in nodes.values() {
         for pod_cidr in &node.pod_cidrs {
-            // Skip a podCIDR that overlaps the nodes' own networks, because its `unreachable` route would cut off the
-            // machines there. There is one exception: a podCIDR that lies inside a larger LAN, and whose node runs cnm.
-            // Packets for that podCIDR are routed to its node anyway, so the `unreachable` route does no further harm.
+            // Skip a podCIDR that overlaps the nodes' own LANs or addresses, because its `unreachable` route would cut
+            // off the machines there.
+            //
+            // If the node runs cnm, the test is less strict (`find_within`): the podCIDR may be a part of a larger LAN.
+            // cnm routes that part to the node anyway, so the `unreachable` route does no further harm.
             let runs_cnm = node.advertisement.is_some();
             let conflict = if runs_cnm { underlay.find_within(*pod_cidr) } else { underlay.find_overlap(*pod_cidr) };
             if conflict.is_none() {
@@ -62,8 +68,9 @@ pub(crate) fn plan(local: &Node, nodes: &Nodes, underlay: &Underlay, previous: V
     join(subnets, underlay)
 }
 
-/// Whether the `subnets` that have `unreachable` routes on `local` are still right after `node` was added or changed.
-/// They must cover that node's `podCIDRs`, but none of its host addresses.
+/// Whether the pod subnets can stay as they are after `node` was added or changed. `subnets` are the current pod
+/// subnets, which have `unreachable` routes on this node (`local`). They must cover the `podCIDRs` of `node`, and must
+/// not cover any of its host addresses.
 pub(crate) fn are_valid_for(subnets: &[IpNet], local: &Node, node: &Node) -> bool {
     let is_covered = |part: IpNet| subnets.iter().any(|subnet| subnet.contains(&part));
     let mut pod_cidrs = node.pod_cidrs.iter().copied().filter(|pod_cidr| has_pods_in_family(local, *pod_cidr));

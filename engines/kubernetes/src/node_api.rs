@@ -30,7 +30,7 @@ pub struct NodePatch<'a> {
 }
 
 impl<'a> NodePatch<'a> {
-    /// Returns the patch that `node` needs. `None` if the API is up to date.
+    /// Returns the patch that brings the Node object `node` up to date, or `None` if the object needs no change.
     #[must_use]
     pub fn needed(node: &Node, advertisement: &'a Advertisement, connectivity: Connectivity) -> Option<Self> {
         let clears_network_unavailable = connectivity == Connectivity::Connected && node.is_network_unavailable;

@@ -7,6 +7,9 @@
 //!
 //! The work has two steps, each with its own schedule and back-off. The *request* step contacts a server. The *apply*
 //! step updates the interface, the DNS names and the lease file, from which a restarted daemon reads the lease.
+//!
+//! `lease.binding` is the address and the options that the server has assigned. While a changed lease waits for the
+//! apply step, `lease.former` holds the interface's old address and routes.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -37,22 +40,24 @@ pub(crate) struct Renewal {
     netns: Option<Arc<File>>,
     /// When to contact a DHCP server next, in seconds since the boot.
     request_at: i64,
-    /// The consecutive failures to get a lease from a DHCP server.
+    /// The back-off for requests to a DHCP server. It counts how many requests have failed in a row.
     request_backoff: Backoff,
     /// When to update the interface, the DNS names and the lease file. `None` if they are up to date.
     apply_at: Option<i64>,
-    /// The consecutive failures to update the interface, the DNS names or the lease file.
+    /// The back-off for updating the interface, the DNS names and the lease file. It counts how many updates have
+    /// failed in a row.
     apply_backoff: Backoff,
 }
 
 impl Renewal {
     pub(crate) fn new(lease: Lease, netns: Option<File>) -> Self {
         let request_at = if lease.state == State::Bound { lease.renews_at() } else { now() };
-        // Update the interface and the lease file at once (`apply`) in any of these cases:
+        // Schedule an immediate update of the interface and the lease file in any of these cases:
         // - The lease has ended.
-        // - The lease is unconfirmed: its file was lost, and no server has replied since.
+        // - The lease is `Unconfirmed`: the daemon has lost the lease file, and is waiting for a server to confirm the
+        //   address.
         // - A change of the interface is unfinished: `former` still holds the old address and routes.
-        // - COMPAT(0.1.0): the lease file lacks `link`, the interface's index and MAC address. `apply` adds it.
+        // - COMPAT(0.1.0): the lease file lacks `link`, the interface's index and MAC address. The update adds it.
         let is_applied = lease.state == State::Bound && lease.former.is_none() && lease.link.is_some();
         let apply_at = if is_applied { None } else { Some(now()) };
         Self {
@@ -133,7 +138,8 @@ impl Renewal {
         }
     }
 
-    /// Sends a DHCPRELEASE, unless no server has confirmed the lease.
+    /// Sends a DHCPRELEASE. Does nothing if the lease is `Unconfirmed` (its file was lost), because the server is then
+    /// unknown.
     pub(crate) fn release(&mut self, settings: &DaemonSettings) -> Result<(), Error> {
         if self.lease.state == State::Unconfirmed {
             return Ok(());
@@ -207,7 +213,8 @@ impl Renewal {
         let Ack { mut binding, server, since } = ack;
         let old = self.lease.binding.clone();
         if !binding.has_subnet_mask() {
-            // Keep the old options: some servers omit unchanged options in a renewal.
+            // Some servers omit unchanged options in a renewal. A missing subnet mask is the sign of that, so keep the
+            // old options.
             binding.options = old.options.clone().into_iter().chain(binding.options).collect();
         }
 
@@ -247,6 +254,7 @@ impl Renewal {
     fn apply(&mut self, settings: &DaemonSettings) -> Result<(), Error> {
         let is_ended = self.lease.state == State::Ended;
         if !is_ended && self.lease.former.is_none() && self.lease.link.is_some() {
+            // The interface needs no change, so only the file is updated.
             return store::save(&settings.socket, &self.lease);
         }
 

@@ -53,11 +53,12 @@ pub(crate) struct Preferences {
 }
 
 impl Preferences {
-    /// Splits the released addresses into the addresses that the container `identity` had earlier, and all others.
+    /// Splits the released addresses into two lists: the addresses that the container `identity` had earlier, and all
+    /// others.
     ///
-    /// An address counts as the container's if its last user had the same container id or the same name. Addresses with
-    /// the same id are tried first, then addresses with only the same name. Within each of these groups, the most
-    /// recently released address comes first.
+    /// An address counts as the container's own if the last container that used it had the same id or the same name. A
+    /// match by id is preferred to a match by name alone. Among equal matches, the most recently released address comes
+    /// first.
     pub(crate) fn new(holders: &Holders, identity: &Identity) -> Self {
         let (mut earlier, avoided): (Vec<&Holder>, Vec<&Holder>) =
             holders.released.iter().partition(|holder| holder.identity.matches(identity));
@@ -126,8 +127,8 @@ pub(crate) fn allocate<F: FileSystem>(
     Ok(reserved)
 }
 
-/// Lists what ADD must reserve, ordered by range set: each `requested` static address, and any free address from each
-/// set that contains none of them. Fails if a static address is in no set.
+/// Lists what ADD must reserve, ordered by range set. Each `requested` static address gets an entry. A range set
+/// without a static address gets the entry [`Choice::AnyFree`]. Fails if a static address is in no range set.
 fn plan_allocations(sets: &[RangeSet], requested: &[Address]) -> Result<Vec<Allocation>, Error> {
     let mut allocations: Vec<Allocation> = Vec::with_capacity(sets.len());
     for &address in requested {

@@ -1,5 +1,8 @@
-//! Finds problems with other hosts for `cnm overlay` and the log: wrong keys, NAT, conflicting subnets, and
-//! unreachable seeds (the configured hosts that the agent contacts first, to learn the others).
+//! Finds problems with the cluster's other hosts: wrong keys, NAT, conflicting subnets, and unreachable seeds.
+//! `cnm overlay` and the log show these problems.
+//!
+//! A *seed* is a configured host that the agent contacts first, to learn the other hosts. `Members` is this agent's
+//! view of the cluster: `members.this` is this host, and `members.others()` are the other hosts.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -47,8 +50,9 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
             problems.push(host_problem(&host.record.name, msg, advice));
         }
     }
-    // Gossip messages list the agent processes that their sender knows, and every restart of an agent adds a process.
-    // `TooManyProcesses` means that this list would not fit into one message.
+    // Each gossip message lists all agent processes in the cluster that the sender has heard of. A restarted agent
+    // counts as a new process, so the list grows with each restart. `TooManyProcesses` means that the list would not
+    // fit into one message.
     if statistics.senders_with(Rejection::TooManyProcesses).next().is_some() {
         let msg = "the cluster has too many hosts, or some agents are in a restart loop";
         let advice = "look for repeated restarts on each host with: journalctl -u overlay-agent";
@@ -76,8 +80,8 @@ fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
     for host in members.others() {
         // `translated` lists the hosts whose datagrams arrive from another address than they advertise.
         let Some(source) = statistics.translated.get(&host.address).map(|source| source.ip()) else { continue };
-        // A host behind NAT can still serve as a seed, if the configuration lists it by its NAT gateway's address
-        // (`public_address`).
+        // A host behind NAT is still useful as a seed, because other hosts can contact it at the address of its NAT
+        // gateway. `public_address` returns that address only if the setting `seeds` lists it.
         let is_seed_without_networks = host.networks.is_empty() && members.public_address(host).is_some();
         // NAT is harmless for a host that is reached through WireGuard, and for a seed without networks. It is also
         // harmless if some datagrams do arrive from the host's advertised address (`authenticated`).
@@ -138,8 +142,9 @@ pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
             continue;
         }
 
-        // Only this host has the network. Look for a remote network with the same subnet, because one of the two may be
-        // misnamed. If this host has both networks, they share the subnet on purpose.
+        // No other host has this network, perhaps because its name is spelled differently there. So look for a remote
+        // network with another name and the same subnet. Ignore remote networks that also exist on this host: two local
+        // networks share a subnet only on purpose.
         let mut remote_networks =
             members.others().flat_map(|host| host.networks.iter().map(move |network| (host, network)));
         let with_same_subnet = remote_networks.find(|(_, (other_vni, other))| {

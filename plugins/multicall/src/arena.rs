@@ -20,7 +20,7 @@ const ALIGNMENT: usize = 16;
 pub struct Arena<const SIZE: usize> {
     /// Offset of the first free byte.
     used: AtomicUsize,
-    /// The highest value that `used` ever had. The bytes from this offset are still zero.
+    /// The highest value that `used` ever had. All bytes from this offset to the end of the block are still zero.
     highest: AtomicUsize,
     block: UnsafeCell<MaybeUninit<[u8; SIZE]>>,
 }
@@ -120,6 +120,8 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
         }
         let end = self.end(pointer, layout.size());
         let new_end = self.end(pointer, size);
+        // Only the most recent allocation can be resized in place. For any other, `used` differs from `end`, and the
+        // exchange fails.
         let resized_in_place =
             new_end <= SIZE && self.used.compare_exchange(end, new_end, Ordering::AcqRel, Ordering::Relaxed).is_ok();
         if resized_in_place {

@@ -27,7 +27,7 @@ pub struct BandwidthLimit {
 }
 
 impl NetworkConfig {
-    /// Returns the configuration of each `portmap` in the network's list.
+    /// Returns the configuration of each `portmap` entry in the network's list of `plugins`.
     pub fn portmaps(&self) -> impl Iterator<Item = PortmapConf<'_>> {
         let portmaps = self.plugins.iter().filter(|plugin| plugin.kind() == PluginKind::Portmap);
         portmaps.map(|plugin| PortmapConf(Node::root(&plugin.conf)))
@@ -50,6 +50,7 @@ impl NetworkConfig {
     }
 }
 
+/// Reads a rate or a burst. Returns `None` if `key` is missing, or its value is not an unsigned integer.
 fn read_bits(conf: &Node<'_>, key: &str) -> Option<u64> {
     let node = conf.get(key).ok()??;
     json!(node.value()).as_u64()

@@ -33,11 +33,12 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
         }
     }
 
-    // Report the hosts whose heartbeats have stopped. A host that had containers in one of `networks` causes an error.
-    // Any other host causes only a warning.
+    // Report the hosts whose heartbeats have stopped (`alive` is false). A host that had containers in one of
+    // `networks` causes an error. Any other host causes only a warning.
     for host in status.hosts.iter().filter(|host| !host.alive) {
         let common_overlays =
             Vec::from_iter(overlays.iter().filter(|(vni, _)| host.tunnel_addresses.contains_key(vni)));
+        // `idle_networks` lists the overlays in which the host had no containers.
         let with_containers = common_overlays.iter().find(|(vni, _)| !host.idle_networks.contains(vni));
         if coverage == Coverage::WholeHost || !common_overlays.is_empty() {
             let network = with_containers.or(common_overlays.first()).map(|(_, name)| (*name).clone());
@@ -46,8 +47,9 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
         }
     }
 
-    // `cnm status` also lists what it has examined and what it has not. Add the test of the other hosts' VXLAN ports to
-    // these lists. `host.ports` holds the test's results, and is empty for a host that was not tested.
+    // Besides the problems, `cnm status` prints what it has examined and what it has not. Record for these two lists
+    // whether the other hosts' VXLAN ports were tested. `host.ports` holds a host's test results, and is empty if the
+    // host was not tested.
     if status.hosts.iter().any(|host| !host.ports.is_empty()) {
         findings.record_check("the paths to other hosts", Ok(()));
     }

@@ -73,14 +73,16 @@ impl Prober<'_> {
 
         if let Some(ProbedConnection { from, to, cause: Some(cause), .. }) = &first_dropped {
             let cut_off = cut_off::explain(network, first_client.address.trunc(), cause, *from, *to)?;
-            // All probes were dropped. If both the container and the host have a default route, that is a problem.
-            // Otherwise the network may be isolated on purpose, so the drop is reported only if a chain's policy or
-            // catch-all rule caused it.
+            // All probes were dropped, but the network may be isolated on purpose. So report it as cut off only in one
+            // of these cases:
+            // - `expects_internet`: both the container and the host have a default route.
+            // - `is_default_drop`: a chain's policy or a catch-all rule has dropped the probe.
             //
-            // The probe's destination is one of the `INTERNET` addresses only if the host has a default route.
+            // The probe's destination shows whether the host has a default route: only then is it one of the `INTERNET`
+            // addresses.
             let host_has_default_route = INTERNET.contains(&to.ip());
             let expects_internet = first_client.has_default_route && host_has_default_route;
-            // A drop by a Kubernetes NetworkPolicy is intended.
+            // Never report a drop by a Kubernetes NetworkPolicy, because such a drop is intended.
             if (expects_internet || cut_off.is_default_drop) && !cause.is_network_policy {
                 self.results.cut_off.push(cut_off);
             }
@@ -89,6 +91,7 @@ impl Prober<'_> {
         Ok(())
     }
 
+    /// Probes a TCP connection from one container to the HTTPS port of `outside_address`.
     fn probe_container(
         &mut self,
         (attachment, routed): &Client<'_>,
