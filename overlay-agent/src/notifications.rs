@@ -9,7 +9,8 @@ use netlink_sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 use nix::libc::ENOBUFS;
 use tokio::time::{Instant, sleep_until};
 
-/// How long to collect notifications after the first one, because an ADD causes several.
+/// How long to wait for further notifications after the first one. Connecting a container (CNI ADD) causes several
+/// notifications in quick succession, which should be handled as one batch.
 const COLLECT_TIME: Duration = Duration::from_millis(1);
 
 /// A netlink subscription that filters the kernel's notifications, and returns them in batches.

@@ -1,6 +1,7 @@
-//! Compares the settings of two definitions of a network.
+//! Compares two definitions of an overlay network, such as this host's and another host's, and describes a setting in
+//! which they differ.
 //!
-//! A definition consists of an overlay's subnets and the options that must be the same on all hosts.
+//! A *definition* consists of an overlay's subnets and the options that must be the same on all hosts.
 
 use std::fmt::Display;
 
@@ -9,9 +10,9 @@ use std::fmt::Display;
 pub struct Difference {
     /// The name of the setting, for example `VNI`.
     pub setting: String,
-    /// The value in the definition that is being checked, usually this host's.
+    /// The setting's value in the first of the two compared network definitions, which is usually this host's.
     pub here: String,
-    /// The value in the other definition.
+    /// The setting's value in the second of the two compared network definitions, which is usually another host's.
     pub there: String,
 }
 

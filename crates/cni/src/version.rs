@@ -35,7 +35,7 @@ impl Version {
         Self::ALL.iter().copied().find(|version| version.as_str() == text)
     }
 
-    /// Returns the text of the version in `cniVersion`.
+    /// Returns the version as it is written in `cniVersion`, for example `1.0.0`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

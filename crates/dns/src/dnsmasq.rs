@@ -2,7 +2,8 @@
 //! cnm's plugin `dnsname`.
 //!
 //! podman's plugin runs a `dnsmasq` for each network, and lists the containers in a file like `/etc/hosts`. cnm's first
-//! ADD in a network copies the names from that file, and stops the `dnsmasq`.
+//! ADD in a network copies the names from that file, and stops the `dnsmasq`. Until that ADD, the `dnsmasq` keeps
+//! serving the network, so cnm's CHECK and DEL work on its hosts file.
 
 use std::env;
 use std::fs;

@@ -163,6 +163,7 @@ impl Runtime {
         let output = self.find(plugin).and_then(|program| {
             let batch = if is_batched { self.batch() } else { None };
             let output = batch.and_then(|mut batch| batch.call(&program, &variables, request));
+            // Start a new process if the call is not batched, or if the batch has no working process for this plugin.
             output.unwrap_or_else(|| delegate::execute(&program, &variables, request.to_string().as_bytes()))
         });
         output.map_err(|error| error.context(format!("{} ({command})", plugin.name)))
@@ -201,12 +202,14 @@ impl Runtime {
         batch.keys.entry(program.to_owned()).or_insert_with(|| delegate::ask_for_keys(program)).clone()
     }
 
-    /// Updates the key `acceptPublishedPorts` in `network`, a configuration that was saved at ADD. The new value comes
-    /// from the network's configuration file, which may have been edited since then. See [`crate::published_ports`] for
-    /// the reason.
+    /// Replaces the key `acceptPublishedPorts` in `network` with the value from the network's current configuration
+    /// file. `network` is the copy of the configuration that was saved at a container's ADD.
     ///
-    /// If that file cannot be read, uses the value that the most recent ADD or repair has applied, and returns
-    /// `Certainty::MayBeOutdated`.
+    /// This key controls firewall rules that all containers of the network share. If the administrator has changed the
+    /// key since that ADD, a repair with the saved value would undo the change for all of them.
+    ///
+    /// If the file is missing or invalid, this function uses the value that the network's most recent ADD or
+    /// `cnm repair` has applied, and returns `Certainty::MayBeOutdated`. See [`crate::published_ports`].
     pub fn refresh_accept_published_ports(&self, network: &mut NetworkConfig) -> Certainty {
         match self.batch() {
             Some(mut batch) => batch.networks.update(network, &self.config_dir, &self.cache),
@@ -241,10 +244,8 @@ impl Runtime {
         Ok(content.attachments)
     }
 
-    /// Reads all saved attachments. If the user is not root and cannot read them, warns and returns `None`.
-    ///
-    /// # Errors
-    /// If root cannot read the files.
+    /// Reads all saved attachments. If the user is not root and cannot read them, warns and returns `None` instead of
+    /// an error.
     pub fn readable_attachments(&self) -> Result<Option<Vec<Attachment>>, Error> {
         match self.attachments() {
             Err(error) if error.code == Code::Io && !is_root() => {

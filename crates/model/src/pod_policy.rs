@@ -45,11 +45,13 @@ pub enum Condition {
     Peers(String),
     /// The connection has this protocol, and goes to a named container port, such as `http`.
     ///
-    /// The string names the port and the pods that receive the connection. In an ingress rule, these are the pods to
-    /// which the policy applies; in an egress rule, they are the rule's destination pods. An example is
-    /// `http of pods [app=web] in namespace shop []`, where the last brackets hold the namespace's label selector.
+    /// The name can stand for a different port number in each pod. So [`Ruleset::members`] lists the address and the
+    /// port number of each destination pod. For an ingress rule, the destinations are the pods to which the policy
+    /// applies. For an egress rule, they are the pods that the rule selects.
     ///
-    /// Each pod can give the port a different number. [`Ruleset::members`] lists the pods' addresses and port numbers.
+    /// The string consists of the port's name and the selector of these pods, for example
+    /// `http of pods [app=web] in namespace shop []`. The first brackets hold the label selector for pods, and the
+    /// second hold the label selector for namespaces.
     NamedPort(Protocol, String),
     /// The other end of the connection has an address in one of these ranges, each given as (first, last).
     AddressRanges(Vec<(IpAddr, IpAddr)>),
@@ -71,7 +73,8 @@ pub struct Permit {
     pub conditions: Vec<Condition>,
 }
 
-/// Refuses a pod's new connections in one direction, unless one of the allow rules in `permits` matches.
+/// A pod's packet filter for one direction. It refuses a new connection unless one of the allow rules in `permits`
+/// matches.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Filter {
     /// The direction that is filtered.
@@ -86,7 +89,7 @@ pub struct Filter {
 /// The packet filters and address sets with which one node enforces all NetworkPolicies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Ruleset {
-    /// Each filter, with the host-side interface names of the pods to which it applies.
+    /// Maps each filter to the pods that it applies to. A pod is identified by the name of its interface on the host.
     pub filters: BTreeMap<Arc<Filter>, BTreeSet<String>>,
     /// The addresses that currently match each [`Condition::Peers`] and [`Condition::NamedPort`] in the filters.
     pub members: BTreeMap<Condition, BTreeSet<Member>>,

@@ -6,6 +6,9 @@
 //!
 //! If the client is another machine (`Source::Elsewhere`), the probe *borrows* that machine's address as its source,
 //! and is injected at a local interface as if it had arrived there (`Arrival`).
+//!
+//! A `Session` installs the tracer, collects the hops, and removes the tracer when it is dropped. The tracer recognises
+//! the probe and the packets that it causes by byte patterns, called *signatures*.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -25,8 +28,8 @@ use crate::sender::{Arrival, Source, send_raw};
 use crate::session::Session;
 use crate::steps::{StepList, format_address};
 
-/// How long to wait for a packet that stays inside the host. After one second, a server would retransmit its SYN-ACK,
-/// and the trace would see the reply twice.
+/// How long to wait for a packet that stays inside the host. The timeout must be shorter than one second: after one
+/// second, a server retransmits its SYN-ACK, and the trace would see the reply twice.
 const LOCAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to keep waiting after [`LOCAL_TIMEOUT`] if the packet was last seen going out on a link. ARP and neighbour
 /// discovery take 3 seconds to give up.
@@ -102,7 +105,8 @@ pub fn trace(host: &Namespace, request: &Request<'_>) -> Result<Report, Error> {
 /// The sending side of a traced connection.
 struct Client<'a> {
     host: &'a Namespace,
-    /// The namespace of the client container, or else the host's. The probe is sent from here, unless `arrival` is set.
+    /// The network namespace from which the probe is sent: the client container's, or the host's if the client is not a
+    /// container. A probe that imitates another machine is not sent from here, but injected at `arrival`.
     origin: &'a Namespace,
     /// Where to inject the probe if it imitates a packet from another machine. `None` if the client is on this host.
     arrival: Option<Arrival<'a>>,
@@ -118,33 +122,36 @@ impl Client<'_> {
         }
     }
 
-    /// Returns the destination address after the host's NAT, so that the container behind a published port can be
-    /// traced, too. To find the address, it sends a scout: an extra probe that is dropped after the host's firewall.
+    /// Returns the address to which the host's NAT redirects the probe, so that the container behind a published port
+    /// can be traced, too.
+    ///
+    /// To find that address, this function sends a preliminary probe (`scout`), and traces it on the host only. The
+    /// tracer drops that probe once it has passed the host's firewall.
     fn find_destination(&mut self) -> Result<IpAddr, Error> {
         let scout = Probe { id: random(), ..self.probe };
-        // Trace only the scout and the packets that it causes. `signatures` returns the byte patterns that identify
-        // them.
+        // Trace only the preliminary probe and the packets that it causes. `signatures` returns the byte patterns that
+        // identify them.
         let mut session = Session::new(scout.signatures());
-        // While the scout is wrapped in VXLAN, let it pass: the host must unwrap it before NAT can apply. Drop all
-        // other traced packets before they leave the host or reach a socket.
+        // Drop the traced packets before they leave the host or reach a socket. The exception is a probe that is still
+        // encapsulated in VXLAN: the host must decapsulate it before NAT can apply.
         session.watch(self.host, &|signature| match signature.role {
             Role::Request if signature.is_tunnelled => Stop::Never,
             _ => Stop::BeforeDelivery,
         })?;
         if let Some(arrival) = &self.arrival {
-            // The scout has another machine's source address. Keep TCP resets and ICMP errors from going to that
-            // machine, which has sent nothing.
+            // The injected probe has another machine's source address. If a firewall rejects the probe, drop the TCP
+            // reset or ICMP error, so that it does not go to a machine that has sent nothing.
             session.drop_rejections_at(arrival.namespace, arrival.entrance.link());
         }
 
-        // Sending fails if the tracer's rule drops the packet during the system call. The packet's trace events are
-        // then already queued, so there is no need to wait.
+        // Wait for the probe's trace events, unless sending has failed. The send call fails if the tracer drops the
+        // probe before the call returns. In that case, all events are already queued.
         let timeout = if self.send(&scout.request())?.is_ok() { LOCAL_TIMEOUT } else { Duration::ZERO };
         session.wait(timeout, &|session| session.path(Role::Request).last().is_some_and(Hop::is_dropped))?;
 
         let path = session.path(Role::Request);
-        // The scout has the same addresses and ports as the real probe. If the scout was not dropped, it may have
-        // opened a connection. Change the real probe's source port, so that it starts a new connection.
+        // If the preliminary probe was not dropped, it may have opened a connection with the same addresses and ports
+        // as the real probe. Change the real probe's source port, so that it starts a new connection.
         if !path.last().is_some_and(Hop::is_dropped) && scout.protocol != Protocol::Icmp {
             self.probe.source.set_port(scout.source.port() + 1);
         }
@@ -171,8 +178,9 @@ impl Client<'_> {
         };
         if let Some(hop) = diagnosis.silent_udp_server() {
             let headers = hop.checkpoint.headers;
-            // The UDP server ignores the probe, so reply in its place to test the return path. Ignore a failed
-            // send: the diagnosis explains why the reply is missing.
+            // The probe has reached a UDP server's socket, but the server has not replied. Send a reply on its behalf,
+            // to test the return path. If the kernel refuses to send that reply, go on: the diagnosis explains why the
+            // reply is missing.
             let _ = send_raw(hop.namespace, headers.destination.ip(), headers.source.ip(), &probe.reply_to(&headers))?;
             wait_for_end(&mut session)?;
             session.blind_spots.push(
@@ -183,9 +191,9 @@ impl Client<'_> {
             diagnosis.reply_hops = session.path(Role::Reply);
         }
 
-        // Close the connection before `session` is dropped, or else the server would retransmit its SYN-ACK. If the
-        // probe has another machine's source address, only the session's nftables rules keep a SYN-ACK from going to
-        // that machine.
+        // Close the connection while `session` still exists. A server keeps retransmitting its SYN-ACK until the
+        // connection is closed. If the probe has another machine's source address, these SYN-ACKs are addressed to that
+        // machine, and only the session's nftables rules stop them.
         self.close(namespaces, &diagnosis.request_hops);
 
         let mut steps = StepList::new(request.containers, request.lists_rules, self.first_step());

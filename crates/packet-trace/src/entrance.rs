@@ -58,6 +58,8 @@ impl<'a> Entrance<'a> {
         }
     }
 
+    /// Injects an IP packet: as an Ethernet frame at the bridge port if the port and both MAC addresses are known, and
+    /// otherwise at `device`.
     pub(crate) fn inject(&self, injector: &mut Injector, packet: &[u8]) -> Result<(), Error> {
         match (self.port, self.sender, self.device.mac) {
             (Some(port), Some(from), Some(to)) => injector.inject_frame(port, &Injector::frame(from, to, packet))?,
@@ -66,12 +68,12 @@ impl<'a> Entrance<'a> {
         Ok(())
     }
 
-    /// Keeps a test packet out of the queues of rate limits. If the bridge port has a rate limit, the packet is
-    /// injected at the bridge instead. Returns `None` if `device` itself has a rate limit.
+    /// Returns an entrance at which the test packet bypasses rate limits. If the bridge port has a rate limit, the
+    /// returned entrance is the bridge itself. Returns `None` if `device` has a rate limit, which cannot be bypassed.
     ///
-    /// A rate limit queues incoming packets on an ifb device. A test packet could wait in that queue until the trace
-    /// has ended. It could then reach a real server, because the firewall rules that drop it exist only during the
-    /// trace.
+    /// A rate limit uses an ingress qdisc to queue incoming packets on an ifb device. A test packet could wait in that
+    /// queue until the trace has ended. It could then reach a real server, because the firewall rules that drop it
+    /// exist only during the trace.
     pub(crate) fn avoid_queues(mut self, host: &Namespace) -> Result<Option<Self>, Error> {
         if host.links.values().all(|link| link.kind != LinkKind::Ifb) {
             return Ok(Some(self));

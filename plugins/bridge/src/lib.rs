@@ -169,12 +169,15 @@ Keys that the CNI reference plugin does not have:
             join.endpoint = self.endpoint_resources(owner, &result);
             join.mac = self.mac_from_address(&result);
             if join.mac.is_some() {
-                // The MAC address is derived from the IP address, so the neighbours' ARP entries are still valid, and
-                // no gratuitous ARP is needed now. It is needed if the MAC address changes later, so enable
-                // `arp_notify`. This step must come after the link is up, or else setting the link up would send
-                // gratuitous ARP.
+                // ADD sends no gratuitous ARP here: the IP address always has the same MAC address, so the neighbours'
+                // ARP entries for it are still valid. Enable `arp_notify` instead, so that the kernel sends gratuitous
+                // ARP if the MAC address changes later.
+                //
+                // `arp_notify` also sends gratuitous ARP when the link comes up. To avoid that, enable it last, when
+                // the link is already up.
                 join.endpoint.push(Resource::ArpNotify { link: owner.ifname.clone() });
             } else {
+                // The neighbours may have cached another MAC address for this IP address, so send gratuitous ARP.
                 join.announce = Some(owner.ifname.clone());
             }
         } else if !self.stay_down {
@@ -211,7 +214,7 @@ Keys that the CNI reference plugin does not have:
     }
 }
 
-/// Returns an interface of the host, for the result.
+/// Returns the entry for a host interface in the `interfaces` of the CNI result.
 fn host_interface(name: String) -> Interface {
     Interface { name, ..Interface::default() }
 }
@@ -286,14 +289,16 @@ impl Bridge {
             {
                 Some(Mac::of_ip(address.addr().into()))
             }
-            // If a daemon like `overlay-agent` distributes the MAC addresses, gratuitous ARP does not reach other
-            // hosts. Their ARP caches stay valid only if an IP address always has the same MAC address.
+            // Always derive the MAC address in an overlay with a control plane like `overlay-agent`, except with DHCP.
+            // Such an overlay does not forward gratuitous ARP to other hosts. So the ARP caches there stay valid only
+            // if an IP address always has the same MAC address.
             (OtherHosts::ControlPlane, ips) if ipam != Some(PluginKind::Dhcp) => main_address(ips).map(Mac::of_ip),
             _ => None,
         }
     }
 
-    /// Returns the shared objects that make the host the gateway: its addresses, and forwarding.
+    /// Returns the resources that make the host the network's gateway: the gateway addresses, and IP forwarding. All
+    /// containers of the network share them.
     fn gateway_resources(&self, lease: &AddResult) -> Vec<SharedResource> {
         if !self.is_gateway {
             return Vec::new();
@@ -313,13 +318,13 @@ impl Bridge {
         resources
     }
 
-    /// Returns the link for the gateway address of a network in a VLAN: a veth pair with both ends on the host, as in
-    /// the reference plugin.
+    /// Returns the resources of the host's gateway interface for a network that has the key `vlan`.
     ///
-    /// One end is a port of the bridge in that VLAN. The other end, `device`, gets the address.
+    /// As in the reference plugin, this is a veth pair with both ends on the host. One end is a port of the bridge in
+    /// that VLAN. The other end is named `device`, and gets the gateway address.
     fn vlan_gateway_resources(&self, device: &str) -> Vec<SharedResource> {
-        // Name the bridge port like a container's port, with a hash that is the same for every ADD. The hash is
-        // computed from an `Owner`, and there is no container here, so use "gateway" as the container id.
+        // Every ADD must choose the same name for this bridge port. So generate the name as for a container's veth,
+        // from a hash of an `Owner`. There is no container here, so "gateway" stands in for the container id.
         let port = Owner::new(&self.bridge, "gateway", device).host_link();
         let peer = Peer { name: device.to_owned(), netns: Netns::Host, mac: None };
         let pair = LinkSpec {

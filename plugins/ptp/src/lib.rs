@@ -97,7 +97,7 @@ Other keys: ipam (required), mtu, dns";
         let host = Interface { name: host_end.clone(), ..Interface::default() };
         let in_sandbox = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![host, in_sandbox], ..lease };
-        // The addresses belong to `interfaces[1]`, the container's end of the veth pair.
+        // In the result, assign all addresses to the container's end of the veth pair, which is `interfaces[1]`.
         assign_interface(&mut result, self.ipam.as_deref(), 1)?;
         if let Some(dns) = &self.dns {
             result.dns.clone_from(dns);
@@ -165,8 +165,8 @@ fn sandbox_resources(link: &str, lease: &AddResult) -> Vec<Resource> {
         let is_up = matches!(resource, Resource::Up { .. });
         resources.push(resource);
 
-        // Insert the routes to the gateway and the subnet right after the link is up, because the IPAM plugin's routes
-        // depend on them.
+        // ADD creates the resources in the order of this list. So insert the routes to the gateway and the subnet
+        // directly after `Resource::Up`: the IPAM plugin's routes, which come later, depend on them.
         if is_up {
             let routes = lease.ips.iter().filter_map(routes_of_address).flatten();
             resources.extend(routes.map(|route| Resource::Route { netns: Netns::Sandbox, link: link.into(), route }));

@@ -36,6 +36,7 @@ pub(super) fn move_into_sandbox(kernel: &mut dyn LockableKernel, owner: &Owner, 
     let Link { name, group, up, alias, .. } = link;
     let alias = HostSettings { name, group, up, alias }.to_alias(owner);
     let index = || LinkName::Index(link.index);
+    // Set cnm's alias, and put the link into the link group by which cnm finds the network's endpoints.
     let changes = [Change::Alias(index(), alias), Change::Group(index(), network_group(&owner.network))];
     let moved = apply_in_order(kernel, changes);
     let moved = moved.and_then(|()| kernel.move_link(Netns::Host, link.index, &owner.ifname));
@@ -80,8 +81,8 @@ pub(crate) fn give_back(kernel: &mut dyn LockableKernel, owner: &Owner, failures
     }
 }
 
-/// Gives the link that `owner` uses back to the host, like [`give_back`]. The caller must hold the host-wide lock
-/// exclusively.
+/// Does the work of [`give_back`]: moves the link of the attachment `owner` back to the host, and restores its
+/// settings. The caller must hold the host-wide lock exclusively.
 fn give_back_locked(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
     let tag = owner.tag();
     if kernel.has_sandbox() {
@@ -101,6 +102,8 @@ fn give_back_locked(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error>
             }
         }
     }
+    // The link is back on the host: either it was moved above, or the kernel moved it when the sandbox was deleted.
+    // Restore the original settings, which cnm's alias records.
     restore_host_links(kernel, &|other| *other == tag)
 }
 
@@ -110,8 +113,10 @@ fn is_from_reference_plugin(link: &Link) -> bool {
     !link.alias.is_empty() && link.alias.len() <= MAX_LINK_NAME && !link.alias.contains(['/', ':', ' '])
 }
 
-/// GC: restores the original name and settings of links that the kernel has moved back to the host from a deleted
-/// sandbox. Skips the links of other networks and of `valid` attachments.
+/// Implements GC for lent links. When a sandbox is deleted without DEL, the kernel moves its link back to the host, but
+/// does not restore the link's original name and settings. This function restores them.
+///
+/// It skips the links of other networks, and the links of the attachments in `valid`.
 pub(crate) fn remove_invalid(kernel: &mut dyn LockableKernel, network: &str, valid: &[Owner]) -> Result<(), Error> {
     let network = OwnerTag::network_hash(network);
     let valid: HashSet<OwnerTag> = valid.iter().map(Owner::tag).collect();
@@ -119,8 +124,10 @@ pub(crate) fn remove_invalid(kernel: &mut dyn LockableKernel, network: &str, val
     restore_host_links(lock.kernel(), &|tag| tag.network == network && !valid.contains(tag))
 }
 
-/// Restores the original settings of links that are back on the host, but still have the alias that ADD gave them. That
-/// alias names an attachment. A link is restored only if `is_selected` accepts its attachment.
+/// Restores the original settings of links that are back on the host, but still have the alias that ADD gave them.
+///
+/// That alias begins with an [`OwnerTag`], which identifies the attachment that used the link. A link is restored only
+/// if `is_selected` returns `true` for its tag.
 fn restore_host_links(kernel: &mut dyn Kernel, is_selected: &dyn Fn(&OwnerTag) -> bool) -> Result<(), Error> {
     let mut failures = Failures::default();
     for link in kernel.links(Netns::Host, ALL_LINKS)? {

@@ -1,5 +1,5 @@
 //! What plugins ask of the firewall. An *intent* is a goal such as "masquerade this subnet", which the trait
-//! [`Firewall`](crate::Firewall) turns into rules.
+//! [`Firewall`](crate::Firewall) turns into rules. An *endpoint* is a container's interface in a network.
 
 use std::net::IpAddr;
 
@@ -19,10 +19,11 @@ pub enum Intent {
     ///
     /// - With the backend nftables, all endpoints share rules for the whole subnet.
     /// - With the backend iptables, each endpoint has rules for its own address, as in the reference plugin.
-    /// - With either backend, shared nftables rules drop packets with `ct state invalid`, which NAT skips, and clamp
-    ///   the TCP MSS to the route's MTU.
+    ///
+    /// With either backend, the endpoints also share two kinds of nftables rules. One drops packets with
+    /// `ct state invalid`, because NAT does not translate them. The other clamps the TCP MSS to the route's MTU.
     Masquerade {
-        /// Interface by which the packets enter the host: the bridge.
+        /// The interface by which the endpoint's packets enter the host: the bridge, or the wildcard `veth*` for `ptp`.
         device: String,
         /// The endpoint's address with its subnet's prefix length.
         address: IpNet,
@@ -31,8 +32,8 @@ pub enum Intent {
         /// The firewall backend in which the rules are created.
         backend: Backend,
     },
-    /// Drops frames of an endpoint whose source MAC address is not its own (`macspoofchk`). The rules always use
-    /// nftables, in the family `bridge`.
+    /// Prevents MAC spoofing (`macspoofchk`): drops the frames that an endpoint sends with a source MAC address other
+    /// than its own. The rules always use nftables, in the family `bridge`.
     SpoofCheck {
         /// Name of the endpoint's bridge port: the host's end of the veth pair.
         port: String,
@@ -47,9 +48,9 @@ pub enum Intent {
     Isolate {
         /// Name of the bridge.
         device: String,
-        /// Drops everything that is forwarded between the network and other interfaces.
+        /// Whether to drop all packets that are forwarded between the network and other interfaces.
         internal: bool,
-        /// Drops everything that is forwarded between two endpoints of the network.
+        /// Whether to drop all packets that are forwarded between two endpoints of the network.
         isolated: bool,
     },
     /// Drops packets that the host would forward from this overlay's bridge to another overlay's bridge. Every overlay
@@ -101,8 +102,8 @@ pub enum Intent {
     /// The accept rules cover either this container's addresses or the network's whole subnets
     /// ([`Forwarding::shared`]).
     Forward(Forwarding),
-    /// Accepts the traffic of a routed subnet in other programs' firewall chains that drop packets by default. Explicit
-    /// drop rules in those chains still apply.
+    /// Lets the traffic of a routed subnet pass other programs' firewalls. If such a firewall has a chain that drops
+    /// packets by default, cnm adds accept rules to that chain. The chain's explicit drop rules still apply.
     ///
     /// This covers packets from the subnet, the replies to them, and connections that the host redirects (DNAT) to the
     /// subnet. The rules always use nftables, and the network's endpoints share them.
@@ -115,7 +116,8 @@ pub enum Intent {
 }
 
 impl Intent {
-    /// Returns the name of the network's host interface, or `None` if this intent's rules do not match on that name.
+    /// Returns the name of the host interface that this intent's rules match, usually the network's bridge. Returns
+    /// `None` for the intents that have no field `device`.
     pub const fn device_mut(&mut self) -> Option<&mut String> {
         match self {
             Self::Masquerade { device, .. }
@@ -139,8 +141,8 @@ impl Intent {
     }
 }
 
-/// Which connections from outside of a network its endpoints accept. Connections from the host itself are always
-/// accepted.
+/// Selects which connections from outside a network may reach its endpoints. Connections from the host itself are
+/// always accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Inbound {
     /// Accepts only connections to a published port at the host's address (Docker's mode `nat`).
@@ -172,8 +174,8 @@ pub enum VxlanSenders {
     Dynamic {
         /// The program that discovers the overlay's hosts.
         control_plane: ControlPlane,
-        /// Until `overlay-agent` has listed the overlay's hosts, VXLAN packets are accepted from any host that is
-        /// reached through these interfaces.
+        /// The interfaces that are trusted until `overlay-agent` has listed the overlay's hosts. During that time,
+        /// VXLAN packets are accepted from any host that is reached through one of these interfaces.
         devices: Vec<String>,
     },
 }

@@ -15,15 +15,15 @@ pub struct Tap {
 }
 
 impl Tap {
-    /// Compares the existing tap `have` with these wanted settings. Returns the first difference as the end of a
-    /// sentence: `has owner 1000, not 107`.
-    pub(super) fn difference(&self, have: &Self) -> Option<String> {
+    /// Compares the wanted settings (`self`) with the settings of an existing tap (`actual`). Returns the first
+    /// difference as the end of a sentence, for example `has owner 1000, not 107`.
+    pub(super) fn difference(&self, actual: &Self) -> Option<String> {
         let id = |id: Option<u32>| id.map_or_else(|| "none".to_owned(), |id| id.to_string());
-        if self.multi_queue != have.multi_queue {
-            return Some(format!("has multi_queue {}, not {}", have.multi_queue, self.multi_queue));
+        if self.multi_queue != actual.multi_queue {
+            return Some(format!("has multi_queue {}, not {}", actual.multi_queue, self.multi_queue));
         }
-        let ids = [("owner", self.owner, have.owner), ("group", self.group, have.group)];
-        let (what, want, have) = ids.into_iter().find(|(_, want, have)| want != have)?;
-        Some(format!("has {what} {}, not {}", id(have), id(want)))
+        let ids = [("owner", self.owner, actual.owner), ("group", self.group, actual.group)];
+        let (what, want, actual) = ids.into_iter().find(|(_, want, actual)| want != actual)?;
+        Some(format!("has {what} {}, not {}", id(actual), id(want)))
     }
 }

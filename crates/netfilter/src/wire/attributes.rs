@@ -147,6 +147,6 @@ pub(crate) const NFT_META_NFTRACE: u32 = 12;
 pub(crate) const NFT_REG_VERDICT: u32 = 0;
 pub(crate) const NFT_TABLE_F_OWNER: u32 = 2;
 
-/// The attribute that makes the kernel refuse a batch unless the ruleset still has the given generation number
-/// (`linux/netfilter/nfnetlink.h`).
+/// An attribute of a batch, with the generation number that the ruleset is expected to have. The kernel refuses the
+/// batch if the ruleset has another number (`linux/netfilter/nfnetlink.h`).
 pub(crate) const NFNL_BATCH_GENID: u16 = 1;

@@ -5,8 +5,8 @@
 //! This module sends its requests to *the agent*, the daemon `overlay-agent` on this host. The agents distribute the
 //! definitions to every host.
 //!
-//! Each host also *claims* (reserves) *host subnets*: the ranges of the overlay's subnets from which it assigns
-//! addresses.
+//! Each host assigns its containers' addresses from its own ranges of the overlay's subnets, its *host subnets*. The
+//! host reserves these ranges in the cluster; such a reservation is a *claim*.
 
 use std::fs;
 use std::net::IpAddr;
@@ -51,6 +51,7 @@ struct NetworksResponse {
 /// Fills in the settings that the user has omitted for a new overlay. The values come from the cluster's overlay of the
 /// same name. Does nothing if there is no such overlay, or if `overlay-agent` is not running.
 pub fn inherit_options(new: &mut NewNetwork) {
+    // An EVPN overlay does not use `overlay-agent`, so the cluster has no definition of it.
     if new.driver != Driver::Overlay || new.options.get("controlPlane").is_some_and(|name| name == "evpn") {
         return;
     }
@@ -118,10 +119,11 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
     Ok(())
 }
 
-/// Fills in each missing `hostPrefix` (the prefix length of one host's address range), so that an omitted value
-/// compares equal to the default.
+/// Prepares a definition for a comparison: sets the default `hostPrefix` for each subnet that has none. An omitted
+/// value then compares equal to an explicit default. `hostPrefix` is the prefix length of one host's address range.
 ///
-/// A definition is returned unchanged if it comes from a hand-written configuration file, or from a cnm before 0.3.0.
+/// A definition is returned unchanged if it comes from a hand-written configuration file, or from a cnm version before
+/// 0.3.0. If such a definition has no `hostPrefix` at all, the comparison treats the setting as unknown, and skips it.
 fn with_default_host_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
     if !network.is_from_command() {
         return network;
@@ -184,12 +186,14 @@ pub(crate) fn copy_missing_settings(new: &mut NewNetwork, network: OverlayDefini
         network.host_prefixes.iter().find(|(subnet, prefix)| default_host_prefix(**subnet) != **prefix);
     let mut options = network.options;
     if let Some(Creator::Cnm(flags)) = network.creator {
-        // COMPAT(0.2.0): versions before 0.3.0 omit `options`, so take the options from the recorded flags.
+        // COMPAT(0.2.0): a definition from a version before 0.3.0 has no field `options`. Take the options from
+        // `flags`, the arguments with which `cnm network create` created the overlay.
         options.get_or_insert_with(|| cluster_options(&flags.options));
         new.dns &= !flags.disable_dns;
         if new.dns_servers.is_empty() {
             new.dns_servers = flags.dns;
         }
+        // Add the existing overlay's labels. If the user has set the same label, the user's value comes last, and wins.
         new.labels = flags.labels.into_iter().chain(std::mem::take(&mut new.labels)).collect();
     }
 
@@ -213,7 +217,8 @@ pub(crate) fn copy_missing_settings(new: &mut NewNetwork, network: OverlayDefini
         set_missing_option(new, &name, value);
     }
 
-    // Copy `hostPrefix` only if all subnets that the user has given are subnets of the existing overlay.
+    // The existing overlay's `hostPrefix` applies to that overlay's subnets. Do not copy it if the user has given a
+    // different subnet.
     if let Some((_, prefix)) = custom_host_prefix
         && new.subnets.iter().all(|new| network.subnets.contains(&new.subnet))
     {
@@ -249,7 +254,7 @@ pub fn define(network: &NetworkConfig) {
     );
 }
 
-/// Sends the cluster the settings of an overlay that this host already has, for example one that was created before
+/// Advertises to the cluster an overlay that this host already has, for example one that was created before
 /// `overlay-agent` was started. The modification time of the network's file serves as the creation time.
 pub(crate) fn define_existing(network: &NetworkConfig) {
     if let Some(overlay) = definition(network) {

@@ -4,8 +4,9 @@
 //! *endpoint* is the container's interface in the kernel.
 //!
 //! Pruning first calls DEL for each attachment whose endpoint is gone, and then calls each plugin's GC. GC removes the
-//! state of every attachment that is not listed in `cni.dev/valid-attachments`. So that list has the saved attachments
-//! that are still in use, and also the endpoints without a saved result.
+//! state of every attachment that is not listed in `cni.dev/valid-attachments`. To protect running containers, pruning
+//! puts two kinds of attachments on that list: those with a saved result that are still in use, and those that have an
+//! endpoint but no saved result.
 //!
 //! If a network's configuration was deleted, GC cannot be called. This module then deletes the network's links itself.
 
@@ -103,8 +104,8 @@ pub(crate) struct Pruner<'a> {
     options: &'a PruneOptions,
     /// The saved attachments of the network.
     attachments: Vec<Attachment>,
-    /// The network's endpoints (container interfaces) that exist in the kernel. An endpoint is listed even if its
-    /// runtime saves CNI results in a directory that cnm does not read.
+    /// The network's endpoints (container interfaces), as found in the kernel. This includes containers for which cnm
+    /// finds no saved CNI result, for example because their runtime saves its results in another directory.
     connected: Vec<Owner>,
     locator: Locator,
 }
@@ -141,9 +142,9 @@ impl<'a> Pruner<'a> {
         let mut report = Report::new(&network.name);
         let mut errors = self.detach_stale(&mut report);
         for attachment in self.unsaved_attachments() {
-            // Without a saved CNI result, cnm cannot call DEL for this container. With `--all`, GC disconnects it
-            // instead, provided that the network's main plugin is one of cnm's. In all other cases, the container is
-            // kept.
+            // This container is connected, but has no saved CNI result, so cnm cannot call DEL for it. Normally, the
+            // container is kept. If the user has given `--all` and the network's main plugin is one of cnm's, leave the
+            // container off the list of valid attachments. The GC call below then disconnects it.
             let is_removed = self.options.all
                 && !self.must_keep(&attachment)
                 && self.runtime.for_network(network).is_own_plugin(&network.main_plugin().name);
@@ -153,9 +154,11 @@ impl<'a> Pruner<'a> {
             return report.or_errors(&errors);
         }
 
-        // A container's id is unknown if a reference plugin has connected the container and no result was saved: only
-        // cnm's plugins write the id into the alias of the host's veth. Such a container cannot be listed in
-        // `cni.dev/valid-attachments`, so GC would release its addresses. Skip GC, unless the user has given `--all`.
+        // Skip GC if the network has a container whose id cnm does not know, unless the user has given `--all`. Such a
+        // container cannot be listed in `cni.dev/valid-attachments`, so GC would release its addresses.
+        //
+        // This happens if a reference plugin has connected the container, and no CNI result was saved. Unlike cnm's
+        // plugins, the reference plugins do not write the container id into the alias of the host's veth.
         if let Some(link) = unknown::find_veth(self.runtime, network, &self.attachments)?
             && !self.options.all
         {
@@ -179,7 +182,8 @@ impl<'a> Pruner<'a> {
         report.or_errors(&errors)
     }
 
-    /// Calls the GC of a network's plugins. Adds the called and skipped plugins to the report, and returns the errors.
+    /// Calls the GC of a network's plugins, and returns the errors. In the report, it lists the plugins that were
+    /// called, and notes why the others were skipped.
     fn call_gc(&self, network: &NetworkConfig, valid_attachments: &[Value], report: &mut Report) -> Vec<Error> {
         let mut errors = Vec::new();
         // `CNI_PATH` may have two plugins of the same name: cnm's and another project's. Prefer cnm's plugins if the
@@ -188,9 +192,9 @@ impl<'a> Pruner<'a> {
         let mut notes = Vec::new();
         for plugin in &network.plugins {
             let plugin_name = &plugin.name;
-            // Obey `disableGC` only for other projects' plugins. The key exists because GC would disconnect running
-            // containers that its caller does not know. That cannot happen with cnm's plugins, because cnm finds all
-            // their containers in the kernel.
+            // Obey `disableGC` only for other projects' plugins. The key guards against an incomplete list of valid
+            // attachments: GC would disconnect the running containers that are missing from the list. With cnm's
+            // plugins, the list is complete, because cnm finds all their containers in the kernel.
             if network.disable_gc && !runtime.is_own_plugin(plugin_name) {
                 notes.push(format!("{plugin_name} has not cleaned up: the configuration has disableGC"));
                 continue;

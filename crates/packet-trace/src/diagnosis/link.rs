@@ -49,9 +49,9 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     let place = format!("{} {}", last.namespace.link_name(index), last.namespace.place());
     let is_tunnel = last.namespace.links.get(&index).is_some_and(|link| matches!(link.kind, LinkKind::Vxlan(_)));
 
-    // If the packet was not about to leave its namespace, or if its receiver is in a traced namespace, it should have
-    // appeared in another netfilter hook. It has not, and no faulty link was found. So suspect a filter that the trace
-    // cannot see.
+    // No faulty link was found. In two cases, the packet should then have appeared in another netfilter hook: if its
+    // receiver is in a traced namespace, or if it was still on its way through the last namespace. As it has not
+    // appeared, suspect a filter that the trace cannot see.
     if receiver.is_some() || !last.is_leaving() {
         let text =
             format!("the packet vanishes after {place}; a `tc` or XDP filter may drop it, but cnm cannot trace those");
@@ -67,6 +67,8 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
         );
         return Ok(Cause::new(CauseKind::Link, text).with_advice("`cnm status` examines the other hosts"));
     }
+    // The packet has gone out on a link. If its destination is in one of the traced namespaces, a route has sent it the
+    // wrong way.
     let destination = headers.destination.ip();
     if let Some(owner) = namespaces.iter().find(|namespace| namespace.link_with(destination).is_some()) {
         let route = routing::describe_exit(path)?;
@@ -102,8 +104,8 @@ fn examine_segment(
             interfaces.push((host, bridge));
             ports.extend(veth.port);
         } else if model::is_endpoint_group(veth.group) && !has_gateway_address(host, veth) {
-            // A host veth that cnm has created is either a bridge port or, with the plugin `ptp`, has the gateway
-            // address. Neither is true of this veth, so it is broken.
+            // The veth's link group shows that cnm has created it. Such a veth must be a bridge port or, with the
+            // plugin `ptp`, have the gateway address. This veth has no bridge and no gateway address, so it is broken.
             let text = format!(
                 "the host's link to {} (veth {}) is attached to no bridge, and has no address",
                 container.name, veth.name
@@ -111,8 +113,8 @@ fn examine_segment(
             return Some(Cause::new(CauseKind::Link, text).with_advice("cnm repair"));
         }
 
-        // If none of the traced namespaces has the receiver, it may be on another host. Then the packet must also pass
-        // the bridge's VXLAN device, so examine that device, too.
+        // If the receiving interface was not found on this host, the packet may be for another host of an overlay. Such
+        // a packet must also pass the bridge's VXLAN device, so examine that device, too.
         let is_for_other_host = receiver.is_none() && veth.master != 0;
         if is_for_other_host {
             let is_tunnel = |link: &&Link| link.master == veth.master && matches!(link.kind, LinkKind::Vxlan(_));
@@ -133,6 +135,8 @@ fn examine_segment(
     None
 }
 
+/// Whether a link of the host has an address that can serve as a gateway. Loopback addresses and IPv6 link-local
+/// addresses do not count.
 fn has_gateway_address(host: &Namespace, link: &Link) -> bool {
     let global = host.global_addresses();
     host.addresses.iter().any(|(index, address)| *index == link.index && global.contains(&address.addr()))

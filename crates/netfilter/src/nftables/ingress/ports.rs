@@ -4,8 +4,16 @@
 //! range of consecutive ports can share one chain. In these rules, a container on another host appears with its
 //! *ingress address*: a stand-in address by which this host reaches that container.
 //!
-//! `overlay-agent` knows all ingress ports from the cluster's state, and passes them to this module. So the rules are
-//! written again if they get lost, for example when an upgrade changes the layout of cnm's tables.
+//! Besides that map, the ports have elements in these *auxiliary sets*:
+//!
+//! - `hairpins4` and `hairpins6`: the container ports for which connections from their own network are masqueraded.
+//! - `LOCAL_PORTS`: the ports that have a container on this host.
+//! - `RETRY_PORTS`: the TCP ports on which a refused connection gets a second try.
+//! - `TARGET_PORTS`: the container port for each host port of a range.
+//!
+//! `overlay-agent` knows all ingress ports from the cluster's state, and passes the complete list on each update. This
+//! module compares the list with the kernel's rules, and writes what is missing. That also restores rules that were
+//! lost, for example when an upgrade changed the layout of cnm's tables.
 //!
 //! The changes for thousands of ports do not fit into one nftables transaction, and the agent may be killed between two
 //! transactions. So the changes are ordered such that each transaction leaves working rules.
@@ -39,8 +47,8 @@ type Change = Vec<Step>;
 /// Updates the firewall so that it publishes the `wanted` ingress ports (the ports of the routing mesh), and no others.
 /// Returns the ports whose rules were written or deleted.
 ///
-/// Pass the `wanted` ports of the previous call as `earlier`. If a port has not changed since that call, its rules are
-/// written only if they are missing.
+/// `earlier` is the list that the previous call received as `wanted`. If a port is the same in both lists, its rules
+/// are written only if they are missing in the kernel.
 pub(crate) fn set(
     nft: &mut Nft,
     earlier: &IngressPorts,
@@ -75,7 +83,8 @@ pub(crate) fn list(nft: &mut Nft) -> Result<Vec<(Protocol, u16)>, KernelError> {
 
 /// Creates the sets, chains and rules that all ingress ports share, unless they exist already.
 fn create_bases(nft: &mut Nft) -> Result<(), KernelError> {
-    // Each `Base` defines some shared sets, and the chains that look packets up in these sets.
+    // A `Base` is the part of a firewall feature that exists once per host: its sets, and the chains that use them.
+    // Ingress needs three features: published ports, ports with a local container, and retries of refused connections.
     let required = RequiredObjects::of_bases(&[&port_maps::BASE, &LOCAL_PORTS_BASE, &RETRY_BASE]);
     nft.transact(|nft| {
         let snapshot = look_up(nft, &required, &[])?;
@@ -105,8 +114,8 @@ fn commit(nft: &mut Nft, changes: Vec<Change>) -> Result<(), KernelError> {
 /// Plans the changes that create the `wanted` load-balancing chains, point the map [`PORTS`] at them, and delete stale
 /// chains. If a port's rules change, the port is added to `written`.
 ///
-/// `earlier_chains` are the chains that the previous update wanted. A chain that has not changed since then is
-/// rewritten only if it has lost its rules.
+/// `earlier_chains` is the value that `wanted` had in the previous update. If a chain is the same in both, it is
+/// rewritten only if it has no rules in the kernel.
 ///
 /// A chain is created in the same transaction as the first map element that jumps to it, and is deleted together with
 /// the last such element. So every chain has an element in [`PORTS`], and reading that map finds all stale chains.
@@ -157,9 +166,9 @@ fn plan_chains(
 
 /// How many elements of [`PORTS`] jump to each chain.
 struct JumpCounts {
-    /// The counts for the chains that must exist after the update, by chain name.
+    /// For each chain that must exist after the update, the number of elements of [`PORTS`] that jump to it.
     to_wanted: HashMap<String, u32>,
-    /// The counts for the chains that must be deleted, by chain name.
+    /// For each chain that must be deleted, the number of elements of [`PORTS`] that still jump to it.
     to_stale: HashMap<String, u32>,
 }
 
@@ -174,8 +183,8 @@ impl JumpCounts {
         Self { to_wanted, to_stale }
     }
 
-    /// Returns how many elements of the map `PORTS` currently jump to `chain` in the kernel. Returns 0 for a stale
-    /// chain, which is about to be deleted.
+    /// Returns how many elements of the map `PORTS` jumped to `chain` before the update. `chain` must be one of the
+    /// chains that exist after the update; for any other chain, the result is 0.
     fn count_to_wanted(&self, chain: &str) -> u32 {
         self.to_wanted.get(chain).copied().unwrap_or_default()
     }
@@ -202,25 +211,28 @@ fn port_of(element: &Element) -> Option<(Protocol, u16)> {
     Some((Protocol::of_number(protocol)?, u16::from_be_bytes([high, low])))
 }
 
-/// Returns the elements that the routing mesh's `ports` need in the auxiliary sets, such as `hairpins4`. The main map
-/// [`PORTS`] is left to `plan_chains`.
+/// Returns the set elements that the ingress `ports` need for hairpin NAT, local containers, retries and port ranges.
+/// The elements of the main map [`PORTS`] are not included; `plan_chains` creates those.
 fn required_elements(ports: &IngressPorts, chains: &BTreeMap<String, PortChain<'_>>) -> Vec<Element> {
     let mut elements: Vec<Element> = chains.values().flat_map(|chain| chain.target_ports(ports)).collect();
     for (&(protocol, number), port) in ports {
-        // Masquerade hairpin connections: a client in the overlay may be redirected to a container on another host, and
-        // the responses must return through this host.
+        // List the port's containers on other hosts in the set for hairpin NAT. If a client in the overlay connects to
+        // the port, this host may redirect it to such a container. The container would reply directly to the client,
+        // and bypass this host's NAT. Masquerading the connection makes the replies return through this host.
         for target in port.reachable().filter(|target| is_ingress_address(target.ip())) {
             let key = Key::default().ifname(&port.device).address(target.ip()).bytes(&[protocol.number()]);
             elements
                 .push(Element::new(&maps(Family::of(target.ip())).hairpins, key.bytes(&target.port().to_be_bytes())));
         }
-        // List the port in `LOCAL_PORTS` if one of its containers is on this host. Such ports are load-balanced before
-        // Docker's own DNAT rule, which would send every connection to the local container.
+        // List the port in `LOCAL_PORTS` if one of its containers is on this host. Docker may have its own DNAT rule
+        // for such a port, which would send every connection to the local container. So cnm load-balances the ports in
+        // this set in a chain that runs before Docker's rule.
         if port.reachable().any(|target| !is_ingress_address(target.ip())) {
             elements.push(Element::new(&LOCAL_PORTS, port_key((protocol, number))));
         }
-        // If a container refuses a connection to a port in `RETRY_PORTS`, its TCP reset is dropped once. The client
-        // then repeats its SYN, which can be load-balanced to another container.
+        // List the port in `RETRY_PORTS` if refused connections get a second try. When a container refuses a connection
+        // to such a port, the firewall drops the container's first TCP reset. The client then repeats its SYN, which
+        // can be load-balanced to another container.
         if port.retries && protocol == Protocol::Tcp {
             elements.push(Element { key: number.to_be_bytes().into(), ..Element::new(&RETRY_PORTS, Key::default()) });
         }
@@ -228,8 +240,8 @@ fn required_elements(ports: &IngressPorts, chains: &BTreeMap<String, PortChain<'
     elements
 }
 
-/// Returns two lists of changes: the first adds or replaces the `required` elements, and the second deletes stale
-/// elements.
+/// Plans the update of all ingress sets except the main map [`PORTS`]. Returns two lists of changes: the first adds or
+/// replaces the `required` elements, and the second deletes stale elements.
 fn plan_elements(nft: &mut Nft, required: Vec<Element>) -> Result<(Vec<Change>, Vec<Change>), KernelError> {
     let with_identity = |element: Element| ((element.set.name, element.key.clone()), element);
     // The sets `hairpins4` and `hairpins6` also have elements for the containers on this host. ADD and DEL maintain
@@ -248,15 +260,17 @@ fn plan_elements(nft: &mut Nft, required: Vec<Element>) -> Result<(Vec<Change>, 
         }
     }
     if !new.is_empty() {
-        // Make sure that the map `ingress_target_ports` exists before adding elements. `create_bases` does not create
-        // it, because only the per-port chains use it.
+        // Some of the new elements may belong to the map `TARGET_PORTS`, so first create that map if it is missing.
+        // `create_bases` has already created the other sets.
         new.insert(0, vec![Step::AddSet(&TARGET_PORTS)]);
     }
     Ok((new, existing.into_values().map(|old| vec![Step::DeleteElement(old)]).collect()))
 }
 
-/// Whether an element of the set `hairpins4` or `hairpins6` is for a container on another host. The key of such an
-/// element contains an ingress address: the stand-in address by which the routing mesh reaches that container.
+/// Whether an element of a set for hairpin NAT (`hairpins4` or `hairpins6`) is for a container on another host.
+///
+/// An element's key consists of an interface name, and a container's address, protocol and port. For a container on
+/// another host, the address is an ingress address: the stand-in address by which this host reaches that container.
 fn is_remote(element: &Element) -> bool {
     let address = element.key.get(DataType::Ifname.length()..).unwrap_or_default();
     let v4 = || address.get(..4).and_then(|bytes| <[u8; 4]>::try_from(bytes).ok()).map(IpAddr::from);
