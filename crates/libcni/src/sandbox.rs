@@ -118,8 +118,11 @@ impl Sandbox {
     }
 }
 
-/// Locks the network namespace at `path` until the returned file is closed. Waits if another process holds the lock to
-/// connect the namespace to a network, or to disconnect it. Returns `None` if there is no network namespace at `path`.
+/// Locks the network namespace at `path` until the returned file is closed. Returns `None` if there is no network
+/// namespace at `path`.
+///
+/// A process holds this lock while it connects the namespace to a network or disconnects it. If another process holds
+/// the lock, this function waits.
 ///
 /// # Errors
 /// [`Code::TryAgain`] if another process holds the lock for too long.
@@ -134,7 +137,7 @@ pub fn lock(path: &str) -> Result<Option<File>, Error> {
     lock_sandbox(&namespace).map(Some).map_err(|error| Error::new(Code::TryAgain, error.to_string()))
 }
 
-/// Returns the name of a network namespace in `/run/netns`. Any other path is returned unchanged.
+/// Shortens a path like `/run/netns/web` to the namespace's name, `web`. Any other path is returned unchanged.
 pub fn short_name(path: &str) -> &str {
     match without_var(path).strip_prefix(named_netns::DIRECTORY).and_then(|rest| rest.strip_prefix('/')) {
         Some(name) if named_netns::is_valid_name(name) => name,

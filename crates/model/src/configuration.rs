@@ -33,8 +33,8 @@ pub const fn is_deleting(command: Command) -> bool {
     matches!(command, Command::Del | Command::Gc | Command::Version)
 }
 
-/// Returns a parsed configuration value unchanged, except that DEL and GC ([`is_deleting`]) get `None` instead of an
-/// error. So an invalid key does not block the cleanup.
+/// Ignores a parse error during DEL and GC ([`is_deleting`]), so that an invalid key does not block the cleanup.
+/// `value` is the result of parsing the key. For these commands, an error becomes `Ok(None)`.
 pub fn ignore_error_on_delete<T>(command: Command, value: Result<Option<T>, Error>) -> Result<Option<T>, Error> {
     if is_deleting(command) { Ok(value.unwrap_or_default()) } else { value }
 }
@@ -111,7 +111,8 @@ pub fn any_link_name<'a>(conf: &Node<'a>, key: &str) -> Result<Option<&'a str>, 
 /// The keys of `CNI_ARGS` that hold the container's name. podman and Kubernetes send the first key, nerdctl the second,
 /// and Nomad the third.
 pub const NAME_KEYS: [&str; 3] = ["K8S_POD_NAME", "NERDCTL_CNI_DHCP_HOSTNAME", "NOMAD_GROUP_NAME"];
-/// The length of a short allocation id, as Nomad prints it.
+/// How many characters of an allocation's UUID Nomad prints as the short id. An allocation is a running instance of a
+/// Nomad task group.
 pub const NOMAD_SHORT_ID: usize = 8;
 
 /// Returns the container's name from `CNI_ARGS`. podman and Kubernetes pass the name as `K8S_POD_NAME`. With nerdctl,
@@ -120,7 +121,8 @@ pub const NOMAD_SHORT_ID: usize = 8;
 /// # Errors
 /// `Code::InvalidEnvironment` if `CNI_ARGS` is malformed, or has an unknown key without `IgnoreUnknown=1`.
 pub fn container_name(request: &Request) -> Result<Option<String>, Error> {
-    // `cni_args` returns all keys of `CNI_ARGS`. Without `IgnoreUnknown=1`, it accepts only the keys listed here.
+    // The keys passed to `cni_args` do not filter its result. They are the keys that `CNI_ARGS` may contain without
+    // `IgnoreUnknown=1`. With `IgnoreUnknown=1`, the result also has all other keys, such as nerdctl's and Nomad's.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_NAME"])?;
     let name = NAME_KEYS.into_iter().find_map(|key| arguments.get(key));
     Ok(name.filter(|name| !name.is_empty()).map(str::to_owned))
@@ -132,11 +134,12 @@ pub fn container_name(request: &Request) -> Result<Option<String>, Error> {
 /// - The container is a Kubernetes pod.
 /// - The user has named the route's gateway in `ipam.routes`.
 ///
-/// The second case is read from the configuration. A gateway in `route` does not prove that the user has named it,
-/// because `dhcp` and `isDefaultGateway` also fill in gateways.
+/// To detect the second case, this function reads `ipam.routes` itself. It is not enough that `route` has a gateway,
+/// because the plugin `dhcp` and the key `isDefaultGateway` also fill in gateways.
 #[must_use]
 pub fn may_replace_gateway(request: &Request, route: &Route) -> bool {
-    // Recognize a pod by `K8S_POD_UID`, because podman and `cnm connect` also pass `K8S_POD_NAME`.
+    // Check whether the container is a Kubernetes pod. `K8S_POD_NAME` would not prove that, because podman and
+    // `cnm connect` also pass it. So test `K8S_POD_UID`.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_UID"]).unwrap_or_default();
     if arguments.get("K8S_POD_UID").is_some_and(|uid| !uid.is_empty()) {
         return true;

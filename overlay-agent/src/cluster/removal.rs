@@ -4,7 +4,8 @@
 //! Every agent keeps a *record* of each other host, with that host's subnets and the time of its last heartbeat. Agents
 //! exchange these records, and the record with the later time wins. To remove a host, an agent replaces the host's
 //! record with a *tombstone*: a record that has no subnets, and a time later than the host's last heartbeat. So the
-//! tombstone replaces the old record on all agents, even on versions that do not know about removals.
+//! tombstone replaces the old record on all agents. This works even on an agent that is too old to know about removals,
+//! because it treats the tombstone as an ordinary, newer record.
 
 use std::collections::BTreeSet;
 
@@ -41,6 +42,7 @@ impl Cluster {
             return Err(if !running.is_empty() || members.this.record.name.eq_ignore_ascii_case(wanted) {
                 host_problem(wanted, format!("the agent of {wanted} is running"), "run on that host: cnm cluster leave")
             } else {
+                // The user may have passed a join token or the cluster's key by mistake. Keep it out of the message.
                 let wanted = if token::is_secret(wanted) { token::hide_keys(wanted) } else { wanted.to_owned() };
                 Problem::error(format!("the cluster has no host {wanted}"), "`cnm cluster ls` lists all hosts")
             });
@@ -51,12 +53,14 @@ impl Cluster {
         }
 
         let subnets = down.iter().flat_map(KnownHost::subnets).collect();
-        // The catalog (the cluster's list of networks) notes which hosts may bring a removed network back: the hosts
-        // that still had the network, or were unreachable, when it was removed. Revoke this right from the hosts that
-        // are being taken out of the cluster.
+        // When a network is removed from the cluster, some hosts are allowed to undo that removal: the hosts that still
+        // had the network, or were unreachable. The catalog (the cluster's list of networks) lists them as *exempt*. A
+        // host that is taken out of the cluster must not bring a network back, so delete it from these lists.
         down.iter().filter_map(|host| host.id).for_each(|id| members.catalog.end_exemptions(id));
+        // Replace each host's record with a tombstone: a record that marks the host as removed.
         down.into_iter().for_each(|host| members.known.remove(host));
-        // Recompute the advertised tombstones at the next update, without waiting for the timer.
+        // The agent normally updates its list of known hosts, and the tombstones that it advertises, on a timer. `None`
+        // makes that update due at once.
         schedule.last_known_hosts_update = None;
         schedule.request_write();
         Ok((name, subnets))
@@ -78,9 +82,11 @@ impl Cluster {
     /// two hosts reserve the same subnet, the older reservation wins. So this host gives its own reservations a new
     /// timestamp.
     pub(super) fn accept_own_removal(&mut self) {
-        // Look for a record of this host's removal (a tombstone) in `absent`, the list of unreachable and removed hosts
-        // that another host advertises. A tombstone's `last_heartbeat` is set to about a minute after the removal, to
-        // allow for clock differences. So `removed_at` can be in the future.
+        // Another host may advertise a list of the unreachable and removed hosts (`absent`). Search such lists for an
+        // entry that marks this host as removed.
+        //
+        // In such an entry, `last_heartbeat` is the time of the removal plus about a minute, which allows for clock
+        // differences. So `removed_at` can be in the future.
         let advertised = self.members.others().flat_map(|host| &host.absent);
         let removals = advertised.filter(|host| host.is_removed && host.id == Some(self.members.id));
         let Some(removed_at) = removals.map(|host| host.last_heartbeat).max() else { return };

@@ -67,8 +67,9 @@ pub(crate) async fn answers(
             let Ok(mut pinger) = Pinger::open(&*sockets, destination, timeout.saturating_sub(delay)) else {
                 return false;
             };
-            // Any ICMP packet from the host proves that it is up, even a "port unreachable" for gossip that was sent to
-            // its stopped agent. So count every packet as the reply to the first request (index 0).
+            // Any ICMP packet from the host proves that the host is up. For example, if its agent is stopped, the host
+            // answers this agent's gossip packets with "port unreachable". So count every packet as the reply to the
+            // first echo request (index 0).
             pinger.exchange(SMALLEST_SIZE, |_| Some(0)).await.is_some()
         });
     }
@@ -85,7 +86,7 @@ pub(crate) async fn answers(
 pub(crate) struct Pinger {
     socket: Box<dyn ProbeSocket>,
     address: IpAddr,
-    /// How long a request is repeated.
+    /// How long to keep repeating an unanswered echo request before giving up.
     timeout: Duration,
     /// The ICMP identifier (high 16 bits) and sequence number (low 16 bits) of the next request. The identifier is
     /// random, because a raw socket also receives the replies to other sockets.
@@ -124,6 +125,7 @@ impl Pinger {
             // Give up if the host does not even answer the smallest request.
             self.echo(SMALLEST_SIZE).await?;
 
+            // `largest` is the largest size that has arrived, and `too_large` is the smallest size that has failed.
             let mut largest = self.ip_header_length() + echo::HEADER_LENGTH;
             let mut too_large = size;
             while too_large - largest > 1 {

@@ -50,10 +50,13 @@ pub enum OtherHosts {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "the configuration has these independent switches")]
 pub struct Bridge {
+    /// The name of the bridge device.
     pub(crate) bridge: String,
     /// Whether the bridge must already exist. ADD then fails instead of creating it.
     pub(crate) unmanaged: bool,
+    /// Whether the host is the containers' gateway (`isGateway`, implied by `isDefaultGateway`).
     pub(crate) is_gateway: bool,
+    /// Whether the container gets a default route through the host (`isDefaultGateway`).
     pub(crate) default_route: bool,
     /// Whether the gateway address replaces a different address that the bridge already has (`forceAddress`).
     pub(crate) force_address: bool,
@@ -80,6 +83,7 @@ pub struct Bridge {
     pub(crate) dad: Dad,
     /// Whether the container's interface stays down (`disableContainerInterface`).
     pub(crate) stay_down: bool,
+    /// The requested MAC address of the container's interface.
     pub(crate) mac: Option<Mac>,
     /// The VLAN of untagged frames; 0 if the configuration names none.
     pub(crate) vlan: u16,

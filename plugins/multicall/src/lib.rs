@@ -20,6 +20,7 @@ static BUILT_IN_IPAM: &[&(dyn Plugin + Sync)] = &[&host_local::HostLocal, &stati
 pub fn run() -> ExitCode {
     let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();
+    // `dhcp daemon` starts the DHCP client daemon instead of handling a CNI request.
     if arguments.next().is_some_and(|argument| argument == "daemon") && Path::new(&program).ends_with("dhcp") {
         return dhcp::run_daemon(arguments);
     }

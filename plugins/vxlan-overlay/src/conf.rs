@@ -39,22 +39,24 @@ pub struct Overlay {
     /// The interface in the configuration key `underlay`, or the WireGuard device of an encrypted network. `None`
     /// otherwise.
     pub(crate) underlay: Option<String>,
-    /// The interface that has the tunnels' local address. `None` if it is `lo` or a dummy device.
+    /// The interface that has this host's tunnel address (the source address of its VXLAN packets). `None` if the
+    /// address is on `lo` or on a dummy device, because other hosts' packets do not arrive there.
     pub(crate) local_device: Option<String>,
-    /// The interfaces on which the firewall accepts VXLAN packets until the control plane (`overlay-agent` or EVPN) has
-    /// provided the other hosts' addresses.
+    /// The interfaces on which the firewall accepts VXLAN packets from any sender, as long as the control plane
+    /// (`overlay-agent` or EVPN) has not provided the other hosts' addresses.
     ///
-    /// - With EVPN, or with `overlay-agent` 0.1.0-beta: the underlay's interfaces.
-    /// - In an encrypted network: the WireGuard device.
-    /// - Otherwise: none.
+    /// The list is usually empty. The exceptions are:
+    ///
+    /// - In an encrypted network, it contains the WireGuard device.
+    /// - With EVPN, or with `overlay-agent` 0.1.0-beta, it contains the underlay's interfaces.
     pub(crate) sender_devices: Vec<String>,
     /// `unreachable` routes to the subnets of a VPN underlay. They keep VXLAN packets from leaking through the default
     /// route while the VPN is down.
     pub(crate) vpn_unreachable_routes: Vec<Route>,
     /// The container's name, if the runtime has passed one.
     pub(crate) container_name: Option<String>,
-    /// The overlay's subnets, and the `ipam` object rewritten to this host's ranges. `None` if the IPAM plugin gets the
-    /// configuration unchanged.
+    /// The overlay's subnets, and the address ranges in them that belong to this host. Also holds the `ipam` object for
+    /// host-local, which is limited to these ranges. `None` if the IPAM plugin gets the configuration unchanged.
     pub(crate) subnets: Option<Subnets>,
     /// The MAC address that `overlay-agent` has chosen for this host's gateway.
     claimed_gateway_mac: Option<Mac>,
@@ -137,8 +139,8 @@ impl Overlay {
             check_ingress(&conf, &tunnel.peers, &bridge, subnets.as_ref())?;
         }
 
-        // The address ranges in `subnets` were computed without `overlay-agent`. If the agent has reserved ranges for
-        // this host, compute `subnets` again from the agent's ranges.
+        // So far, `subnets` has been computed without asking `overlay-agent`, which may have reserved other address
+        // ranges for this host. If the agent's response lists any ranges, compute `subnets` again from them.
         let response = tunnel.ask_agent(request, context, subnets.as_ref())?;
         let claimed = response.as_ref().and_then(|response| response.host_subnets.as_ref());
         if claimed.is_some() {
@@ -210,6 +212,8 @@ impl Overlay {
     /// Returns the MAC address of the gateway. Hosts with the same gateway address also have the same MAC address.
     pub(crate) fn gateway_mac(&self) -> Mac {
         if self.has_gateway_per_host() {
+            // Unless `overlay-agent` has chosen a MAC address, derive one from the last four bytes of this host's
+            // tunnel address.
             let last_bytes = match self.vxlan.local {
                 IpAddr::V4(address) => address.to_bits(),
                 IpAddr::V6(address) => address.to_bits() as u32,
@@ -284,15 +288,17 @@ impl Tunnel {
         settings.ask(request, context).map(Some)
     }
 
-    /// Returns the interfaces from which the firewall accepts VXLAN packets ([`Overlay::sender_devices`]).
+    /// Returns the interfaces on which the firewall accepts VXLAN packets from any sender while the other hosts are
+    /// unknown. The list is usually empty; see [`Overlay::sender_devices`].
     fn sender_devices(&self, conf: &Node<'_>, response: Option<&Response>) -> Result<Vec<String>, Error> {
         let interfaces = &self.underlay.interfaces;
         // COMPAT(0.1.0-beta): that release's agent writes the allowed VXLAN senders to nftables sets that the current
         // rules do not read. With such an agent, accept VXLAN packets by their incoming interface instead.
         let has_old_agent = response.is_some_and(|response| response.has_old_firewall_layout);
         match self.peers.control_plane() {
-            // Encrypted VXLAN packets always arrive on the WireGuard device. Checking that interface is faster than the
-            // firewall's alternative: to verify each packet's sender by looking up the route back to it.
+            // In an encrypted network, VXLAN packets always arrive on the WireGuard device, so the firewall can accept
+            // them by their interface. That is faster than the usual reverse path check, which looks up the route back
+            // to each packet's sender.
             Some(ControlPlane::OverlayAgent) if self.underlay_conf.encrypted || has_old_agent => Ok(interfaces.clone()),
             Some(ControlPlane::Evpn) if interfaces.is_empty() => {
                 Err(conf
@@ -337,10 +343,12 @@ fn runtime_flag(request: &Request, key: &str) -> Result<bool, Error> {
     request.runtime_config()?.map_or(Ok(false), |node| node.flag(key))
 }
 
-/// Returns the preferred local address for the VXLAN device of a network that uses `overlay-agent`:
-/// - If the device exists: its current address, so that running containers stay connected.
-/// - Otherwise, if the configuration sets neither `underlay` nor `local`: the address that the agent chooses.
-/// - Otherwise: `None`.
+/// Proposes the VXLAN device's local address, for a network that uses `overlay-agent`.
+///
+/// - If the device already exists, returns its current address, so that running containers stay connected.
+/// - If the device does not exist and the configuration sets neither `underlay` nor `local`, returns the address that
+///   the agent chooses.
+/// - In all other cases, returns `None`. The address then follows from `underlay` or `local`.
 fn preferred_address(context: &Context<'_>, vni: u32, conf: &UnderlayConf) -> Result<Option<IpAddr>, Error> {
     let device = context.host.link(&LinkName::Name(format!("vx{vni}"))).map_err(kernel_error)?;
     Ok(match device.map(|device| device.kind) {

@@ -140,8 +140,10 @@ fn set_notify_sysctls(session: &mut Session<'_>, keys: &[String], value: &str) {
     }
 }
 
-/// Writes the network's name into the alias of a shared link. This needs a separate request: the kernel ignores the
-/// alias when a link is created.
+/// Writes the network's name into the alias of a host link that cnm has created for the network, such as its bridge.
+/// Does nothing if the link already has an alias, or lacks the link group that cnm gives to this network's links.
+///
+/// The alias needs its own netlink request, because the kernel ignores an alias in the request that creates a link.
 pub(super) fn set_alias(session: &mut Session<'_>, network: &str, link: &Link) -> Result<(), Error> {
     if link.alias.is_empty() && link.group == shared_group(network) {
         session.apply(Netns::Host, Change::Alias(LinkName::Index(link.index), Owner::network_alias(network)))?;
@@ -157,10 +159,12 @@ pub(crate) fn parent_or_master_index(session: &mut Session<'_>, spec: &LinkSpec)
     }
 }
 
-/// Looks up a shared link by its name, or else by the name of its veth peer.
+/// Looks up the host link that `spec` describes, by its name. If that fails and the link is a veth, finds the link
+/// through the name of its peer.
 ///
-/// The second way is for a VLAN gateway that the reference plugin has created. This is a veth pair: one end has the
-/// gateway address and a predictable name like `cni0.100`, but the other end, a port of the bridge, has a random name.
+/// The lookup through the peer is needed if the reference plugin has created the gateway of a VLAN. Such a gateway is a
+/// veth pair. `spec` describes the end that is a port of the bridge, but the reference plugin gives that end a random
+/// name. Only the peer, which has the gateway address, has a predictable name like `cni0.100`.
 fn find(session: &mut Session<'_>, spec: &LinkSpec) -> Result<Option<Link>, KernelError> {
     if let Some(link) = session.link(Netns::Host, &spec.name)? {
         return Ok(Some(link));
@@ -210,8 +214,8 @@ pub(super) fn create(session: &mut Session<'_>, network: &str, spec: &LinkSpec) 
     Ok(link)
 }
 
-/// Restores the master and the MTU of an existing shared link, if cnm has created the link. [`ensure`] restores the
-/// other settings.
+/// Restores the master and the MTU of an existing shared link, such as a VXLAN device. [`ensure`] restores the other
+/// settings. Does nothing if another program has created the link.
 pub(super) fn repair(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
     let Some(link) = find(session, spec)?.filter(is_created_by_cnm) else { return Ok(()) };
 
@@ -228,14 +232,16 @@ pub(super) fn repair(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), E
 
 /// Whether cnm has created the link as a shared link of any network.
 pub(super) fn is_created_by_cnm(link: &Link) -> bool {
+    // cnm sets the link group when it creates the link, but the alias only afterwards. So the alias is missing if ADD
+    // was killed in between.
     Owner::is_network_alias(&link.alias) || (link.alias.is_empty() && is_shared_group(link.group))
 }
 
 /// Returns the names of the network's *foreign* links, which another program has created, such as an administrator's
 /// bridge.
 ///
-/// A deleted link cannot show who created it, so ADD records the foreign links in the alias of each endpoint's veth. A
-/// missing link counts as foreign if `alias` lists it.
+/// A deleted link cannot show who created it, so ADD lists the foreign links in the alias of each endpoint's host-side
+/// veth. The parameter `alias` is the alias of such a veth. A missing link counts as foreign if it is listed there.
 pub(crate) fn foreign_links(
     session: &mut Session<'_>,
     resources: &[SharedResource],

@@ -16,13 +16,15 @@ pub fn is_attached_by_cnm(previous: &AddResult, owner: &Owner) -> bool {
     previous.interfaces.iter().any(|interface| is_on_host(interface) && interface.name == port)
 }
 
-/// Returns the name of the interface by which the host reaches the container's addresses; `None` if there is none.
+/// Returns the name of the host interface that leads to the container, usually the bridge. `previous` is `prevResult`.
+/// The choice depends on the plugin that has created the container's interface:
 ///
-/// cnm's main plugins list this interface first in `prevResult`. The exception is a bridge network in a VLAN, whose
-/// gateway interface `<bridge>.<vlan>` comes later in the list.
+/// - cnm's plugins list the right host interface first in `prevResult`. The exception is a bridge network in a VLAN,
+///   whose gateway interface `<bridge>.<vlan>` comes later in the list.
+/// - With another project's plugin, the result is the interface of the host's direct route to the container. A host
+///   that is not the network's gateway has no such route. The result is then the first host interface in `prevResult`.
 ///
-/// With other projects' plugins, the host's route to the container selects the interface. A host that is not the
-/// gateway has no direct route; the result is then the first host interface in `prevResult`.
+/// Returns `None` if neither `prevResult` nor a route yields an interface.
 pub fn host_device(previous: &AddResult, owner: &Owner, host: &dyn Host) -> Result<Option<String>, KernelError> {
     let mut host_interfaces = previous.interfaces.iter().filter(|interface| is_on_host(interface));
     let Some(first) = host_interfaces.next().map(|interface| &interface.name) else {

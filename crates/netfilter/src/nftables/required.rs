@@ -67,7 +67,8 @@ pub(super) static KINDS: [&ChainKind; 19] = [
     &ingress::ADDRESSES,
 ];
 
-/// The sets of `macspoofchk`, in which each element belongs to a single endpoint, not to a network.
+/// The sets whose elements each belong to a single endpoint, not to a network. These are the two sets of the MAC
+/// spoofing filter (`macspoofchk`).
 pub(crate) const ENDPOINT_SETS: [&Set; 2] = spoof_check::SETS;
 
 /// Returns the set elements that only this endpoint needs: the elements for `macspoofchk`, if `intents` requests it.
@@ -143,16 +144,19 @@ impl RequiredObjects {
         self.bases.is_empty() && self.elements.is_empty()
     }
 
-    /// Returns the accept rules that must exist in the chains of other programs.
+    /// Returns the accept rules that cnm must add to other programs' firewalls, so that these let the containers'
+    /// packets through.
     pub(crate) fn accepts(&self) -> Vec<ForwardAccept> {
         records::accepts(&self.chains)
     }
 
-    /// Stops requiring accept rules in other programs' firewalls: removes the empty marker chains that stand for these
-    /// rules (`accept-…`) from `self`, and their elements of the map `chain_users`.
+    /// Stops requiring accept rules in other programs' firewalls.
+    ///
+    /// In `self`, such rules are represented by empty marker chains (`accept-…`). This function removes these chains,
+    /// and the elements of the map `chain_users` that refer to them.
     pub(crate) fn remove_accepts(&mut self) {
-        for record in self.chains.extract_if(.., |chain| records::accept_of(chain).is_some()) {
-            self.elements.retain(|owner_element| owner_element.target() != Some(&record.name()));
+        for marker in self.chains.extract_if(.., |chain| records::accept_of(chain).is_some()) {
+            self.elements.retain(|owner_element| owner_element.target() != Some(&marker.name()));
         }
     }
 
@@ -164,8 +168,8 @@ impl RequiredObjects {
         self.bases.len() < count
     }
 
-    /// Returns a value that requires only the base chains and sets of some firewall features (`bases`), and of the
-    /// features that they depend on.
+    /// Returns the base chains and sets of the firewall features in `bases`, and of the features that they depend on.
+    /// The result has no chains for individual bridges or subnets, and no set elements.
     pub(super) fn of_bases(bases: &[&'static Base]) -> Self {
         let mut required = Self::default();
         bases.iter().for_each(|base| required.add_base(base));
@@ -220,7 +224,8 @@ impl RequiredObjects {
     /// Adds the chains that control which connections from outside may reach a subnet (Docker's "gateway mode").
     ///
     /// There are up to two chains. One filters these connections in cnm's table. The other is an empty marker chain,
-    /// whose name says which accept rules the subnet needs in other programs' firewalls.
+    /// which notes that the subnet needs accept rules in other programs' firewalls. The marker's name begins with
+    /// `acceptall` if these firewalls must accept all new inbound connections, and otherwise with `accept`.
     fn add_inbound(&mut self, owner: &Owner, device: &str, address: IpNet, mode: Inbound, trusted: &[String]) {
         let only_host_ports = mode == Inbound::HostPorts && trusted.is_empty();
         let accept = if only_host_ports { &records::ACCEPT } else { &records::ACCEPT_ALL };

@@ -26,8 +26,9 @@ use crate::wire::{Element, Key, MAX_STEPS, Nft, Reply, Request, Step, View};
 /// The nftables set elements that one overlay needs in order to filter its VXLAN packets by sender.
 struct RequiredOverlay {
     overlay: Overlay,
-    /// The overlay's element in the set `vxlan_overlays`. The element's comment has a hash of the allowed senders. ADD
-    /// compares this hash with the one in the kernel, to learn whether the senders have changed.
+    /// The element that the overlay should have in the set `vxlan_overlays`. The element's nftables comment contains a
+    /// hash of the allowed senders. If the element in the kernel has a different hash, ADD knows that the senders have
+    /// changed.
     registration: Element,
     /// The set elements for the hosts and interfaces from which the overlay's VXLAN packets are accepted.
     senders: Vec<Element>,
@@ -88,8 +89,8 @@ impl RequiredOverlay {
         let required = self.required();
         let mut snapshot = look_up(nft, &required, &[Request::Chain(INET, &chain.name)])?;
         let mut steps = snapshot.create_chains(nft)?;
-        // The overlay's element in the kernel's set `vxlan_overlays`, if any. `required` lists only this element, so
-        // the snapshot contains no other.
+        // Get the overlay's current element in the set `vxlan_overlays`, if it has one. It is the only element that was
+        // looked up, so `pop` returns it.
         let existing = snapshot.elements.pop().and_then(|(_, existing)| existing);
         // Detect missing rules without listing them. The kernel's use count of a chain is the number of its rules plus
         // the jumps to it, and this chain should have one jump.
@@ -100,7 +101,8 @@ impl RequiredOverlay {
             // COMPAT(0.1.0-beta): the overlay still uses the chain that 0.1.0-beta shares among all overlays. Change
             // nothing until `upgrade::overlays` has given the overlay its own chain.
             None if upgrade::overlays::uses_old_rules(nft, network)? => return Ok((snapshot.generation, Vec::new())),
-            // The comment has the expected hash, so the senders are up to date.
+            // The existing element's comment contains the hash of the wanted senders, so the sender sets are up to
+            // date.
             Some(existing) if existing.comment == registration.comment && has_all_rules => {
                 return Ok((snapshot.generation, steps));
             }
@@ -126,10 +128,11 @@ impl RequiredOverlay {
     }
 }
 
-/// Returns the comment of an overlay's element in the set `vxlan_overlays`, for an overlay with a control plane.
+/// Returns the nftables comment for an overlay's element in the set `vxlan_overlays`, if a control plane such as
+/// `overlay-agent` discovers the overlay's hosts.
 ///
-/// Normally, the comment has a hash of the overlay's hosts. But if a control plane such as `overlay-agent` discovers
-/// the hosts, ADD does not know them. So this comment has a hash of the control plane's name instead.
+/// Normally, the comment contains a hash of the overlay's hosts. With a control plane, ADD does not know the hosts, so
+/// the comment contains a hash of the control plane's name instead.
 fn dynamic_comment(network: &str, control_plane: ControlPlane) -> String {
     OwnerTag::shared_comment_with_hash(network, control_plane_label(control_plane))
 }
@@ -142,7 +145,8 @@ pub(crate) fn of_other_control_planes(nft: &mut Nft) -> Result<Vec<u32>, KernelE
     Ok(evpn_overlays.filter_map(Overlay::from_registration).map(|overlay| overlay.vni).collect())
 }
 
-/// Creates the missing rules for the overlays in `intents`, and deletes the hosts that have left these overlays.
+/// Creates the missing chains, sets and rules that filter the VXLAN packets of the overlays in `intents`. Also updates
+/// each overlay's sets of allowed senders if the configured senders have changed.
 pub(crate) fn install(nft: &mut Nft, network: &str, intents: &[Intent]) -> Result<(), KernelError> {
     for wanted in RequiredOverlay::of(network, intents) {
         // A transaction holds at most `MAX_STEPS` changes, so an overlay with many hosts needs several transactions.
@@ -170,7 +174,8 @@ pub(crate) fn needs_install(nft: &mut Nft, network: &str, intents: &[Intent]) ->
     Ok(false)
 }
 
-/// Returns the steps that add missing senders, then delete stale senders.
+/// Returns the steps that update an overlay's sets of allowed VXLAN senders from the elements `existing` to the
+/// elements `senders`. The steps first add the missing elements, and then delete the stale ones.
 fn replace_senders(existing: &[Element], senders: &[Element]) -> Vec<Step> {
     fn identity(element: &Element) -> (&str, &[u8]) {
         (element.set.name, &element.key)
@@ -196,7 +201,8 @@ pub(crate) fn set_hosts(
     let overlay = Overlay { port, vni };
     let dynamic_comments =
         [ControlPlane::OverlayAgent, ControlPlane::Evpn].map(|control_plane| dynamic_comment(network, control_plane));
-    // Only the element's key is needed for the look-up, so its comment stays empty.
+    // This element serves to look up the overlay in the set `vxlan_overlays`. A lookup uses only the key, so the
+    // element's comment can be empty.
     let lookup_key = overlay.registration(String::new());
     let Senders { hosts4, hosts6, devices, .. } = Senders::of(overlay);
     let senders = overlay.host_elements(hosts);
@@ -209,8 +215,9 @@ pub(crate) fn set_hosts(
             let registration = existing.filter(|existing| dynamic_comments.contains(&existing.comment));
             let mut steps = Vec::new();
             if registration.is_some() {
-                // While the hosts are unknown, the set `devices` lists interfaces on which any source address is
-                // accepted. `senders` contains only hosts, so this replacement empties that set.
+                // Until the hosts are known, the set `devices` lists interfaces on which packets from any source
+                // address are accepted. Empty that set, too: `senders` contains no interfaces, so `replace_senders`
+                // deletes all elements of `devices`.
                 steps = replace_senders(&nft.elements(&[hosts4, hosts6, devices])?, &senders);
             }
 

@@ -6,6 +6,8 @@
 //! in the code.
 //!
 //! A parameter `resources` lists the kernel objects that the plugin wants for a container, including its routes.
+//!
+//! REPAIR is cnm's own addition to the CNI commands. It restores whatever CHECK finds missing or different.
 
 use cni::{Error, Request};
 use model::configuration::may_replace_gateway;
@@ -36,7 +38,8 @@ pub(crate) fn set_default_metrics(
     Ok(())
 }
 
-/// Sets the metrics with which REPAIR creates the missing default routes among `resources`.
+/// Chooses a metric for each default route in `resources` that is missing from the sandbox. cnm's command REPAIR calls
+/// this function before it restores these routes.
 pub(crate) fn set_missing_default_metrics(
     session: &mut Session<'_>,
     request: Option<&Request>,
@@ -50,9 +53,12 @@ pub(crate) fn set_missing_default_metrics(
         route.link = session.index(Netns::Sandbox, name)?;
         route.priority = choose_default_metric(session, request, route)?;
 
-        // A network that was connected later may have overridden this route by adding its own with the same metric:
-        // among IPv4 routes with equal metrics, the newest wins. The restored route would be the newest, and would take
-        // the traffic back. So raise its metric in that case. A later network is recognised by its higher link index.
+        // Among IPv4 routes with equal metrics, the kernel uses the newest. So a network that was connected later may
+        // have taken over the traffic by adding a default route with this route's metric. If this route were restored
+        // with the same metric, it would be the newest and would take the traffic back. Give it a higher metric
+        // instead.
+        //
+        // The network that was connected later is the one whose link has the higher index.
         let competing_routes = routes_of_other_links(session, route)?;
         let is_replaced = competing_routes
             .iter()
@@ -64,10 +70,12 @@ pub(crate) fn set_missing_default_metrics(
     Ok(())
 }
 
-/// Omits a pod's default route from `resources` if another of the pod's networks provides one.
+/// Removes this network's default route from the list `resources` if the sandbox is a Kubernetes pod that has a default
+/// route through another network.
 ///
-/// If the pod's annotation selects another network with `default-route`, Multus deletes the original default route. So
-/// CHECK and REPAIR must not expect that route.
+/// With Multus, a pod's annotation can choose the network that provides the default route (`default-route`). Multus
+/// then deletes the default route that this network has created. So CHECK must not report the route as missing, and
+/// cnm's command REPAIR must not restore it.
 pub(crate) fn omit_replaced_defaults(
     session: &mut Session<'_>,
     request: Option<&Request>,

@@ -18,18 +18,18 @@ use model::Family;
 use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, INET, set};
 use crate::wire::{DataType, Expression, Hook, Operator, Rule, Selector, Set, Verdict};
 
-/// The name of the base chain.
+/// The name of the forward filter's base chain.
 const CHAIN: &str = "firewall-forward";
 /// The chain for the administrator's rules.
 pub(crate) const ADMIN: &str = "admin";
 const INVALID_CHAIN: &str = "masqueraded-invalid";
 const SYN_CHAIN: &str = "masqueraded-syn";
 
-/// The endpoints that have their own chains of the plugin `firewall`. Usually such chains belong to the whole network
-/// instead.
+/// The endpoints that are individually listed as users of the `firewall` plugin's chains. Usually the whole network is
+/// listed instead. An endpoint is listed only if another project's plugin has created the container's interface.
 ///
-/// To find an endpoint's own chains, DEL must search the map [`CHAIN_OWNERS`], which is slow. DEL skips that search if
-/// the endpoint is not in this set.
+/// DEL must release such an endpoint's chains. To find them, it searches the map [`CHAIN_OWNERS`], which lists the
+/// users of each chain. That search is slow, so DEL skips it if the endpoint is not in this set.
 pub(crate) static FIREWALL_OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataType::Mark]);
 /// The subnets that cnm has added to a firewalld zone since firewalld's last reload.
 ///
@@ -89,7 +89,8 @@ fn forward_rules() -> Vec<Rule> {
     vec![
         loopback.verdict(Verdict::Drop).comment(FORGED_LOOPBACK),
         jump_to_admin(),
-        // NAT skips packets with `ct state invalid`. The target chain drops them if they should have been masqueraded.
+        // NAT skips packets with `ct state invalid`. Send them to the chain `masqueraded-invalid`, which drops the ones
+        // that should have been masqueraded.
         Rule::default().invalid().verdict(Verdict::Jump(INVALID_CHAIN.into())).comment("NAT does not change it"),
         // TCP announces its MSS only in packets with the SYN flag, so only these go to the chain that clamps the MSS.
         syn.verdict(Verdict::Jump(SYN_CHAIN.into())).comment("a SYN of TCP announces the MSS"),

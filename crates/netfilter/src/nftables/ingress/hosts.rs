@@ -24,8 +24,9 @@ use crate::wire::{
 
 /// The map that sends a container's response back to the host that has forwarded the client's connection.
 ///
-/// Each host forwards connections by DNAT to addresses from its own range, such as 240.16.0.0/12. A response has such
-/// an address as its source, which therefore identifies the host.
+/// Each host has its own range of *ingress addresses*, such as 240.16.0.0/12, which stand in for containers on other
+/// hosts. The host forwards a connection by DNAT to one of these addresses. The container's response has that address
+/// as its source. So the source address shows which host has forwarded the connection.
 ///
 /// - Key: the link group (`IFLA_GROUP`) of the overlay's veths, and the host's address range.
 /// - Value: the MAC address of the host's gateway interface in the overlay.
@@ -36,7 +37,8 @@ const fn hosts(name: &'static str, key: &'static [DataType]) -> Set {
     Set { table: BRIDGE, name, key, value: Value::Data(&[DataType::Ether]), intervals: true, anonymous_id: 0 }
 }
 
-/// The two maps, and the chain that applies them to the packets that enter a bridge.
+/// The maps `ingress_hosts4` and `ingress_hosts6`, and the chain that uses them. The chain sees each packet that enters
+/// a bridge.
 pub(crate) static BASE: Base = Base {
     table: BRIDGE,
     sets: &[&HOSTS4, &HOSTS6],
@@ -47,22 +49,23 @@ pub(crate) static BASE: Base = Base {
     },
 };
 
-/// Returns the rule that addresses a container's response to the host that has forwarded the connection:
-/// `ether daddr set iifgroup . ip saddr map @ingress_hosts4`.
+/// Returns the rule that sends a container's response back to the host that has forwarded the connection. The rule sets
+/// the destination MAC address: `ether daddr set iifgroup . ip saddr map @ingress_hosts4`.
 fn rule(family: Family) -> Rule {
     const ETH_P_IP: u16 = 0x0800;
     const ETH_P_IPV6: u16 = 0x86dd;
     let protocol = if family.is_v6() { ETH_P_IPV6 } else { ETH_P_IP };
     let hosts = if family.is_v6() { &HOSTS6 } else { &HOSTS4 };
-    // The map's key is the link group (4 bytes), followed by the source address in the next register. The kernel
-    // compares ranges byte by byte, so the group is converted to network byte order.
-    let address = register(DataType::Group.length());
+    // The lookup key is the link group (4 bytes), followed by the source address in the next register.
+    // The map's elements are ranges, and the kernel compares a key with a range's bounds byte by byte. So the rule
+    // converts the link group from host byte order to network byte order.
+    let address_register = register(DataType::Group.length());
     Rule::default()
         .is(Selector::PROTOCOL, protocol.to_be_bytes())
         .then([
             Expression::Load(Selector::IIFGROUP, FIRST_REGISTER),
             Expression::ToNetworkOrder(4),
-            Expression::Load(Selector::saddr(family), address),
+            Expression::Load(Selector::saddr(family), address_register),
             Expression::Lookup(hosts),
             Expression::SetPayload { field: Selector::ETHER_DADDR, checksum: None },
         ])
@@ -75,8 +78,8 @@ fn rule(family: Family) -> Rule {
 pub struct IngressHost {
     /// The link group (`IFLA_GROUP`) of the overlay's veths, which identifies the overlay ([`model::network_group`]).
     pub group: u32,
-    /// The host's range of ingress addresses, such as 240.16.0.0/12. To forward a connection to a container on another
-    /// host, the host does DNAT to an address from this range.
+    /// The host's range of ingress addresses, such as 240.16.0.0/12. Each of these addresses stands in for a container
+    /// on another host. The host forwards a connection to such a container by DNAT to the container's ingress address.
     pub addresses: IpNet,
     /// The MAC address of the host's gateway interface in the overlay.
     pub mac: Mac,
@@ -125,7 +128,8 @@ pub(crate) fn set(nft: &mut Nft, hosts: &[IngressHost]) -> Result<(), KernelErro
             let mut steps: Vec<Step> = existing.into_values().map(Step::DeleteElement).collect();
             steps.extend(replaced.into_iter().map(Step::DeleteElement));
             steps.extend(missing.into_iter().map(Step::AddElement));
-            // A transaction must fit into the socket's buffer. The next iteration plans the remaining steps again.
+            // A transaction must fit into the netlink socket's buffer, so send at most `MAX_STEPS` changes. The next
+            // iteration reads the maps again, and finds the changes that remain.
             is_complete = steps.len() <= MAX_STEPS;
             steps.truncate(MAX_STEPS);
             Ok((Some(generation), steps))

@@ -1,4 +1,5 @@
-//! The reconciliation loop of `cnm-kubernetes` in the routed modes (`vxlan`, `direct` and `wireguard`).
+//! The reconciliation loop of `cnm-kubernetes` in the routed modes (`vxlan`, `direct` and `wireguard`), in which each
+//! node has routes to the other nodes' pods.
 //!
 //! The loop watches the Node objects, and applies most changes at once. Every two seconds, it also runs a *round*,
 //! which reconciles this node's pod network and reports the node's problems. A separate thread enforces the
@@ -25,9 +26,10 @@ use tokio::time::{Instant, sleep_until};
 use crate::api;
 use crate::policy::{NodeState, PolicyThread};
 
-/// The pause between two iterations (rounds) of the reconciliation loop.
+/// The pause between two rounds. A round is a full reconciliation of this node's pod network.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The delay between a node's change and the round that it triggers, so that one round handles a burst of changes.
+/// How long to wait when a Node event requires a full reconciliation. The delay lets one reconciliation handle a burst
+/// of events.
 const SETTLING_TIME: Duration = Duration::from_millis(50);
 /// After this time without a Node event, the daemon sends a test request to the API. If the network silently drops
 /// packets, the watch alone needs more than a minute to notice.
@@ -60,7 +62,8 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
             Some(event) = events.next() => {
                 last_contact = Instant::now();
                 let lists_all_nodes = matches!(event, Ok(NodeEvent::All(_)));
-                // `handle` applies most Node events to the kernel at once. If it cannot, start the next round early.
+                // `handle` applies most Node events to the kernel at once. The other events need a full reconciliation
+                // (a round), so start the next one early.
                 if node.handle(event) == Update::NeedsFullSync {
                     next_round = next_round.min(Instant::now() + SETTLING_TIME);
                 }
@@ -72,6 +75,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
             () = sleep_until(next_round) => {}
         }
 
+        // The timer has expired. The rest of the loop is one round: a full reconciliation.
         policies.configure(node_state(&node));
         // `/var/lib/kubelet/cnm` is bind-mounted from the node into this container. Exit if the directory was deleted
         // on the node, because only a restart of the container renews the mount.
@@ -98,8 +102,8 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
 
         let address = node.address();
         if previous_address.is_some() && address != previous_address {
-            // This node's address has changed, so restart the watch. Its TCP connection may use the old address, and
-            // would hang until its timeout.
+            // This node's IP address has changed, so restart the watch of the Node objects. The watch's TCP connection
+            // may still use the old address, and would then hang until it times out.
             events = api::watch_nodes(client, None);
         }
         previous_address = address;
