@@ -1,7 +1,8 @@
 //! Reads and writes the files in `/run/cnm-dns`, from which `cnm-resolver`, the DNS server for containers, learns what
 //! to serve:
 //!
-//! - `networks/NAME`, the *network's file*, lists the DNS names of the network's containers on this host.
+//! - `networks/NAME`, the *network's DNS file*, lists the DNS names of the network's containers on this host. For an
+//!   internal network, the file is called `NAME%int`.
 //! - `domains/NAME` has the network's DNS domain.
 //! - `hosts/NAME/ADDRESS` lists the DNS names of an overlay's containers on the remote host with that address.
 //! - `sandboxes/TAG`, a *sandbox file*, says which network namespace an attachment is in.
@@ -133,6 +134,7 @@ impl Directory {
     /// networks.
     pub fn list_networks(&self) -> Result<Vec<String>, KernelError> {
         let name = |file: String| file.strip_suffix(INTERNAL_SUFFIX).map(str::to_owned).unwrap_or(file);
+        // COMPAT(0.1.0-beta): skip the PID file that aardvark-dns, that release's DNS server, writes to `networks/`.
         Ok(list(&self.networks())?.into_iter().filter(|file| file != AARDVARK_PID_FILE).map(name).collect())
     }
 
@@ -163,17 +165,17 @@ impl Directory {
     }
 
     /// Returns the saved DNS domain of a network. An empty string means that the network has no domain. `name` is the
-    /// file name of the network.
+    /// network's name, or its hash if the name is too long for a file name.
     ///
-    /// COMPAT(0.1.0): cnm 0.1.0 and earlier did not save the domain. For their networks, the result is `None` until a
-    /// later release connects a container.
+    /// COMPAT(0.1.0): cnm 0.1.0 and earlier did not save the domain. For a network that such a release has set up, the
+    /// result is `None` until the first ADD after the upgrade saves the domain.
     #[must_use]
     pub fn read_domain(&self, name: &str) -> Option<String> {
         Some(read(&self.domains().join(name)).ok()??.trim_end().to_owned())
     }
 
     /// Saves the DNS domain of a network. Call this before [`Directory::write`]: the resolver reads the domain only
-    /// when the network's file changes.
+    /// when the network's DNS file changes.
     pub(crate) fn write_domain(&self, network: &str, domain: Option<&str>) -> Result<(), KernelError> {
         let name = file_name(network);
         let domain = domain.unwrap_or_default();
@@ -187,12 +189,13 @@ impl Directory {
         remove(&self.domains().join(file_name(network)))
     }
 
-    /// Returns the path of a network's file. `suffix` is [`INTERNAL_SUFFIX`] or empty.
+    /// Returns the path of a network's DNS file. `suffix` is [`INTERNAL_SUFFIX`] or empty.
     fn network_path(&self, network: &str, suffix: &str) -> PathBuf {
         self.networks().join(file_name(network) + suffix)
     }
 
-    /// Reads the file of a network. `None` if it does not exist.
+    /// Reads a network's DNS file, which lists the DNS names of the network's containers on this host. Returns `None`
+    /// if the file does not exist.
     pub(crate) fn read(&self, network: &str) -> Result<Option<StoredNetwork>, KernelError> {
         for suffix in ["", INTERNAL_SUFFIX] {
             if let Some(text) = read(&self.network_path(network, suffix))? {
@@ -205,7 +208,8 @@ impl Directory {
         Ok(None)
     }
 
-    /// Writes the file of a network, or deletes it if no container on this host needs it.
+    /// Writes a network's DNS file, which lists the DNS names of the network's containers on this host. If there is no
+    /// such container, deletes the file instead.
     pub(crate) fn write(&self, network: &str, content: &StoredNetwork) -> Result<(), KernelError> {
         let suffix = if content.internal { INTERNAL_SUFFIX } else { "" };
         let path = self.network_path(network, suffix);
@@ -238,9 +242,9 @@ impl Directory {
     /// Returns the DNS entries for a network's containers on all other hosts, one entry per line.
     #[must_use]
     pub fn remote_lines(&self, network: &str) -> String {
-        let files = self.remote_hosts(network).unwrap_or_default();
+        let hosts = self.remote_hosts(network).unwrap_or_default();
         // Skip a file that was deleted after the directory was listed.
-        files.iter().filter_map(|host| read(&self.host_path(network, *host)).ok().flatten()).collect()
+        hosts.iter().filter_map(|host| read(&self.host_path(network, *host)).ok().flatten()).collect()
     }
 
     /// Returns the path of the file that lists a network's containers on one remote host.
@@ -248,7 +252,8 @@ impl Directory {
         self.hosts_of(&file_name(network)).join(host.to_string())
     }
 
-    /// Returns the tunnel addresses of the remote hosts for which a network has a file with DNS entries.
+    /// Returns the remote hosts whose containers have DNS entries in an overlay network. Each host is identified by its
+    /// tunnel address (VTEP), which is the name of its file in `hosts/NAME/`.
     pub(crate) fn remote_hosts(&self, network: &str) -> Result<Vec<IpAddr>, KernelError> {
         Ok(list(&self.hosts_of(&file_name(network)))?.iter().filter_map(|name| name.parse().ok()).collect())
     }

@@ -31,6 +31,7 @@ pub fn visit<T: Sync, R: Send>(runtime: &Runtime, containers: &[T], work: impl F
     let mut results = thread::scope(|scope| {
         // If a thread cannot be started, the others do its work.
         let start = |_| thread::Builder::new().spawn_scoped(scope, || drain_queue(runtime.with_own_batch())).ok();
+        // The calling thread processes containers, too, so start one thread fewer than `threads`.
         let workers: Vec<_> = (1..threads).filter_map(start).collect();
         let mut results = drain_queue(runtime.batched());
         for worker in workers {

@@ -20,7 +20,7 @@ use crate::namespace::{Container, Namespace, find_neighbour};
 use crate::packet::udp_packet;
 use crate::probe::{Role, Signature, random_port};
 
-/// Where a probe comes from.
+/// The sender of the test packet (probe) of `cnm trace`.
 #[derive(Debug, Clone)]
 pub enum Source {
     /// This host, optionally with one of its addresses.
@@ -30,9 +30,9 @@ pub enum Source {
     /// Another machine, which is only imitated. The probe is injected on this host with the machine's source
     /// address, and the reply is dropped before it leaves.
     Elsewhere {
-        /// The machine's address.
+        /// The address of the imitated machine, which becomes the source address of the test packet.
         address: IpAddr,
-        /// The host's interface at which the probe arrives, if the user has named one.
+        /// The host's interface at which the test packet should arrive, if the user has named one with `--interface`.
         interface: Option<String>,
     },
 }
@@ -57,6 +57,7 @@ pub(crate) fn send_raw(
 
 /// Injects probes at the link where another machine's real packets would arrive.
 pub(crate) struct Arrival<'a> {
+    /// The network namespace in which the probes are injected: the host's, or the target container's.
     pub(crate) namespace: &'a Namespace,
     pub(crate) link: &'a Link,
     pub(crate) entrance: Entrance<'a>,
@@ -66,7 +67,7 @@ pub(crate) struct Arrival<'a> {
 
 /// The VXLAN tunnel through which another host sends a packet.
 struct Tunnel {
-    /// The settings of this host's VXLAN device, which receives the packet.
+    /// The settings of the VXLAN device at this host's end of the tunnel.
     device: Vxlan,
     /// The source address and port of the outer UDP packet.
     peer: SocketAddr,
@@ -89,6 +90,7 @@ impl<'a> Arrival<'a> {
         interface: Option<&str>,
     ) -> Result<Self, Error> {
         let open_at = |namespace: &'a Namespace, link, tunnel: Option<Tunnel>| {
+            // With a tunnel, the injected packet is the outer VXLAN packet, which comes from the tunnel's remote end.
             let machine = tunnel.as_ref().map_or(source, |tunnel| tunnel.peer.ip());
             let entrance = Entrance::of_machine(namespace, &namespace.neighbour_tables()?, link, machine)?;
             Ok(Self { namespace, link, entrance, tunnel, injector: namespace.run(Injector::open)?? })
@@ -126,11 +128,11 @@ impl<'a> Arrival<'a> {
         self.entrance.inject(&mut self.injector, &udp_packet(*peer, (device.local, device.port).into(), &data))
     }
 
-    /// Returns whether and where `cnm trace` drops one kind of traced packet. `signature` identifies the kind, such as
-    /// the probe, its reply or an ICMP error.
+    /// Decides whether `cnm trace` must drop the packets that match `signature`. A signature matches one kind of traced
+    /// packet: for example the probe, its reply or an ICMP error.
     ///
-    /// The probe has another machine's source address, but that machine has not sent it. So replies and ICMP errors are
-    /// dropped before they leave this host.
+    /// The probe has another machine's source address, but that machine has not sent it, and must not get a response.
+    /// So replies and ICMP errors are dropped before they leave this host. All other packets pass.
     pub(crate) fn stop_for(&self, signature: &Signature) -> Stop {
         let is_response = matches!(signature.role, Role::Reply | Role::IcmpError);
         // If the probe has arrived through a tunnel, the trace sees the response twice: first as a plain packet, then
@@ -139,8 +141,10 @@ impl<'a> Arrival<'a> {
     }
 }
 
-/// Whether the host only bridges the packets that a container sends through `veth`, and does not route them. `gateway`
-/// is the container's next hop, or `None` for a destination on the same link.
+/// Whether a container's packets cross the host on a bridge, without being routed by the host. That is the case if the
+/// host's end of the container's `veth` is a bridge port, and the next hop is not the host itself.
+///
+/// `gateway` is the container's next hop, or `None` for a destination on the same link.
 fn is_bridged_to(host: &Namespace, veth: &Link, gateway: Option<IpAddr>) -> bool {
     host.peer_of(veth).is_some_and(|peer| peer.master != 0)
         && gateway.is_none_or(|gateway| host.link_with(gateway).is_none())
@@ -155,7 +159,8 @@ pub(crate) fn find_uplink(host: &Namespace, source: IpAddr, destination: IpAddr)
     let is_uplink = |link: &&Link| {
         link.name != "lo"
             && link.kind != LinkKind::Dummy
-            // These link groups mark cnm's own links, such as bridges and veths.
+            // Exclude cnm's own links, such as bridges and veths. They are recognised by their interface group
+            // (`ip link set … group`).
             && !is_shared_group(link.group)
             && !is_endpoint_group(link.group)
     };

@@ -1,6 +1,8 @@
 //! The first steps of every plugin call: opens the container's network namespace (the *sandbox*) and the netlink
-//! connection to the kernel, and parses the configuration. Also derives from the request how thorough CHECK, REPAIR and
-//! STATUS must be.
+//! connection to the kernel, and parses the configuration.
+//!
+//! This module also derives from the request how thorough CHECK, STATUS and REPAIR must be. REPAIR is not in the CNI
+//! specification: it is the command with which `cnm repair` makes a plugin restore missing kernel objects.
 
 use std::cell::RefCell;
 use std::io;
@@ -51,7 +53,7 @@ const OVERLAY_AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// If the agent does not run, or does not answer within five seconds.
 pub fn ask_overlay_agent(request: &str) -> io::Result<String> {
-    // The agent listens on the second socket if it runs in a Kubernetes pod.
+    // Try the usual socket first. An agent that runs in a Kubernetes pod listens on `OVERLAY_AGENT_POD_SOCKET`.
     let stream = UnixStream::connect(OVERLAY_AGENT_SOCKET)
         .or_else(|error| UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).map_err(|_| error))?;
     let response = socket::ask(&stream, request, Framing::Line, OVERLAY_AGENT_TIMEOUT)?;
@@ -127,10 +129,12 @@ fn same_netns_error() -> Error {
     )
 }
 
-/// Returns which kernel objects CHECK and REPAIR examine for this request. By default, they examine all objects.
+/// Returns which kernel objects a plugin examines for CHECK, and for the command REPAIR that `cnm repair` sends.
 ///
-/// For `cnm repair --watch`, they skip the objects inside the container. For Nomad, they examine only the essential
-/// objects, because Nomad kills a container whose CHECK fails.
+/// - For `cnm repair --watch`: only the objects on the host.
+/// - For Nomad: only the container's interface, addresses and published ports, because Nomad kills a container whose
+///   CHECK fails.
+/// - Otherwise: all objects.
 pub(crate) fn scope(request: &Request) -> Scope {
     if request.is_host_only() {
         Scope::Host
@@ -147,8 +151,8 @@ pub(crate) fn problems(request: &Request) -> Problems {
     if request.asks_for_all_problems() { Problems::All } else { Problems::OfAdd }
 }
 
-/// Changes the error code `Internal` to `NotAvailable`, which is how STATUS reports that ADD would fail. Other errors
-/// stay as they are.
+/// Converts an error for STATUS: the code `Internal` becomes `NotAvailable`, which tells the runtime that ADD would
+/// fail. Other errors stay as they are.
 pub(crate) fn internal_to_not_available(error: Error) -> Error {
     match error.code {
         Code::Internal => Error { code: Code::NotAvailable, ..error },

@@ -12,6 +12,8 @@ pub(crate) fn describe(imports: &Imports<'_>) -> Vec<String> {
     let reachable: BTreeMap<&Path, BTreeSet<&Path>> =
         imports.keys().map(|file| (*file, reachable_from(imports, file))).collect();
 
+    // For each file A, collect the files that A imports and that import A, directly or indirectly. All files in one
+    // cycle yield the same set, so `cycles` has each cycle once. A file outside any cycle yields the empty set.
     let mut cycles = BTreeSet::new();
     for (file, targets) in &reachable {
         let leading_back =
@@ -34,6 +36,7 @@ pub(crate) fn describe(imports: &Imports<'_>) -> Vec<String> {
     messages
 }
 
+/// Returns the files that `start` imports, directly or indirectly.
 fn reachable_from<'a>(imports: &Imports<'a>, start: &'a Path) -> BTreeSet<&'a Path> {
     let mut reached = BTreeSet::new();
     let mut pending = vec![start];

@@ -41,10 +41,12 @@ use crate::problem::Problem;
 /// How long `cnm overlay` reports that a damaged file was discarded.
 const DAMAGE_NOTICE: Duration = Duration::from_secs(600);
 
-/// The state directory, with the current contents of its files in memory.
+/// The directory in which the agent saves the state that must survive a restart, by default
+/// `/var/lib/cni/overlay-agent`. The struct also keeps the current contents of the files in memory.
 #[derive(Debug, Default)]
 pub(crate) struct StateDirectory {
     path: PathBuf,
+    /// The directory in `/run` to which a file is written if writing it to `path` fails.
     fallback: PathBuf,
     id: HostId,
     pub(super) hosts: Vec<KnownHost>,
@@ -64,7 +66,8 @@ enum StateFile {
     Id,
     Hosts,
     Networks,
-    /// The configured seeds (hosts to contact first) that are known to have been cluster members.
+    /// The seeds (configured hosts to contact first) that the agent has seen as cluster members at least once. If such
+    /// a seed stops answering while other hosts are reachable, the agent reports no problem.
     Seeds,
     /// This host's claim (its reservation of host subnets) in one network, as a [`SavedClaim`].
     Claim(Vni),
@@ -77,14 +80,16 @@ enum Location {
     Memory,
 }
 
-/// The content of a file `VNI.json`.
+/// What the agent saves about this host's claim in one overlay, in the file `VNI.json`. A claim is the reservation of
+/// host subnets: the address ranges from which only this host assigns addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct SavedClaim {
     /// This host's claim: its reserved host subnets, and the network's settings. A restarted agent advertises the claim
     /// again.
     own: OwnClaim,
-    /// The host subnets and gateways that ADD uses while the agent is not running. `None` while this host still waits
-    /// to see whether another host wants the same host subnets.
+    /// This host's address ranges (host subnets) and gateways, which ADD reads while the agent is not running. After
+    /// announcing its first ranges, a host waits for conflicting claims from other hosts. The value is `None` during
+    /// that wait.
     #[serde(rename = "hostParts")]
     host_subnets: Option<HostSubnets>,
     /// The Unix time until which the host subnets stay reserved for this host, unless the agent renews the reservation.
@@ -117,8 +122,9 @@ impl StateFile {
 impl StateDirectory {
     /// Reads the state that the previous agent process has saved.
     ///
-    /// If no host id is saved, this function creates one. With a writable state directory, the id is random. Otherwise
-    /// it is derived from `/etc/machine-id`, `name` and `address`, so that a reboot does not change it.
+    /// If no host id is saved, this function creates one. The new id is random if it can be saved in the state
+    /// directory `path`. Otherwise the id is derived from `/etc/machine-id` and this host's `name` and `address`, so
+    /// that a reboot does not change it.
     pub(crate) fn open(path: &Path, fallback: &Path, name: &str, address: IpAddr) -> Self {
         let mut state = Self { path: path.to_owned(), fallback: fallback.to_owned(), ..Self::default() };
         let saved_id = state.load(StateFile::Id);
@@ -151,14 +157,16 @@ impl StateDirectory {
         }
     }
 
-    /// Returns the VNIs of the networks whose claim file `cnm network rm` has deleted, and forgets their saved state.
+    /// Returns the VNIs of the networks that the user has removed, and forgets their saved state. `cnm network rm`
+    /// signals a removal by deleting the network's file `VNI.json`.
     pub(crate) fn take_removed_networks(&mut self) -> Vec<Vni> {
         let removed: Vec<Vni> = self.claims.keys().copied().filter(|vni| self.is_removed(*vni)).collect();
         removed.iter().for_each(|vni| self.delete_claim(*vni));
         removed
     }
 
-    /// Saves this host's changed claims, and deletes the files of released claims.
+    /// Updates the files `VNI.json`, which store this host's claims (its reservations of address ranges). Writes the
+    /// file of each new or changed claim, and deletes the file of each released claim.
     pub(crate) fn save_claims(&mut self, cluster: &Cluster) {
         let released: Vec<Vni> =
             self.claims.keys().copied().filter(|vni| !cluster.claims().contains_key(vni)).collect();
@@ -174,8 +182,12 @@ impl StateDirectory {
         }
     }
 
-    /// Writes two values to the network's claim file: `host_subnets`, and the tunnel address that the plugin has sent
-    /// in `request`. A later ADD reads them if the agent is not running. Writes nothing if they are unchanged.
+    /// Saves two values, so that a later ADD can read them while the agent is not running:
+    ///
+    /// - `host_subnets`, the address ranges from which this host assigns addresses in the network.
+    /// - The local address of the network's VXLAN device, which the plugin has sent in `request`.
+    ///
+    /// The values go into the network's file `VNI.json`. Nothing is written if they are unchanged.
     pub(crate) fn save_admission(&mut self, request: &AdmitRequest, host_subnets: Option<&HostSubnets>) {
         let Some(saved) = self.claims.get_mut(&request.vni) else { return };
         let tunnel = request.local_source.map(|source| SavedTunnel { address: request.local, source }).or(saved.tunnel);
@@ -186,7 +198,8 @@ impl StateDirectory {
         }
     }
 
-    /// Returns how the tunnel address of a network was chosen, if a plugin has reported it.
+    /// Returns how the plugin `vxlan-overlay` has chosen the local address of a network's VXLAN device, for example
+    /// from the configuration. Returns `None` if the plugin has not reported this to the agent.
     pub(crate) fn local_source(&self, vni: Vni) -> Option<LocalSource> {
         Some(self.claims.get(&vni)?.tunnel?.source)
     }
@@ -220,13 +233,13 @@ impl StateDirectory {
         }
 
         for (file, location) in self.unsaved.clone() {
-            // Do not recreate a file that `cnm network rm` has deleted. The main loop must find the file missing in
-            // order to release the network's host subnets.
+            // Do not recreate a file that `cnm network rm` has deleted. The missing file is the signal for the agent's
+            // main loop to release this host's address ranges in that network.
             if matches!(file, StateFile::Claim(vni) if self.claims.contains_key(&vni) && self.is_removed(vni)) {
                 continue;
             }
-            // `save` tries the state directory. If that fails, it records the error and writes a fallback copy. If an
-            // error is already recorded and the file already has a fallback copy, try only the state directory.
+            // Try to write the file to the state directory. If that fails, `save` also records the error and writes a
+            // copy to the fallback directory. The `else` branch skips these two steps, because they are already done.
             if location == Location::Memory || self.write_error.is_none() {
                 self.save(file);
             } else if self.write_to(&self.path, file).is_ok() {
@@ -254,8 +267,11 @@ impl StateDirectory {
         Some(Problem::warning(format!("overlay-agent has discarded a damaged file with saved state: {error}"), advice))
     }
 
-    /// Reads a state file. A copy in the fallback directory is newer, and takes precedence. If the state directory's
-    /// copy is outdated or damaged, `retry` rewrites it later.
+    /// Reads a state file. Returns `None` if the file is missing or damaged.
+    ///
+    /// The fallback directory has a copy of the file only if the last write to the state directory has failed. So that
+    /// copy is the newer one, and is preferred. If the file in the state directory is outdated or damaged, `retry`
+    /// rewrites it later.
     fn load<T: DeserializeOwned>(&mut self, file: StateFile) -> Option<T> {
         if let Ok(Some(content)) = read(&file.path_in(&self.fallback)) {
             self.unsaved.insert(file, Location::Fallback);
@@ -268,8 +284,10 @@ impl StateDirectory {
         })
     }
 
-    /// Whether `cnm network rm` has deleted a network's claim file. If the file `id` is missing too, the whole
-    /// directory was lost, which does not mean that the network was removed.
+    /// Whether `cnm network rm` has removed a network, which it signals by deleting the network's file `VNI.json`.
+    ///
+    /// The result is false if the file with the host id is missing, too. In that case the whole state directory was
+    /// lost, and the missing `VNI.json` means nothing.
     fn is_removed(&self, vni: Vni) -> bool {
         self.has_disappeared(StateFile::Claim(vni)) && !self.has_disappeared(StateFile::Id)
     }
@@ -289,7 +307,8 @@ impl StateDirectory {
         self.save(StateFile::Claim(vni));
     }
 
-    /// Writes a file to the state directory, or else to the fallback directory.
+    /// Writes a file to the state directory. If that fails, writes the file to the fallback directory in `/run`, and
+    /// adds it to `unsaved`, so that `retry` tries again later.
     fn save(&mut self, file: StateFile) {
         let Err(error) = self.write_to(&self.path, file) else { return self.mark_saved(file) };
         self.write_error.get_or_insert(format!("{error:#}"));
@@ -297,6 +316,7 @@ impl StateDirectory {
         self.unsaved.insert(file, location);
     }
 
+    /// Records that the state directory has the current content of `file`.
     fn mark_saved(&mut self, file: StateFile) {
         // Delete the fallback copy, and then the fallback directory if it is empty. Ignore errors: usually there is no
         // copy, or the directory is not empty.

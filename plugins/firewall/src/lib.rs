@@ -44,11 +44,12 @@ Keys:
     fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
         let attachment = AttachedContainer::parse(&previous, owner, self.ingress, host)?;
         let mut endpoint = Vec::new();
-        // `shares_rules` is set only if one of cnm's own plugins has attached the container to a bridge or a similar
-        // shared device. Only then is the container's bridge port known to have the name `owner.host_link()`.
+        // To isolate the container's bridge port, its name must be known. `shares_rules` means that one of cnm's own
+        // plugins has attached the container to a bridge or a similar shared device. In that case, the port is named
+        // `owner.host_link()`.
         if attachment.shares_rules && self.ingress == Ingress::Isolated {
-            // Isolate the bridge port, too. Firewall rules alone are not enough: they see packets between two ports of
-            // a bridge only if `bridge-nf-call-iptables` is 1.
+            // Firewall rules alone cannot isolate the containers on one bridge: the rules see packets between two ports
+            // of a bridge only if `bridge-nf-call-iptables` is 1.
             endpoint.push(Resource::IsolatedPort { link: owner.host_link() });
         }
         if !attachment.addresses.is_empty() {

@@ -9,6 +9,10 @@
 //! - A *control plane*, `overlay-agent` or an EVPN daemon, writes FDB and neighbour entries for the remote containers.
 //! - With the key `peers` or `group`, frames are flooded to all hosts, and the kernel learns from the traffic.
 //! - The keys `fdb` and `neighbours` list all containers.
+//!
+//! This file only describes the kernel objects, by adding to the descriptions of the plugin `bridge`. `network` returns
+//! the objects that all local containers share, `endpoint` returns one container's interface, and `join` returns the
+//! objects that depend on the container's IP addresses. The crate `lifecycle` creates the objects.
 
 #![forbid(unsafe_code)]
 
@@ -124,9 +128,10 @@ With isGateway, each host is the gateway for its own containers, and takes the f
             initial_sysctls: vec![(format!("net/ipv6/conf/{vxlan_name}/disable_ipv6"), "1".to_owned())],
             ..LinkSpec::new(&vxlan_name, LinkKind::Vxlan(self.vxlan))
         };
-        // Set the flags of the VXLAN device's bridge port. If the configuration has `peers` or `group`, the bridge
-        // learns the remote containers from their traffic. In all other modes, the bridge is given FDB and neighbour
-        // entries for them. It then needs no learning, and can answer ARP and ND requests itself (`suppress`).
+        // Set the flags of the VXLAN device's bridge port. They depend on how the bridge finds remote containers:
+        // - With `peers` or `group`, the bridge learns them from their traffic.
+        // - With a control plane or static lists, the bridge has FDB and neighbour entries for them. So it needs no
+        //   learning, and can answer ARP and ND requests itself (`suppress`).
         let flags = PortFlags {
             isolated: self.bridge.isolates_ports(),
             suppress: !self.peers.learns(),
@@ -138,15 +143,15 @@ With isGateway, each host is the gateway for its own containers, and takes the f
             .resources
             .extend([SharedResource::Link(vxlan), SharedResource::Port { link: vxlan_name.clone(), flags }]);
 
-        // If there is a control plane (`overlay-agent` or EVPN), it adds the FDB and neighbour entries for remote
-        // containers. This plugin then only adds static entries for the local containers to the bridge, where the
-        // control plane reads them. Without a control plane, this plugin adds the remote entries from its
-        // configuration.
+        // The FDB and neighbour entries for remote containers have one of two sources:
+        // - A control plane (`overlay-agent` or EVPN) writes them itself. This plugin only adds static entries for the
+        //   local containers to the bridge. The control plane reads these entries and advertises them to other hosts.
+        // - Without a control plane, this plugin writes the remote entries that its configuration lists.
         if self.peers.control_plane().is_some() {
             network.bridge_entries = Some(self.bridge.device().to_owned());
         } else {
-            // Unless a multicast group is used, only the configured hosts should get flooded frames. This flag makes
-            // ADD delete the VXLAN device's flood entries for any other hosts.
+            // A VXLAN device floods a frame to every host for which it has an FDB entry with the all-zero MAC address.
+            // Unless a multicast group is used, make ADD delete such entries for hosts that are not configured.
             let floods_only_to_listed = self.peers.group().is_none();
             network.resources.extend([
                 SharedResource::Fdb { link: vxlan_name.clone(), entries: self.fdb(), floods_only_to_listed },
@@ -193,9 +198,10 @@ With isGateway, each host is the gateway for its own containers, and takes the f
 
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
         let mut join = self.join_bridge(owner, sandbox, lease)?;
-        // With `skipIpForward`, do not enable `net.ipv4.ip_forward`. cnm passes this flag when it sets up an overlay
-        // that has no container yet, which can happen before Docker starts. Docker sets the FORWARD chain's policy to
-        // DROP only if it finds `ip_forward` disabled, so enabling it first would leave that chain open.
+        // With `skipIpForward`, do not enable `net.ipv4.ip_forward`. Docker sets the FORWARD chain's policy to DROP
+        // only if `ip_forward` is still off when Docker starts, and cnm must not prevent that. cnm passes this flag
+        // when it connects a temporary, empty sandbox in order to create an overlay's links, which can happen before
+        // Docker starts.
         if self.skip_ip_forward {
             join.network.retain(|resource| !matches!(resource, SharedResource::IpForwarding { family: Family::V4 }));
         }
@@ -256,10 +262,12 @@ impl Overlay {
 
     /// Returns the static FDB entries of the VXLAN device.
     ///
-    /// If all hosts share one gateway address and MAC, every host answers a container's ARP request for the gateway.
-    /// Only the local host's answer should reach the container. So one entry maps the gateway's MAC to this host's own
-    /// tunnel address. That filters the other answers, because a VXLAN device with learning enabled drops a frame if a
-    /// static entry maps the frame's source MAC to a host other than the sender.
+    /// If all hosts have the same gateway address and MAC address, every host answers a container's ARP request for the
+    /// gateway. Only the local host's answer should reach the container, so an extra entry filters out the others.
+    ///
+    /// That entry maps the gateway's MAC address to this host's own tunnel address. A VXLAN device with learning
+    /// enabled looks up the source MAC address of each received frame. It drops the frame if a static entry maps that
+    /// address to a host other than the sender.
     fn fdb(&self) -> Vec<FdbEntry> {
         let mut entries = self.peers.fdb();
         if self.bridge.is_gateway() && self.vxlan.learning && !self.has_gateway_per_host() {

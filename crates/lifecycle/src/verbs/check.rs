@@ -7,8 +7,12 @@
 //! - `driver.endpoint()`: the container's interface (the *endpoint*), and the objects that need no IP address.
 //! - `driver.join()`: the objects that depend on the container's IP addresses, such as routes.
 //!
-//! [`Scope`] selects how much is compared: the host and the container (`All`), only the host (`Host`), or a minimum
-//! (`Essentials`).
+//! [`Scope`] selects how much is compared:
+//!
+//! - `All`: the objects on the host and in the container.
+//! - `Host`: only the objects on the host. This scope is for `cnm repair --watch`.
+//! - `Essentials`: only the container's interface and its addresses. This scope is for Nomad, which kills a container
+//!   whose CHECK fails.
 
 use cni::{AddResult, Error};
 use model::interface::addresses_of;
@@ -52,6 +56,7 @@ impl<D: Driver> Verbs<'_, D> {
         // Under Nomad (`Scope::Essentials`), check only that the container's interface exists and has its addresses.
         if scope == Scope::Essentials {
             match &endpoint.link {
+                // The interface is one end of a veth pair, so the host's end must exist, too.
                 Some(link) if link.netns == Netns::Host => drop(on_host::find_recorded(session, link, previous)?),
                 Some(_) => {}
                 None => return Ok(()),
@@ -60,21 +65,21 @@ impl<D: Driver> Verbs<'_, D> {
         }
 
         let mut network = driver.network().resources;
-        // COMPAT(0.1.0-beta): a network created by 0.1.0-beta or earlier may lack some routing rules and routes, so do
-        // not require them there.
+        // COMPAT(0.1.0-beta): a network created by 0.1.0-beta or earlier may lack some routing rules and `unreachable`
+        // routes. For such a network, remove them from the list of expected objects.
         upgrade::omit_later_resources(session.kernel, &owner.network, &mut network)?;
         resources::check_all_shared(session, &network)?;
 
-        // If the reference plugin has created the veth pair, the host-side veth has another name than cnm expects.
-        // `reference_veth` is then the actual name.
+        // The reference plugin names the host-side veth differently than cnm does. If that plugin has connected the
+        // container, `reference_veth` is set to the veth's actual name.
         let mut reference_veth = None;
         match &endpoint.link {
             Some(link) if link.netns == Netns::Sandbox => in_sandbox::check(session, owner, link, interface, scope)?,
             Some(link) => {
                 let host_veth = on_host::check(session, owner, link, previous, interface, scope)?;
-                // The veth's alias lists the network's links that cnm did not create, such as an administrator's
-                // bridge. An outdated list does not affect traffic, so it must not fail a runtime's CHECK. Compare it
-                // only in the host-only check that `cnm repair --watch` uses.
+                // ADD stores a list in the veth's alias: the names of the network's links that cnm did not create, such
+                // as an administrator's bridge. An outdated list does not affect traffic, so it must not fail a
+                // runtime's CHECK. Check the list only for `cnm repair --watch` (`Scope::Host`).
                 if scope == Scope::Host {
                     check_foreign_links(session, &host_veth, &network)?;
                 }
@@ -86,18 +91,21 @@ impl<D: Driver> Verbs<'_, D> {
             None => {}
         }
         resources::check_all(session, &endpoint.resources)?;
-        // Check the addresses in prevResult only if they come from this driver: either it has created the interface
-        // `CNI_IFNAME`, or it is the driver `host`, whose result lists the host's addresses. With a driver like
-        // `loopback`, the interface and its addresses belong to another plugin.
+        // Check the addresses in prevResult only if this driver is responsible for them. That is true of a driver that
+        // has created the interface `CNI_IFNAME`. It is also true of the driver `host`, whose result lists the host's
+        // addresses. With a driver like `loopback`, the interface and its addresses belong to another plugin.
         if scope == Scope::All && (endpoint.link.is_some() || D::ISOLATION == Isolation::Host) {
             check_addresses(session, owner, previous)?;
         }
 
-        // Pass prevResult as the IPAM result, so that the driver describes the gateway, routes and rules as in ADD.
+        // `driver.join()` derives the expected gateway, routes and firewall rules from the IPAM plugin's result. CHECK
+        // gets no such result, so use prevResult, which has the addresses that ADD has assigned.
         let lease = AddResult { interfaces: Vec::new(), ..previous.clone() };
         let mut join = driver.join(owner, sandbox, lease)?;
         scope.retain_covered(&mut join.endpoint);
         route::omit_replaced_defaults(session, request, &mut join.endpoint)?;
+        // COMPAT(0.1.0-beta): do not expect routing rules and `unreachable` routes in a network that 0.1.0-beta or
+        // earlier has created.
         upgrade::omit_later_resources(session.kernel, &owner.network, &mut join.network)?;
         resources::check_all_shared(session, &join.network)?;
         if let (Some(link), Some(host_veth)) = (&endpoint.link, &reference_veth) {
@@ -106,7 +114,8 @@ impl<D: Driver> Verbs<'_, D> {
         resources::check_all(session, &join.endpoint)?;
 
         let mut intents = firewall::intents(endpoint.resources.iter().chain(&join.endpoint));
-        // Skip `macspoofchk` for an endpoint that the reference plugin created: its rules are in other tables.
+        // If the reference plugin has connected the container, do not expect cnm's rules against MAC spoofing
+        // (`macspoofchk`). The reference plugin keeps such rules in its own nftables table.
         intents.retain(|intent| reference_veth.is_none() || !matches!(intent, Intent::SpoofCheck { .. }));
         // Use the interface names that netfilter matches, for example the primary name instead of an altname.
         firewall::use_kernel_names(session, &mut intents)?;
@@ -117,6 +126,7 @@ impl<D: Driver> Verbs<'_, D> {
 /// Checks that the interface in the sandbox has the addresses that prevResult lists.
 fn check_addresses(session: &mut Session<'_>, owner: &Owner, previous: &AddResult) -> Result<(), Error> {
     let mut ips = addresses_of(previous, &owner.ifname);
+    // Skip the addresses that prevResult does not assign to any interface.
     ips.retain(|ip| ip.interface.is_some());
     if ips.is_empty() {
         return Ok(());
@@ -135,11 +145,12 @@ fn check_addresses(session: &mut Session<'_>, owner: &Owner, previous: &AddResul
 /// Checks that the alias of the veth `host_veth` lists the network's *foreign* links correctly. These are the links
 /// that cnm did not create, such as an administrator's bridge.
 ///
-/// `cnm repair --watch` needs the list, because it must not recreate a foreign link that was deleted. A veth from
-/// before cnm 0.3.0 lacks the list until a repair adds it.
+/// `cnm repair --watch` must not recreate a deleted foreign link. The list is the only way to know who had created a
+/// link that is gone. A veth from cnm 0.2.0 or earlier lacks the list until a repair adds it.
 fn check_foreign_links(session: &mut Session<'_>, host_veth: &str, network: &[SharedResource]) -> Result<(), Error> {
     let alias = session.link(Netns::Host, host_veth)?.unwrap_or_default().alias;
     let foreign = resources::link::foreign_links(session, network, &alias)?;
+    // Expect the list only in an alias that cnm has written. Such an alias contains an `OwnerTag`.
     if OwnerTag::read(&alias).is_none() || OwnerTag::foreign_links(&alias).eq(foreign.iter().map(String::as_str)) {
         return Ok(());
     }

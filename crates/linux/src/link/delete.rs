@@ -17,8 +17,10 @@ use super::message;
 /// Deletes the link `index`, and returns as soon as the kernel has removed it from the list of links. The names and
 /// addresses of the link and of its veth peer are free by then.
 ///
-/// A child process sends the request, because the sender is blocked until the link's memory can be freed. This
-/// process waits only for the echo (`NLM_F_ECHO`), which the kernel (since Linux 6.2) sends when it unlists the link.
+/// After removing the link from the list, the kernel blocks the requesting process for about 20 ms, until the link's
+/// memory can be freed. To avoid that delay, a child process sends the request on the shared `socket`. The request has
+/// the flag `NLM_F_ECHO`, so Linux 6.2 and later send a notification as soon as the link is off the list. The calling
+/// process waits only for that notification.
 pub(crate) fn delete_link(socket: &mut Netlink, index: u32) -> io::Result<Result<(), Refusal>> {
     if let Some(reply) = delete_in_child(socket, index)? {
         return Ok(reply);
@@ -38,12 +40,13 @@ fn delete_in_child(socket: &mut Netlink, index: u32) -> io::Result<Option<Result
     let Some(child) = send_in_child(socket.socket().as_fd(), batch.as_bytes()) else { return Ok(None) };
 
     loop {
+        // Wait until the socket has a message or the child has exited. `child` is a pidfd.
         let mut polled = [socket.socket().as_fd(), child.as_fd()].map(|file| PollFd::new(file, PollFlags::POLLIN));
         match poll(&mut polled, PollTimeout::NONE) {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(errno) => return Err(errno.into()),
         }
-        let has_ended = polled[1].any().unwrap_or(true);
+        let has_child_exited = polled[1].any().unwrap_or(true);
 
         let mut reply = None;
         while reply.is_none() {
@@ -59,7 +62,7 @@ fn delete_in_child(socket: &mut Netlink, index: u32) -> io::Result<Option<Result
                 break;
             }
         }
-        if reply.is_some() || has_ended {
+        if reply.is_some() || has_child_exited {
             return Ok(reply);
         }
     }

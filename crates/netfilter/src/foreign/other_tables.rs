@@ -27,13 +27,13 @@ pub(crate) const FIREWALLD: Table = Table { family: TableFamily::Inet, name: "fi
 /// backend.
 pub(crate) const FIREWALLD_REQUEST: Request<'static> = Request::Table(FIREWALLD);
 
-/// A base chain of another program for forwarded packets.
+/// Another program's nftables base chain on the hook `forward`.
 pub(crate) struct ForwardChain {
     pub(crate) table: Table,
     pub(crate) name: String,
     has_policy_drop: bool,
-    /// The output chains of the same table. If one of them drops packets by its policy or a catch-all rule, cnm takes
-    /// the table for a VPN's kill switch.
+    /// The same table's chains on the hook `output`. If one of them drops packets by its policy or a catch-all rule,
+    /// cnm assumes that the table is a VPN's kill switch.
     output_chains: Vec<ListedChain>,
 }
 
@@ -89,13 +89,14 @@ impl ForwardChain {
         Ok(false)
     }
 
-    /// Whether cnm can add rules to the chain directly through nftables. This is not the case for:
+    /// Whether cnm can add its accept rules to the chain directly through nftables. The result is false for these
+    /// chains:
     ///
-    /// - The chain `FORWARD` of iptables, which the module `iptables_accept` handles.
-    /// - The table `firewalld`. Newer versions of firewalld let no other program add rules to it, so cnm adds its
-    ///   subnets to a firewalld zone instead.
-    /// - The table `firewalld_policy_drop`. firewalld uses it to drop all packets on purpose, during a reload and in
-    ///   panic mode.
+    /// - The chain `FORWARD` of iptables. The module `iptables_accept` adds the rules to that chain.
+    /// - The chains in the table `firewalld`. Newer versions of firewalld let no other program add rules to that table,
+    ///   so cnm adds its subnets to a firewalld zone instead.
+    /// - The chains in the table `firewalld_policy_drop`. firewalld uses that table to drop all packets on purpose,
+    ///   during a reload and in panic mode.
     pub(crate) fn can_hold_native_rules(&self) -> bool {
         !self.table.name.starts_with(FIREWALLD.name) && !self.belongs_to_iptables()
     }
@@ -129,9 +130,11 @@ fn read_chain(
 /// (`acceptPublishedPorts` is false). One rule accepts outgoing packets, and the other accepts their responses.
 pub(crate) const RULES_WITHOUT_INBOUND: usize = 2;
 
-/// Compares cnm's accept rules with the rules that `accepts` requires. Returns a message for each difference, and the
-/// steps that correct the rules. This needs a slow dump of all chains, so normally only the first ADD in a subnet does
-/// it.
+/// Compares cnm's accept rules in other programs' chains with the required rules. `accepts` describes the required
+/// rules, with one entry per subnet. Returns a message for each difference, and the nftables changes that correct the
+/// rules.
+///
+/// The comparison needs a slow dump of all chains. So ADD normally skips it, except for a subnet's first container.
 fn compare_and_plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<Step>), KernelError> {
     if accepts.is_empty() {
         return Ok(Default::default());
@@ -178,14 +181,16 @@ fn compare_and_plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<Str
             }
         }
     }
-    // Add before deleting: the position of a new rule may refer to a rule that is deleted.
+    // Add the new rules before deleting the old ones. A new rule is positioned by the handle of the preceding rule,
+    // which may be one of the rules to delete.
     Ok((differences, [additions, deletions].concat()))
 }
 
 /// Returns the changes that correct cnm's accept rules in other programs' chains.
 ///
-/// Missing rules are created, and misplaced rules are moved. Surplus rules are deleted, for example from a table in
-/// `forbiddenTables`.
+/// - Missing rules are created.
+/// - Rules are moved if they come after the chain's catch-all drop rule, or if they would bypass the host's own rules.
+/// - Unwanted rules are deleted, for example from a table that `cnm-firewall.json` lists in `forbiddenTables`.
 pub(crate) fn plan_correction(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     compare_and_plan(nft, accepts).map(|(_, steps)| steps)
 }
@@ -195,8 +200,8 @@ pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<St
     compare_and_plan(nft, accepts).map(|(differences, _)| differences)
 }
 
-/// Returns the steps that delete the accept rules. Does not read `cnm-firewall.json`, so that DEL works even if that
-/// file is invalid.
+/// Returns the nftables changes that delete cnm's accept rules for the subnets in `accepts` from other programs'
+/// chains. Does not read `cnm-firewall.json`, so that DEL works even if that file is invalid.
 pub(crate) fn plan_deletion(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
     for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.can_hold_native_rules()) {

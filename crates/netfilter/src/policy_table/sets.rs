@@ -45,8 +45,9 @@ impl ConditionSets {
                 // the same field twice in its key, as in `ip saddr . ip saddr`.
                 (Condition::AddressRanges(_), Family::V4) => ("blocks4", &[Ipv4; 2]),
                 (Condition::AddressRanges(_), Family::V6) => ("blocks6", &[Ipv6; 2]),
-                // The protocol is tested outside of the set. With the key `meta l4proto . th dport`, a saved ruleset
-                // could not be restored: new kernels refuse such a rule when nft 1.0.6 loads it.
+                // Keep the protocol out of the key; the rule matches it separately. New kernels refuse a look-up of
+                // `meta l4proto . th dport` if nft 1.0.6 loads the rule. So with that key, `nft -f` could not restore a
+                // saved ruleset.
                 (Condition::PortRanges(..), _) => ("ports", &[Port; 2]),
             };
             let intervals = matches!(condition, Condition::AddressRanges(_) | Condition::PortRanges(..));
@@ -84,6 +85,7 @@ impl ConditionSets {
                 Box::new(ruleset.members[condition].iter().map(move |member| self.element(*member)))
             }
             Condition::AddressRanges(ranges) => Box::new(ranges.iter().map(move |&(first, last)| {
+                // A set of ranges has the same field twice in its key (see `new`).
                 let key = |address| Key::default().address(address).address(address);
                 range(self.set_for(first), key(first), key(last))
             })),
@@ -103,6 +105,7 @@ impl ConditionSets {
             Condition::NamedPort(protocol, _) => {
                 rule.l4proto(protocol.number()).lookup(&[Selector::daddr(family), Selector::DPORT], set)
             }
+            // A set of ranges has the same field twice in its key, as in `ip saddr . ip saddr` (see `new`).
             Condition::AddressRanges(_) => rule.lookup(&[peer; 2], set),
             Condition::PortRanges(protocol, _) => rule.l4proto(protocol.number()).lookup(&[Selector::DPORT; 2], set),
         }

@@ -21,13 +21,15 @@ use crate::store;
 /// their configurations is listed.
 pub fn descriptions(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let (visible, mut hidden) = store::read_with_hidden(runtime)?;
+    // If several networks have the same name, one is visible and the others are hidden. Keep a hidden network only if
+    // it is the same overlay as the visible one.
     hidden.retain(|network| visible.networks.iter().any(|first| is_same_overlay(first, network)));
     Ok([visible.networks, hidden].concat())
 }
 
-/// Returns the name of a second program that shares the overlay `network` on this host: "podman", "Docker" or "cnm".
-/// For example, for Docker's configuration of an overlay, the result is "podman" if podman has created the same
-/// overlay.
+/// If a different engine has also created the overlay `network` on this host, returns that engine's name: "podman",
+/// "Docker" or "cnm". For example, if `network` comes from Docker, and podman has created the same overlay, the result
+/// is "podman".
 pub fn other_engine(runtime: &Runtime, network: &NetworkConfig) -> Result<Option<&'static str>, Error> {
     if !definitions::is_agent_overlay(network) {
         return Ok(None);
@@ -47,8 +49,12 @@ pub fn is_joinable(network: &NetworkConfig, engine: Origin) -> bool {
     ![engine, Origin::Other].contains(&network.metadata.origin) && definitions::is_agent_overlay(network)
 }
 
-/// Fills in the settings that the user has left out of the network `new`, by copying them from the overlay with the
-/// same name. If this host has no such overlay, the settings that the cluster stores under that name are used.
+/// Completes the settings of the network `new`, which `engine` is about to create, so that a user can join an existing
+/// overlay by its name alone.
+///
+/// `networks` lists this host's networks. If one is an overlay with the same name, the omitted settings are copied from
+/// that overlay. If the name is not in use on this host, they are copied from the cluster's overlay with that name, if
+/// there is one.
 ///
 /// Returns this host's overlay with that name, if there is one.
 ///
@@ -75,8 +81,8 @@ pub fn inherit_options<'a>(
     Ok(Some(existing))
 }
 
-/// Checks that an engine's new configuration of an overlay gives the same links, rules and addresses as the existing
-/// configuration. The error names the first setting that differs.
+/// Checks that two engines can share an overlay. The `new` and the `existing` configuration must agree on all settings
+/// that affect the overlay's links, firewall rules and addresses. The error names the first setting that differs.
 pub fn check_same_overlay_settings(new: &NetworkConfig, existing: &NetworkConfig) -> Result<(), Error> {
     let new_keys = network_wide_keys(new)?;
     let existing_keys = network_wide_keys(existing)?;
@@ -100,6 +106,8 @@ fn network_wide_keys(network: &NetworkConfig) -> Result<Map<String, Value>, Erro
     Ok(keys)
 }
 
+/// Whether both configurations describe one overlay. They must agree on the name, and on the settings that all hosts of
+/// an overlay share (its `definition`).
 fn is_same_overlay(first: &NetworkConfig, second: &NetworkConfig) -> bool {
     first.name == second.name
         && definition(first).zip(definition(second)).is_some_and(|(first, second)| first.difference(&second).is_none())

@@ -1,6 +1,10 @@
 //! Removes what cnm has created on a host, for `cnm uninstall`: networks, links, firewall tables and state.
 //!
-//! [`check_unused`] first makes sure that no container or engine still needs cnm. [`clear_host`] then does the removal.
+//! [`check_unused`] first makes sure that no container, and no Docker or podman network, still needs cnm.
+//! [`clear_host`] then does the removal.
+//!
+//! Containers are found mainly by their *saved results*: the output of each ADD, which the runtime stores in
+//! `/var/lib/cni/results`. An [`Attachment`] stands for one such file.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -28,7 +32,8 @@ use crate::remove::{IfInUse, remove_network};
 use crate::store;
 
 /// The state directories that cnm creates on demand, and that runtimes and other plugins use, too. `cnm install`
-/// records which of them did not exist before the installation.
+/// records which of them do not exist yet. `cnm uninstall` deletes only the recorded directories, and only if they are
+/// empty.
 pub const STATE_DIRECTORIES: [&str; 6] = [
     "/etc/netns",
     "/var/lib/cni/networks",
@@ -53,7 +58,7 @@ const OWN_STATE: [&str; 7] = [
 /// The maximum number of containers that an error message lists.
 const MAX_NAMED_CONTAINERS: usize = 5;
 
-/// The networks and the cluster membership that [`clear_host`] removes for `cnm uninstall`.
+/// A report for `cnm uninstall` of what [`clear_host`] has removed, or would remove.
 #[derive(Debug, Default)]
 pub struct Cleared {
     /// The names of the removed networks.
@@ -71,18 +76,20 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
     let mut attachments = runtime.attachments()?;
     let locator = Locator::default();
     let networks = store::networks(runtime)?;
-    // Keep only the attachments that prevent the uninstallation: running containers that depend on cnm.
+    // Reduce the list to the running containers that depend on cnm. These containers prevent the uninstallation.
     attachments.retain(|attachment| {
         let endpoint = locator.locate(attachment);
-        // The link state is `Foreign` if another project's plugin has connected the container, or if the link could not
-        // be examined.
+        // Find out whether the interface may be managed by something other than cnm. There are two such cases:
+        // - The link state is `Foreign`: another project's plugin has connected the container, or the link could not be
+        //   examined.
+        // - The interface is a pod's `lo`.
         let is_foreign = endpoint.link_state == LinkState::Foreign || attachment.is_loopback();
         endpoint.is_in_use && !(is_foreign && works_without_cnm(runtime, &networks, attachment))
     });
     let mut connected: Vec<String> =
         attachments.iter().map(|saved| format!("{} in {}", container::describe(saved), saved.network)).collect();
-    // A container that has no saved result is missing from `attachments`. Find such containers by their links in the
-    // kernel, in all networks.
+    // `attachments` comes from the ADD results that runtimes save in `/var/lib/cni/results`, so it misses a container
+    // that has no file there. Find such containers by their links in the kernel, in all networks.
     for endpoint in lifecycle::connected_endpoints(&mut Linux::open(None)?, None)? {
         if attachments.iter().all(|saved| saved.container_id != endpoint.container) {
             connected.push(format!("{} in {}", endpoint.container, endpoint.network));
@@ -170,8 +177,10 @@ pub fn clear_host(runtime: &Runtime) -> Result<Cleared, Error> {
     Ok(Cleared { networks, has_left_cluster })
 }
 
-/// Removes the networks that `cnm network create` has created, and returns their names. Other networks keep their
-/// configuration files, and lose only the stale state that cnm's plugins have created.
+/// Removes the networks that `cnm network create` has created, and returns their names.
+///
+/// All other networks keep their configuration files. Only their stale state is deleted, such as the links, firewall
+/// rules and address reservations of containers that are gone.
 fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     let mut removed = Vec::new();
     let mut has_built_in_bridge = false;
@@ -185,7 +194,8 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     }
 
     let mut host = Linux::open(None)?;
-    // Collect the networks that still have links or saved results, and delete their stale state.
+    // Delete the stale state of the remaining networks. Find these networks by their links in the kernel, and by the
+    // ADD results that runtimes have saved.
     let mut stale_networks: BTreeSet<String> = lifecycle::networks_with_links(&mut host)?.into_iter().collect();
     let attachments = runtime.attachments()?;
     let locator = Locator::default();
@@ -200,13 +210,14 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
             runtime
                 .warn(format!("{error}; the uninstallation continues, but stale state of network {name} may remain"));
         }
-        // Delete the network's links on the host, such as its bridge. Pruning is not enough: it keeps the links of a
-        // network with the option `ingress` (the routing mesh), even if no container is left.
+        // Delete the network's links on the host, such as its bridge. The call to `prune` is not enough: if the network
+        // has the option `ingress`, `prune` keeps the links even when no container is left.
         lifecycle::delete_unused_links(&mut host, &name)?;
     }
 
     if has_built_in_bridge {
-        // Delete the built-in network's address reservations. `None` selects host-local's default `dataDir`.
+        // Delete the address reservations of `bridge`, the built-in network that has no configuration file. `None`
+        // selects host-local's default `dataDir`.
         host_local::delete_network(None, default_bridge::NAME)?;
     }
     Ok(removed)
@@ -215,9 +226,10 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
 /// Deletes the WireGuard device of encrypted networks and its routing rules, which outlive `overlay-agent`.
 fn delete_tunnels(host: &mut dyn Kernel) -> Result<(), Error> {
     let host_rules = host.rules()?;
-    // To recognise the routing rules of `overlay-agent`, compute them again with `of_tunnels`. That needs the subnet of
-    // the hosts' addresses inside the WireGuard tunnels, which can be read from the existing rule
-    // `iif DEVICE to SUBNET`. The device's other rules apply to all destinations (prefix length 0).
+    // `overlay-agent` builds its routing rules with `RoutingRule::of_tunnels`. Call the same function to learn which
+    // rules to delete. It needs the subnet from which the hosts get their WireGuard addresses, so read that subnet from
+    // the existing rule `iif DEVICE to SUBNET`. The other rules with `iif DEVICE` name no subnet: their destination has
+    // the prefix length 0.
     let subnets = host_rules.iter().filter(|rule| rule.iif == ENCRYPTED_UNDERLAY).map(|rule| rule.dst);
     let tunnel_rules: Vec<RoutingRule> = subnets
         .filter(|subnet| subnet.prefix_len() > 0)

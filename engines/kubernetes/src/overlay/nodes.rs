@@ -10,12 +10,14 @@ use anyhow::Context;
 use pod_routes::{Node, Nodes};
 use serde_json::json;
 
-/// The size of each of the two groups of seeds, the nodes that an `overlay-agent` contacts first. With the nodes sorted
-/// by name, one group is the start of the list, and the other group directly follows the agent's own node.
+/// Determines the number of seeds, the nodes that an `overlay-agent` contacts first. With the value 3, the seeds are
+/// the cluster's first 3 nodes in alphabetical order, plus the 3 nodes that follow the agent's own node in that order.
 const SEEDS_PER_GROUP: usize = 3;
 
-/// Returns the content of `overlay-agent.toml` for the node `name`. The node's address is on the first line, which the
-/// caller compares to detect an address change.
+/// Returns the content of `overlay-agent.toml` for the node `name`. `key` is the cluster's secret key, and `metrics` is
+/// the address at which the agent serves its metrics.
+///
+/// The node's address is on the first line, which the caller compares to detect an address change.
 ///
 /// # Errors
 /// If the node has no address yet.

@@ -15,6 +15,7 @@ use crate::session::Session;
 /// The link index under which `Kernel::routes` lists `unreachable` routes, which have no link.
 const NO_LINK: u32 = 0;
 
+/// Checks that `netns` has an `unreachable` route with the destination and metric of `route`.
 pub(crate) fn check(session: &mut Session<'_>, netns: Netns, route: &Route) -> Result<(), Error> {
     let is_wanted = |other: &Route| (other.dst, other.priority) == (route.dst, route.priority);
     if session.kernel.routes(netns, NO_LINK)?.iter().any(is_wanted) {

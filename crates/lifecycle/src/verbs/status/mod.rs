@@ -90,14 +90,15 @@ impl SampleAdd<'_> {
         // Call the IPAM plugin's STATUS before using its address ranges. If an address range is invalid, the user then
         // gets that plugin's "invalid configuration" error instead of a later failure.
         ipam.map_or(Ok(()), Ipam::status)?;
+        // STATUS must not reserve addresses, so guess the IPAM plugin's result from the configuration.
         let lease = sample_lease(self.request, self.ipam_conf);
         let is_lease_known = !lease.ips.is_empty();
         let join = match (self.join)(lease) {
             Err(error) if is_lease_known && problems == Problems::All => return Err(into_not_available(error)),
-            // In all other cases, ignore an error of `join`. `lease` is only a guess at the IPAM plugin's result, so a
-            // real ADD may still succeed:
-            // - If the addresses cannot be predicted, `lease` is empty, and `join` fails only for that reason.
-            // - A runtime may pass more address ranges to ADD than to STATUS.
+            // Ignore an error of `join` if the error may be caused by the guessed `lease`, because a real ADD may then
+            // still succeed. There are two such cases:
+            // - The addresses cannot be predicted, as with DHCP, so `lease` is empty.
+            // - The caller is a runtime (`Problems::OfAdd`), which may pass more address ranges to ADD than to STATUS.
             join => join.unwrap_or_default(),
         };
 
@@ -126,7 +127,8 @@ impl SampleAdd<'_> {
 /// `Code::NotAvailable` if ADD would fail, `Code::LimitedConnectivity` if containers have limited connectivity.
 pub fn check_needs(kernel: &mut dyn Kernel, needs: Vec<Need>, problems: Problems) -> Result<(), Error> {
     for need in needs {
-        // For the plugin `firewall`, `cnm status` also validates the host's firewall settings file.
+        // Only the plugin `firewall` has `Need::Forwarding`. If `cnm status` is the caller, also check that the
+        // settings file `/etc/cni/cnm-firewall.json` is valid.
         if problems == Problems::All && matches!(need, Need::Forwarding(_)) {
             kernel.firewall().check_settings().map_err(not_available)?;
         }
@@ -147,8 +149,8 @@ fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
     match need {
         Need::Firewall(backend) => kernel.firewall().usable(backend).map_err(not_available),
         Need::KernelFeatures(features) => check_kernel_features(kernel, features),
-        // The requirement applies only to some containers, for example to containers with bandwidth limits. ADD
-        // succeeds for the rest, so report the milder error code.
+        // Only some containers have this need, for example containers with bandwidth limits. ADD succeeds for the other
+        // containers, so report `LimitedConnectivity` instead of `NotAvailable`.
         Need::ForSome(need) => check_need(kernel, *need).map_err(into_limited_connectivity),
         Need::BridgeNetfilter => check_bridge_netfilter(kernel),
         Need::DnsServer => kernel.dns_server().and_then(|dns| dns.usable()).map_err(not_available),
@@ -178,11 +180,13 @@ fn into_limited_connectivity(error: Error) -> Error {
     Error { code: Code::LimitedConnectivity, ..error }
 }
 
-/// Checks whether a network's addresses on the host, such as its gateway address, conflict with other links.
+/// Checks the addresses that a network needs on the host, such as its bridge's gateway address, for conflicts with
+/// other links. For example, the gateway's subnet may overlap the host's LAN.
 ///
-/// If the conflicting address is not on its link yet, ADD would fail when adding it, so the error is
-/// `Code::NotAvailable`. If the link already has the address, ADD does not look for conflicts and succeeds, so the
-/// error is `Code::LimitedConnectivity`.
+/// The error code depends on whether the network's link already has the address:
+///
+/// - If it does not, ADD would try to add the address, find the conflict and fail. The code is `NotAvailable`.
+/// - If it does, ADD does not look for conflicts, and succeeds. The code is `LimitedConnectivity`.
 fn check_addresses(session: &mut Session<'_>, resources: &[SharedResource]) -> Result<(), Error> {
     let mut outcome = Ok(());
     for resource in resources {
@@ -236,8 +240,8 @@ fn check_links(
     check_kernel_features(kernel, features)?;
 
     for resource in &network.resources {
-        // A parent interface can also be in the container's namespace. Skip such a parent, because STATUS gets no
-        // container namespace.
+        // Check the parent interface of a link such as a macvlan. STATUS has no container, so it can check only a
+        // parent on the host, and skips a parent in the container's network namespace.
         if let SharedResource::Parent { netns: Netns::Host, name, mtu, created_as } = resource {
             // A passthru macvlan uses its parent exclusively, so the network has room for only one container. While
             // that container runs, the parent is occupied. Report this only to `cnm status` (`Problems::All`), because
@@ -326,8 +330,10 @@ fn check_kernel_features(
     Err(Error::new(Code::NotAvailable, format!("the running kernel lacks {}", names.join(", "))).with_details(advice))
 }
 
-/// Checks that the kernel supports VLAN filtering on bridges. Without it, listing VLANs fails with EOPNOTSUPP, even for
-/// the unused link index 0.
+/// Checks that the kernel supports VLAN filtering on bridges.
+///
+/// The test needs no bridge: it lists the VLANs of the link index 0, which no link has. A kernel without VLAN filtering
+/// refuses even this request with `EOPNOTSUPP`.
 fn check_vlan_filtering(kernel: &mut dyn Kernel) -> Result<(), Error> {
     match kernel.vlans(Netns::Host, 0) {
         Err(error) if error.errno == EOPNOTSUPP => {
