@@ -23,8 +23,9 @@ use tracing::warn;
 use crate::networks::{Endpoint, EndpointChanges, LocalNetworks, RemoteEndpoint, RemoteNetworks};
 use crate::upgrade;
 
-/// DNS entries are rewritten only if a host's round-trip time changes by more than this value plus 2 %. The DNS server
-/// uses the times to list the nearest container first.
+/// The threshold for changes in a host's round-trip time. The DNS files store each host's time, so that the DNS server
+/// can list the nearest container first. A stored time is updated only if the measured time differs from it by more
+/// than `JITTER` plus 2 % of the stored time.
 const JITTER: Duration = Duration::from_micros(500);
 
 /// Access to the DNS server's files, as a trait that tests can replace.
@@ -94,7 +95,8 @@ impl RoundTrips {
 
 /// Watches the files of the DNS server. The returned `Notify` fires when a network's file is replaced or deleted.
 ///
-/// If inotify fails, for example because of its limit of watches, the agent finds changes by its regular update.
+/// inotify may fail, for example because its limit of watches is reached. Then the `Notify` never fires, and the agent
+/// notices a change only when it next reads the files in its periodic update.
 pub(crate) fn watch_files() -> Arc<Notify> {
     let changed = Arc::new(Notify::new());
     if let Err(error) = start_watch(Arc::clone(&changed)) {
@@ -131,8 +133,9 @@ pub(crate) fn add_local(files: &dyn NameFiles, networks: &mut LocalNetworks) -> 
     for network in networks.values_mut() {
         let names_by_address = files.local_names(&network.definition.name)?;
         for Endpoint { addresses, names, .. } in network.endpoints.values_mut() {
-            // `names[0]` is the container id, which does not resolve. Leave it out of the duplicate check, so that a
-            // DNS name that equals the id is still added.
+            // `names` holds the container id, followed by the DNS names. The id at index 0 only identifies the
+            // container, and is not served as a DNS name. So skip it when looking for duplicates: if the container also
+            // has its id as a DNS name, that name must still be appended.
             let mut listed: HashSet<String> = names.iter().skip(1).cloned().collect();
             let known = addresses.iter().filter_map(|address| names_by_address.get(address)).flatten();
             names.extend(known.filter(|name| listed.insert((*name).clone())).cloned());
@@ -141,7 +144,8 @@ pub(crate) fn add_local(files: &dyn NameFiles, networks: &mut LocalNetworks) -> 
     Ok(())
 }
 
-/// Writes the DNS names of all containers on other hosts to the DNS server's files.
+/// Writes the DNS names of all remote containers (the containers on other hosts) to the files of this host's DNS
+/// server.
 ///
 /// Just after a restart of the agent, `remote` lacks containers that the other hosts have not reported yet. Their names
 /// must not be deleted. So if `keeps_old_entries` returns true for a host's tunnel address, the names that are already
@@ -161,7 +165,8 @@ pub(crate) fn write_remote(
     files.remove_remote_except(&Vec::from_iter(networks.values().map(|network| network.definition.name.as_str())))
 }
 
-/// Writes the names of changed containers on other hosts. `changes` has their old state, and `remote` the new state.
+/// Updates the DNS server's files after some containers of other hosts have changed. `changes` has the old state of
+/// these containers, and `remote` has their new state.
 pub(crate) fn change_remote(
     files: &dyn NameFiles,
     networks: &LocalNetworks,

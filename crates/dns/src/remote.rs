@@ -1,9 +1,12 @@
-//! Gives `overlay-agent` access to the files of container DNS. The agent reads the DNS names of this host's (local)
-//! containers, and writes the names of other hosts' (remote) containers.
+//! Lets the daemon `overlay-agent` read and write the files from which cnm's DNS server learns the containers' names.
+//! The agent reads the names of this host's (*local*) containers, and writes the names of other hosts' (*remote*)
+//! containers.
 //!
-//! The local containers of a network are in the *network file* ([`NetworkFile`](crate::NetworkFile)). The remote
-//! containers are in one file per network and host, so that a change rewrites only a few lines. These per-host files
-//! have the same container lines as a network file. They need no lock, because only `overlay-agent` writes them.
+//! A network's local containers are listed in its *network file* ([`NetworkFile`](crate::NetworkFile)). Its remote
+//! containers are listed in *per-host files*, one for each other host, so that a change rewrites only a few lines. A
+//! host is identified by its tunnel address. The per-host files need no lock, because only `overlay-agent` writes them.
+//!
+//! In both kinds of file, a container's entry is a line of the form `ID IPV4 IPV6 NAMES`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,7 +18,8 @@ use crate::directory::{Directory, file_name, list, read, remove_with};
 use crate::network_file::RemoteEntry;
 use crate::upgrade;
 
-/// The lines of a remote host's file. The key is a container's id and addresses, and the value is its names.
+/// The DNS entries of one other host's containers. Each entry is a line `ID IPV4 IPV6 NAMES`, which is split into the
+/// map's key (`ID IPV4 IPV6`) and value (`NAMES`).
 type HostEntries = BTreeMap<String, String>;
 
 impl Directory {
@@ -24,11 +28,11 @@ impl Directory {
         Ok(self.read(network)?.map(|network| network.file.local_names()).unwrap_or_default())
     }
 
-    /// Replaces the DNS entries of a network's containers on other hosts with `entries`.
+    /// Replaces the DNS entries of a network's remote containers (the containers on other hosts) with `entries`.
     ///
-    /// After a restart, the agent does not know all containers yet, so `entries` may be incomplete. The old entries of
-    /// a host therefore stay if `keeps_old_entries` returns true for the host's tunnel address. The host's new entries
-    /// are then added to the old ones.
+    /// Just after a restart, `overlay-agent` does not know all remote containers yet, so `entries` may be incomplete.
+    /// To preserve a host's old entries, the caller makes `keeps_old_entries` return true for that host's tunnel
+    /// address. The host's new entries are then added to the old ones.
     pub fn set_remote(
         &self,
         network: &str,
@@ -75,9 +79,10 @@ impl Directory {
             text.push_str(&format_entries(&new));
             self.write_host(network, host, &text)?;
         }
-        // COMPAT(0.1.0-beta): while that release's DNS server, aardvark-dns, runs, the network file has copies of the
-        // remote entries, which must be kept up to date. Copies may remain after aardvark-dns has exited. So clean them
-        // up whenever an entry is removed; otherwise the removed container's name would still resolve.
+        // COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, reads only the network file. While it runs, the
+        // call below copies the remote entries into that file. After aardvark-dns has exited, the same call deletes the
+        // copies. That is necessary whenever an entry is removed: a leftover copy would keep the removed container's
+        // name resolving.
         if !old.is_empty() || upgrade::is_aardvark_running(self)? {
             upgrade::copy_remote_for_aardvark(self, network)?;
         }
@@ -111,8 +116,8 @@ fn format_entry(entry: &RemoteEntry) -> Option<(String, String)> {
     key_and_names(&entry.line()?)
 }
 
-/// Splits a line into its key (id and addresses) and its names. The id alone is not unique: a container has one line
-/// per interface.
+/// Splits a DNS entry `ID IPV4 IPV6 NAMES` into a key (`ID IPV4 IPV6`) and the names. The key includes the addresses
+/// because the id alone is not unique: a container has one entry per interface.
 fn key_and_names(line: &str) -> Option<(String, String)> {
     let (key, names) = line.rsplit_once(' ')?;
     Some((key.to_owned(), names.to_owned()))

@@ -31,7 +31,8 @@ const FIB_RULE_INVERT: u32 = 2;
 pub struct Packet<'a> {
     /// The packet's destination address.
     pub to: IpAddr,
-    /// Where the packet comes from. `None` if the host sends it from any of its addresses.
+    /// Where the packet comes from. `None` means that the host itself sends the packet and lets the kernel choose the
+    /// source address.
     pub from: Option<Source<'a>>,
     /// The packet's firewall mark, or 0.
     pub mark: u32,
@@ -63,7 +64,7 @@ impl<'a> Source<'a> {
 }
 
 impl Packet<'_> {
-    /// Returns a packet that the host sends to `to`, from any of its addresses.
+    /// Returns a packet that the host sends to the address `to`. The kernel chooses the source address.
     #[must_use]
     pub const fn to(to: IpAddr) -> Self {
         Self { to, from: None, mark: 0 }
@@ -82,7 +83,8 @@ pub struct ChosenRoute {
     kind: u8,
 }
 
-/// A policy routing rule of any program.
+/// A policy routing rule, as `ip rule` lists it. Only some of the rule's selectors are parsed; ports, for example, are
+/// not.
 #[derive(Debug, PartialEq)]
 struct Rule {
     priority: u32,
@@ -156,14 +158,15 @@ impl RoutingTable {
         Ok(describe_route(&text, route.table, &self.rules_for(packet)?))
     }
 
-    /// Explains why [`RoutingTable::route`] finds no route for a packet: names the responsible route, policy rule or
-    /// sysctl.
+    /// Explains why the kernel drops a packet, after [`RoutingTable::route`] has returned `None` for it. The result
+    /// names the cause, such as a `blackhole` route, a policy rule, a sysctl or a missing route.
     pub fn describe_refusal(&mut self, packet: Packet<'_>) -> Result<String, KernelError> {
         if let Some(refusal) = self.find_refusal(packet)? {
             return Ok(refusal);
         }
 
-        // rp_filter and disabled forwarding are checked only for an IPv4 packet that has arrived on a link.
+        // No rule or route rejects the packet, so the cause may be one of the sysctls `rp_filter` and `forwarding`. The
+        // code below reads their IPv4 versions, which affect only IPv4 packets that have arrived on a link.
         let link = match packet.from {
             Some(source) if source.address.is_ipv4() && source.link_index.is_some() => source.link_name,
             _ => return Ok("a missing route".into()),
@@ -213,8 +216,10 @@ impl RoutingTable {
     }
 
     /// Returns the policy routing rules whose addresses, fwmark and input interface match a packet, in their order.
-    /// Inverted rules (`not`) of the packet's address family are always included: such a rule may apply because of a
-    /// selector that `Rule` lacks, such as a port.
+    ///
+    /// The result also has every inverted rule (`ip rule add not …`) of the packet's address family. An inverted rule
+    /// applies as soon as one of its selectors does not match. This cannot be ruled out here, because cnm does not
+    /// parse all selectors; it ignores ports, for example.
     fn rules_for(&mut self, Packet { to, from, mark }: Packet<'_>) -> Result<Vec<Rule>, KernelError> {
         let list = |batch: &mut Batch| batch.list(RTM_GETRULE, &[0; HEADER]);
         let mut rules = self.0.dump(Netns::Host, "list routing rules", list, parse_rule)?;

@@ -30,11 +30,11 @@ pub struct DnsEntry {
     /// Whether the network is internal. Then queries are not forwarded upstream, because a container could leak data
     /// through them.
     pub internal: bool,
-    /// Whether the container runtime has its own DNS server at 127.0.0.11, as Docker does. This is the value of
-    /// `runtimeConfig.gatewayOnly`.
+    /// Whether cnm's DNS server must leave the address 127.0.0.11 to the runtime. A runtime that has its own DNS server
+    /// at that address, as Docker does, requests this with `runtimeConfig.gatewayOnly`.
     ///
-    /// The runtime's server forwards queries to cnm's DNS server. It sends them either to a gateway address in
-    /// `servers`, or to 169.254.53.53, which is redirected to cnm's server inside the container.
+    /// cnm's server then answers the container only at the gateway addresses (`servers`) and at 169.254.53.53. The
+    /// runtime's server forwards queries to one of these addresses.
     pub gateway_only: bool,
 }
 
@@ -70,18 +70,21 @@ pub trait DnsServer {
     /// If the server cannot be started. The entry may have been stored despite the error.
     fn add(&mut self, entry: &DnsEntry) -> Result<(), KernelError>;
 
-    /// Compares `entry` with the stored entry. Returns a description of the problem if they differ or if the server
-    /// does not run.
+    /// Checks that the DNS server is running, and that its files contain `entry`. Returns a description of the problem,
+    /// or `None` if there is no problem.
     fn compare(&mut self, entry: &DnsEntry) -> Result<Option<String>, KernelError>;
 
-    /// Removes the entry of an attachment, if it exists, and stops the server if no container is left. `addresses` are
-    /// the container's addresses, if the caller knows them.
+    /// Removes the entry of an attachment, if it exists, and stops the server if no container is left.
+    ///
+    /// `addresses` are the container's addresses, if the caller knows them. An entry that podman's own `dnsname` plugin
+    /// has created has no container id, and can be found only by these addresses.
     ///
     /// # Errors
-    /// When the entry cannot be removed, or the server does not end.
+    /// If the entry cannot be removed, or the server cannot be stopped.
     fn remove(&mut self, owner: &Owner, addresses: &[IpAddr]) -> Result<(), KernelError>;
 
-    /// GC: removes the entries of `network` that belong to attachments which are not `valid`.
+    /// Removes all entries of `network`, except the entries of the attachments in `valid`. The CNI command GC calls
+    /// this method.
     ///
     /// # Errors
     /// Like [`DnsServer::remove`].

@@ -1,7 +1,8 @@
-//! The formats that `overlay-agent` and `cnm-kubernetes` share to probe other hosts and to serve metrics.
+//! Message formats with which the daemons `overlay-agent` and `cnm-kubernetes` monitor a cluster: ICMP echo packets to
+//! ping other hosts ([`echo`]), and HTTP responses to serve metrics ([`http`]).
 //!
-//! This crate does no I/O, because the two daemons cannot share that code: the agent's sockets are asynchronous, and
-//! the Kubernetes daemon's sockets block.
+//! This crate does no I/O. Each daemon has its own socket code, because `overlay-agent` uses asynchronous sockets, and
+//! `cnm-kubernetes` uses blocking sockets.
 
 #![forbid(unsafe_code)]
 

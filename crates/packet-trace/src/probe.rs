@@ -50,11 +50,11 @@ const BASE_WINDOW: u16 = 32768;
 /// The protocol of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
-    /// A SYN. The handshake is never completed, so the server program does not notice it.
+    /// The probe is a SYN. The handshake is never completed, so the server program does not notice it.
     Tcp,
-    /// A DNS query for a name that does not exist, so that at least DNS servers reply.
+    /// The probe is a DNS query for a name that does not exist. A DNS server replies to it; other UDP servers may not.
     Udp,
-    /// An echo request.
+    /// The probe is an echo request.
     Icmp,
 }
 
@@ -93,12 +93,12 @@ pub(crate) struct Probe {
     pub(crate) destination: SocketAddr,
     /// The random value by which the trace recognises this packet and its reply, even after NAT.
     pub(crate) id: u32,
-    /// A serial number that distinguishes TCP or UDP probes with the same `id`. Probes share an `id` so that the same
-    /// nftables rules match them all.
+    /// A serial number that distinguishes successive TCP or UDP probes. These probes may all carry the same `id`, so
+    /// that one set of nftables rules matches them all.
     ///
     /// A UDP probe stores the number in the field ARCOUNT of its DNS query, so any number but 0 makes the query
-    /// invalid. This does no harm: only `cnm status` uses such numbers, and it drops its probes before they reach a
-    /// server. `cnm trace` always uses 0.
+    /// invalid. No server receives such a query: `cnm trace` always uses 0, and the probes of `cnm status` are dropped
+    /// by cnm's own rules before they reach a server.
     pub(crate) number: u16,
     /// The length to which a UDP or ICMP packet is padded.
     pub(crate) size: u16,
@@ -264,8 +264,10 @@ impl Probe {
         number.to_be_bytes()
     }
 
-    /// Returns the message id of the probe's DNS query. A DNS server that forwards the query chooses a new id, so
-    /// the trace does not follow the forwarded query.
+    /// Returns the message id of the probe's DNS query: the first two bytes of `id`.
+    ///
+    /// The trace matches this message id in addition to the queried name. If a DNS server forwards the query, the name
+    /// stays the same but the message id changes. So the forwarded query is not mistaken for the probe.
     fn dns_id(&self) -> Vec<u8> {
         self.id.to_be_bytes()[..2].to_vec()
     }

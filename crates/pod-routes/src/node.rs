@@ -1,4 +1,7 @@
 //! The fields and annotations of a Kubernetes Node object that cnm uses.
+//!
+//! Each node publishes its settings for pod traffic (an [`Advertisement`]) in an annotation on its Node object. The
+//! other nodes read the annotation to learn how to reach that node's pods.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -51,8 +54,9 @@ pub struct Advertisement {
     /// The UDP port of the node's tunnel. `None`: the default port of the mode.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// Whether the node enforces NetworkPolicies. Unless the operator sets `NETWORK_POLICY`, a new node enforces them
-    /// if any existing node does.
+    /// Whether the node enforces NetworkPolicies. A new node reads this field of the existing nodes, and enforces
+    /// policies if any of them does. The environment variable `NETWORK_POLICY` in cnm's DaemonSet overrides that
+    /// choice.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub network_policy: bool,
     /// In the mode `overlay`: the settings that a new node needs to join.
@@ -74,7 +78,7 @@ pub struct OverlaySettings {
 /// The fields of a Kubernetes Node that the pod network needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Node {
-    /// The node's addresses of the type `InternalIP`, or else `ExternalIP`.
+    /// The node's addresses of the type `InternalIP`. If it has none, its addresses of the type `ExternalIP`.
     pub addresses: Vec<IpAddr>,
     /// The value of the annotation [`TUNNEL_ADDRESS_ANNOTATION`], which may be invalid.
     pub tunnel_address: Option<String>,
@@ -89,7 +93,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns the address in the annotation [`TUNNEL_ADDRESS_ANNOTATION`], if another node could send to it.
+    /// Returns the address in the annotation [`TUNNEL_ADDRESS_ANNOTATION`]. Returns `None` if the annotation is missing
+    /// or invalid, or if it has an unspecified, loopback or multicast address.
     pub(crate) fn annotated_address(&self) -> Option<IpAddr> {
         let address: IpAddr = self.tunnel_address.as_ref()?.trim().parse().ok()?;
         let is_unusable = address.is_unspecified() || address.is_loopback() || address.is_multicast();

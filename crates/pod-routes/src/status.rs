@@ -13,7 +13,8 @@ pub(crate) const FILE: &str = "/run/cnm/pod-network.json";
 /// seconds.
 const MAX_AGE: Duration = Duration::from_secs(30);
 
-/// The JSON of the status file, which has one list for each severity.
+/// The JSON of the status file. It has one list for each [`Severity`]: `failures` for `Critical`, `problems` for
+/// `Error`, and `warnings` for `Warning`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct StatusJson {

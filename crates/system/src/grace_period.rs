@@ -38,10 +38,11 @@ pub fn enable_background_waits() {
 
 /// Sends a message from a forked child, so that the child blocks in send(2) instead of the caller.
 ///
-/// Returns a pidfd that becomes readable when the child has exited, whether it has sent the message or not. If the
-/// result is `None`, the caller must send the message itself.
+/// Returns a pidfd that becomes readable when the child has exited. The exit does not prove that the message was sent.
+/// If the result is `None`, the caller must send the message itself.
 ///
-/// The child closes all descriptors except `socket` first, so it holds no lock, and no pipe of the container runtime.
+/// Before it sends, the child closes all descriptors except `socket`. So while it blocks, it does not hold the caller's
+/// file locks, or keep the pipes to the container runtime open.
 #[must_use]
 pub fn send_in_child(socket: BorrowedFd<'_>, message: &[u8]) -> Option<OwnedFd> {
     if !IS_ENABLED.load(Ordering::Relaxed) || !are_orphans_reaped() {

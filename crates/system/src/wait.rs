@@ -12,7 +12,7 @@ pub fn wait_until(timeout: Duration, interval: Duration, mut condition: impl FnM
 /// Like [`wait_until`], for a condition that can return an error.
 ///
 /// # Errors
-/// The first error of `condition`.
+/// If `condition` returns an error, polling stops and that error is returned.
 pub fn try_wait_until<E>(
     timeout: Duration,
     interval: Duration,

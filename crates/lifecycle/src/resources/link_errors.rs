@@ -1,11 +1,14 @@
-//! Errors with advice, for links that cannot be created and for existing links that cannot be used.
+//! Builds the errors for a link that cannot be created, and for an existing link that cannot be used. The errors name
+//! the cause, and tell the user what to do.
 //!
-//! `spec` describes the wanted link. A *shared* link, such as a bridge, serves all endpoints of a network. cnm marks
-//! the shared links that it creates with a link group (`IFLA_GROUP`) and an alias, both derived from the network's
-//! name.
+//! The parameter `spec` describes the link that the network needs. A *shared* link, such as a bridge, serves all
+//! endpoints of a network. cnm marks the shared links that it creates with a link group (`IFLA_GROUP`) and an alias,
+//! both derived from the network's name.
 //!
-//! "Master" has two meanings. In the messages, it is the configuration key for the parent interface of a macvlan or
-//! ipvlan. The field `Link::master` has the kernel's meaning: the bridge, bond or VRF that a link is in.
+//! The word "master" has two meanings in this file:
+//!
+//! - In error messages, `master` is the configuration key that names the parent interface of a macvlan or ipvlan.
+//! - The field `Link::master` has the kernel's meaning: the bridge, bond or VRF that a link is in.
 
 use cni::{Code, Error};
 use model::errno::{EBUSY, EINVAL};
@@ -17,7 +20,8 @@ use model::{
 use crate::errors::NO_VLAN_FILTERING;
 use crate::session::Session;
 
-/// Returns the error for an existing link that has the name in `spec`, but other settings.
+/// Returns the error for the case that a link with the wanted name already exists, but its settings do not match
+/// `spec`. `difference` describes the mismatch, and completes the message "NAME already exists but …".
 pub(super) fn unusable(link: &Link, spec: &LinkSpec, network: &str, difference: &str) -> Error {
     // The link group shows whether cnm has created the link for this network.
     let advice = if link.group == shared_group(network) {
@@ -33,8 +37,8 @@ pub(super) fn unusable(link: &Link, spec: &LinkSpec, network: &str, difference: 
     Error::config(format!("{:?} already exists but {difference}", spec.name)).with_details(advice)
 }
 
-/// Explains `EEXIST` for a link whose name is free: another link has the same VNI or VLAN ID, or the veth peer's name
-/// is taken.
+/// Explains why creating a link has failed with `EEXIST`, although the link's name is free. Usually another link
+/// already has the same VNI or VLAN ID. For a veth pair, the name of the other end may be taken.
 pub(super) fn name_or_id_taken(session: &mut Session<'_>, spec: &LinkSpec, network: &str, error: KernelError) -> Error {
     if let Err(taken) = refuse_taken(session, spec) {
         return taken;
@@ -49,7 +53,8 @@ pub(super) fn name_or_id_taken(session: &mut Session<'_>, spec: &LinkSpec, netwo
     }
 }
 
-/// Fails if the link `spec` cannot be created, because its VLAN ID or its veth peer's name is in use on the host.
+/// Checks that no link on the host already has the VLAN ID or the veth peer name that `spec` asks for. A VLAN ID
+/// conflicts only on the same parent interface.
 pub(crate) fn refuse_taken(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
     if let Some(peer) = &spec.peer
         && matches!(session.link(Netns::Host, &peer.name), Ok(Some(_)))
@@ -107,7 +112,8 @@ pub(super) fn not_supported(spec: &LinkSpec, error: KernelError) -> Error {
     Error::new(Code::UnsupportedField, format!("{what}: {error}")).with_details(advice)
 }
 
-/// Explains why the kernel has refused a macvlan or ipvlan on its parent. Other errors are passed on.
+/// Converts the kernel's `error` from creating a link. If the link is a macvlan or ipvlan and the kernel has refused
+/// its parent interface, the result explains why. Any other error is converted without an explanation.
 pub(crate) fn refused_by_parent(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) -> Error {
     let (LinkKind::Macvlan { .. } | LinkKind::Ipvlan { .. }, Some(parent)) = (&spec.kind, &spec.parent) else {
         return Error::from(error);
@@ -143,8 +149,9 @@ pub(crate) fn find_conflict(session: &mut Session<'_>, kind: &LinkKind, parent: 
     if sibling.is_a(kind) { passthru_conflict(kind, parent, &sibling) } else { Some(parent_in_use(kind, &parent.name)) }
 }
 
-/// Returns the error for a parent that is in a bridge, or already has an ipvlan when a macvlan is wanted (or the
-/// reverse).
+/// Returns the error for an interface that cannot be the parent of a new macvlan or ipvlan, because it has a
+/// conflicting use. Either the interface is a port of a bridge or a similar device, or it would become the parent of
+/// both macvlans and ipvlans, which the kernel does not allow.
 fn parent_in_use(kind: &LinkKind, parent: &str) -> Error {
     let kind = kind.name();
     let other_kind = if kind == "macvlan" { "an ipvlan" } else { "a macvlan" };
@@ -155,8 +162,8 @@ fn parent_in_use(kind: &LinkKind, parent: &str) -> Error {
         ))
 }
 
-/// Returns an error if the new macvlan, or an existing macvlan on the same parent (`sibling`), is in mode passthru,
-/// which needs the parent for itself.
+/// Returns an error if the new macvlan (`wanted`) or an existing macvlan on the same parent (`sibling`) is in mode
+/// passthru. A macvlan in that mode must be the only macvlan on its parent.
 fn passthru_conflict(wanted: &LinkKind, parent: &Parent, sibling: &Link) -> Option<Error> {
     let (LinkKind::Macvlan { mode: wanted, .. }, LinkKind::Macvlan { mode, .. }) = (wanted, &sibling.kind) else {
         return None;
@@ -164,8 +171,9 @@ fn passthru_conflict(wanted: &LinkKind, parent: &Parent, sibling: &Link) -> Opti
     if *wanted != MacvlanMode::Passthru && *mode != MacvlanMode::Passthru {
         return None;
     }
-    // If cnm has created `sibling`, its alias ends with `[ADDRESSES] net: NAME, if: NAME, id: ID`. Describe the
-    // container by the text after the addresses. Escape that text, because the container can change the alias.
+    // The error should name the container that `sibling` belongs to. If cnm has created `sibling`, the link's alias
+    // ends with `[ADDRESSES] net: NAME, if: NAME, id: ID`, so quote the part after the addresses. Escape that part,
+    // because the container can change the alias.
     let names = OwnerTag::read(&sibling.alias).and_then(|_| sibling.alias.split_once("] "));
     let who = match names {
         Some((_, names)) => format!("the container with {}", names.escape_debug()),
@@ -193,8 +201,9 @@ fn find_sibling(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> 
     if parent.netns == Netns::Sandbox {
         return None;
     }
+    // For a link in another namespace, `parent_netns` is `None` if the link's parent is on the host.
     let wanted = &mut |other: &LinkInOtherNetns| other.link.parent_netns.is_none() && is_on_parent(&other.link);
-    // Search the containers' namespaces, among links of every kind (`None`).
+    // Search the containers' namespaces, too. `None` means that the search is not limited to one link type.
     match session.kernel.find_in_other_netns(None, wanted) {
         Ok(SearchResult::Found(other)) => Some(other.link),
         _ => None,
@@ -232,8 +241,9 @@ pub(crate) fn check_mtu(wanted: Option<u32>, parent: u32) -> Result<(), Error> {
 /// If cnm has created `link` for a network other than `network`, returns a phrase that describes the other network in
 /// an error message.
 pub(super) fn other_network(link: &Link, network: &str) -> Option<String> {
-    // cnm creates a shared link in its network's link group, and sets the alias afterwards. If ADD was killed in
-    // between, the alias is empty, and only the group shows that the link belongs to another network.
+    // cnm marks a network's link, such as its bridge, in two steps: it sets the link group when it creates the link,
+    // and the alias afterwards. If ADD was killed in between, the alias is empty, and only the group shows that the
+    // link belongs to another network.
     if link.alias.is_empty() && is_shared_group(link.group) && link.group != shared_group(network) {
         return Some("another network".into());
     }

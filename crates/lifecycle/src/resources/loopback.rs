@@ -7,7 +7,7 @@ use model::{ALL_LINKS, LinkName, Netns};
 use crate::errors::{drift, missing};
 use crate::session::Session;
 
-/// Fails if the sandbox's `lo` has a non-loopback address, like the reference plugin `loopback`.
+/// Fails if the sandbox's `lo` has a non-loopback address. The reference plugin `loopback` makes the same check.
 pub(super) fn refuse_other_addresses(session: &mut Session<'_>) -> Result<(), Error> {
     // Apply the queued changes before reading the addresses.
     session.flush()?;

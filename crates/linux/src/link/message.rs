@@ -90,7 +90,8 @@ pub(super) fn create(batch: &mut Batch, spec: &LinkSpec, name: &str, references:
     });
 }
 
-/// Sets the MAC address, MTU, master and group of a link that was not created by netlink (a tap).
+/// Sets the MAC address, MTU, master and group of a new tap device. Other links get these settings from [`create`], but
+/// a tap device cannot be created through netlink.
 pub(super) fn configure(batch: &mut Batch, index: u32, spec: &LinkSpec, references: References) {
     batch.message(RTM_SETLINK, flags::ACK, &header(0, index, 0, 0));
     address_and_mtu(batch, spec.mac, spec.mtu);

@@ -19,7 +19,8 @@ use crate::wire::set::{Key, Set, octets};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Rule {
     expressions: Vec<Expression>,
-    /// The reason for the rule, in at most 128 bytes. Empty for no comment.
+    /// The rule's comment, which `nft list` shows. It says why the rule exists, in at most 128 bytes. Empty if the rule
+    /// has no comment.
     pub(crate) comment: String,
     /// The transport protocol (`-p` in iptables). The kernel needs it if the rule uses an iptables match or target.
     protocol: Option<u8>,
@@ -31,7 +32,8 @@ impl Rule {
         self
     }
 
-    /// Sets the transport protocol that iptables matches and targets require (`NFTA_RULE_COMPAT`).
+    /// Declares the rule's transport protocol (`NFTA_RULE_COMPAT`), like `-p` in iptables. The kernel needs this
+    /// declaration if the rule uses an iptables match or target.
     pub(crate) fn declare_protocol(self, number: u8) -> Self {
         Self { protocol: Some(number), ..self }
     }
@@ -40,17 +42,18 @@ impl Rule {
         Self { comment: comment.to_owned(), ..self }
     }
 
-    /// `<selector> <bytes>`, or `<selector> != <bytes>`.
+    /// Compares the packet property `selector` with `bytes`. Depending on `operator`, the rule matches if they are
+    /// equal or if they differ.
     pub(crate) fn compare(self, selector: Selector, operator: Operator, bytes: Vec<u8>) -> Self {
         self.then([Expression::Load(selector, FIRST_REGISTER), Expression::Compare { operator, bytes }])
     }
 
-    /// `<selector> <bytes>`.
+    /// Matches if the packet property `selector` equals `bytes`, as in `meta l4proto 6`.
     pub(crate) fn is(self, selector: Selector, bytes: impl Into<Vec<u8>>) -> Self {
         self.compare(selector, Operator::Equal, bytes.into())
     }
 
-    /// `<selector> & <mask> == <bytes>`, or `!=`.
+    /// Like [`Rule::compare`], but compares only the bits that are set in `mask`, as in `tcp flags & rst == rst`.
     pub(crate) fn compare_masked(self, selector: Selector, mask: Vec<u8>, operator: Operator, bytes: Vec<u8>) -> Self {
         let load = Expression::Load(selector, FIRST_REGISTER);
         self.then([load, Expression::Mask(mask), Expression::Compare { operator, bytes }])
@@ -72,7 +75,7 @@ impl Rule {
         self.is(Selector::L4PROTO, [number])
     }
 
-    /// `<selector> != <bytes>`.
+    /// Matches if the packet property `selector` differs from `bytes`, as in `meta l4proto != 6`.
     pub(crate) fn differs(self, selector: Selector, bytes: impl Into<Vec<u8>>) -> Self {
         self.compare(selector, Operator::NotEqual, bytes.into())
     }
@@ -123,7 +126,8 @@ impl Rule {
         self.family(family).address(Selector::daddr(family), net, Operator::Equal)
     }
 
-    /// Matches if the address at `selector` is inside `net`, or outside with [`Operator::NotEqual`].
+    /// Matches if the packet's address (`selector`) is inside `net`. With [`Operator::NotEqual`], matches if the
+    /// address is outside `net`. If `net` has the prefix length 0, no condition is added, whatever the operator.
     pub(crate) fn address(self, selector: Selector, net: IpNet, operator: Operator) -> Self {
         let address = octets(net.network());
         let length = usize::from(net.prefix_len());
@@ -138,7 +142,9 @@ impl Rule {
         }
     }
 
-    /// `<selector> . <selector> @<set>`, or `vmap @<map>`.
+    /// Matches if the concatenation of the packet properties `selectors` is in `set`, as in
+    /// `ip daddr . tcp dport @<set>`. If `set` is a verdict map, applies the verdict of the matching element
+    /// (`vmap @<map>`).
     pub(crate) fn lookup(self, selectors: &[Selector], set: &'static Set) -> Self {
         self.load_key(selectors, set).then([Expression::Lookup(set)])
     }
@@ -149,7 +155,8 @@ impl Rule {
         self.not_in(selectors, set).load_key(selectors, set).then([Expression::Add(set)])
     }
 
-    /// `<selector> . <selector> != @<set>`.
+    /// Matches if the concatenation of the packet properties `selectors` is not in `set`, as in
+    /// `ip daddr . tcp dport != @<set>`.
     pub(crate) fn not_in(self, selectors: &[Selector], set: &'static Set) -> Self {
         self.load_key(selectors, set).then([Expression::NotIn(set)])
     }
@@ -252,7 +259,7 @@ impl Rule {
         self.reverse_path(Route::Exists)
     }
 
-    /// `fib saddr . iif oif missing`.
+    /// `fib saddr . iif oif missing`: no route to the source leads through the interface by which the packet came.
     pub(crate) fn not_by_reverse_path(self) -> Self {
         self.reverse_path(Route::Missing)
     }

@@ -1,5 +1,9 @@
 //! Selects the networks for `cnm prune`: those that may have stale state of deleted containers, and those that no
 //! container uses. The module `pruner` cleans up each network.
+//!
+//! *Stale state* is the links, rules and addresses that a deleted container has left behind. cnm learns about
+//! containers from two sources: the ADD results that runtimes have saved (*attachments*), and the links that exist in
+//! the kernel (*endpoints*).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -103,9 +107,9 @@ pub fn prune_all(
     let saved = runtime.cache.read()?;
     runtime.warn_of_invalid_files(&saved.invalid_files);
     networks_with_state.extend(saved.attachments.into_iter().map(|attachment| attachment.network));
-    // Prune Multus's network last. Its DEL also disconnects the pod from the networks to which Multus delegates. If
-    // that DEL ran first, pruning those networks would not find the pod any more. Their reports would then omit the
-    // pod, although `--dry-run` lists it there.
+    // Prune Multus's own network last. Multus connects a pod to other networks by calling their plugins, and its DEL
+    // disconnects the pod from all of them. If that DEL ran first, the pod would be missing from the reports of those
+    // other networks, and the output would differ from the output of `--dry-run`.
     let multus_networks: BTreeSet<String> = saved.delegated.into_iter().map(|attachment| attachment.network).collect();
     for name in &multus_networks {
         networks_with_state.remove(name);

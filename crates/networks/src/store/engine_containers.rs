@@ -1,7 +1,8 @@
 //! Finds out whether a container belongs to Docker or podman by reading these engines' files, so that an error can
 //! suggest the right engine's command.
 //!
-//! Only root's default directories are read. A container that is not found may therefore still exist.
+//! Only the engines' default directories below `/var/lib` are read. So the containers of a rootless engine, or of an
+//! engine with a custom data directory, are not found.
 
 use std::fs;
 use std::path::Path;

@@ -17,7 +17,8 @@ use netfilter::{FirewallChange, FirewallDamage, FirewallMonitor, SandboxChange, 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-/// The process names of cnm's binaries that delete firewall rules. Names that begin with `cnm` need no entry.
+/// The process names of cnm's binaries that delete firewall rules. The list omits the names that begin with `cnm`,
+/// because `is_cnm_program` recognises those by their prefix.
 const OWN_PROGRAMS: [&str; 10] =
     ["bridge", "dnsname", "firewall", "ipvlan", "macvlan", "overlay-agent", "portmap", "ptp", "vlan", "vxlan-overlay"];
 
@@ -43,10 +44,11 @@ pub(super) enum Event {
 /// Which containers `cnm repair --watch` checks in one round (one pass of checks and repairs).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) enum CheckScope {
-    /// Only the containers whose links or sandboxes have changed, or whose repair has failed.
+    /// Check only the containers whose links or sandboxes have changed, or whose repair has failed.
     #[default]
     OnlyAffected,
-    /// One container of each network. If that container is damaged, all containers of its network.
+    /// Check the containers that an event concerns, plus one container of each network as a sample. If a sample is
+    /// damaged, check all containers of its network.
     Sample,
     All,
 }
@@ -158,10 +160,12 @@ impl EventSummary {
     /// Records a link that was deleted, went down, left its bridge or lost an address. Does not record a link that a
     /// DEL is removing.
     ///
-    /// Returns a string that names the kind of the event. The watcher treats events with equal strings as repetitions.
+    /// Returns a string that names the kind of the event. If events of one kind keep turning out to be harmless, the
+    /// watcher reacts to them more slowly.
     fn add_link(&mut self, link: Link) -> String {
-        // Identify cnm's links by their name, but other programs' links by their type, like `veth`. Programs like
-        // Docker give each link a new name, so by name their events would never count as repetitions.
+        // For one of cnm's links, the kind of the event is the link's name. For another program's link, it is the
+        // link's type, like `veth`. Programs like Docker give each link a new name. If the name were used, each of
+        // their events would be of a new kind, and the watcher would never slow down its reaction to them.
         let event_kind = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
         // DEL moves a link to the link group `leaving_group` before it deletes the link.
         let is_being_removed =

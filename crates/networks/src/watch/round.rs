@@ -1,8 +1,12 @@
 //! One round (a single pass) of the watcher, `cnm repair --watch`: selects the containers whose networking may be
 //! broken, repairs them, and logs the repairs.
 //!
+//! A round is started by an event (such as a deleted link or a changed firewall), by the retry of a failed repair, or
+//! by a periodic timer. It works on *attachments*: the containers' connections to networks, for which runtimes have
+//! saved the result of ADD.
+//!
 //! Checking every container is slow. So after an event that may be harmless, a round checks one container of each
-//! network (a sample), and the network's other containers only if the sample is not intact.
+//! network (a *sample*). It checks the network's other containers only if the sample is not intact.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::SystemTime;
@@ -75,8 +79,9 @@ impl Round<'_> {
     }
 
     /// Cleans up after another program has changed the firewall, because that program may have restored an old ruleset.
-    /// Converts cnm's tables to the current layout, and deletes stale rules. Does nothing if only one network is
-    /// watched.
+    /// Converts cnm's tables to the current layout, and deletes stale rules.
+    ///
+    /// This affects the whole host, so it is skipped if the user has limited the watcher to one network.
     fn repair_host(&self) {
         if self.network.is_some() || !self.summary.has_firewall_changed {
             return;
@@ -141,7 +146,8 @@ impl Round<'_> {
         Ok((selected, unchecked))
     }
 
-    /// Chooses one attachment of each network configuration as the sample to check.
+    /// Chooses one attachment of each network as the sample to check. If a network's attachments were created with
+    /// different versions of its configuration, chooses one sample for each version.
     ///
     /// Attachments without a failed repair are preferred. Among them, attachments with published ports are preferred,
     /// because they need the most firewall rules.
@@ -161,9 +167,9 @@ impl Round<'_> {
 
     /// Checks and repairs the attachments, and records the failures.
     ///
-    /// Returns the repaired attachments, and the names of the networks whose other containers may be damaged, too.
-    /// These are the networks in which an attachment was not found intact. A repair that has failed before and fails
-    /// again does not count.
+    /// Returns the repaired attachments, and the names of the networks whose other containers may be damaged, too. A
+    /// network is listed if one of its attachments was not found intact. The exception is an attachment whose repair
+    /// has already failed in an earlier round and fails again, because that is no sign of new damage.
     fn repair(&mut self, attachments: &[Attachment]) -> (Vec<RepairedAttachment>, BTreeSet<String>) {
         // Pass `&[]` instead of the list of all attachments on the host. That list is needed only to order the default
         // routes inside a container, and `HostOnly` checks only the host's network namespace.
@@ -235,8 +241,9 @@ impl Round<'_> {
         new_overlays
     }
 
-    /// Restores the links and rules of the overlays with `ingress` or `podNetwork`. This host needs them even without a
-    /// local container, to reach the containers of other hosts.
+    /// Restores the links and rules of the overlays that have the option `ingress` (routing mesh) or `podNetwork`
+    /// (Kubernetes pods). This host needs these overlays even without a local container, to reach the containers of
+    /// other hosts.
     ///
     /// Restoring ("joining") an overlay is costly: cnm creates a temporary network namespace and connects it to the
     /// overlay. So the periodic checks skip this step, and an overlay is restored only in these cases:
@@ -255,7 +262,8 @@ impl Round<'_> {
         for network in networks {
             let name = &network.name;
             let target = RepairTarget::Ingress { network: network.name.clone() };
-            // The test of `causes` excludes the periodic checks: only an event adds a cause.
+            // Both events and periodic checks can widen `scope` beyond `OnlyAffected`, but only an event justifies the
+            // costly join. `causes` tells them apart: a periodic check leaves it empty.
             let may_need_join = (*scope != CheckScope::OnlyAffected && !causes.is_empty())
                 || new_overlays.contains(name)
                 || links.iter().any(|link| is_link_of_network(name, &network.bytes, link));
