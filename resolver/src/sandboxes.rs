@@ -1,4 +1,5 @@
-//! Opens and closes the resolver's sockets in the containers' network namespaces (sandboxes).
+//! Opens and closes the sockets of the resolver (`cnm-resolver`, the DNS server for containers) in the containers'
+//! network namespaces (sandboxes).
 //!
 //! For each container interface (attachment), the plugin `dnsname` writes a *sandbox file* with the namespace's path to
 //! `/run/cnm-dns/sandboxes`. The file's name, called the *tag*, consists of hashes of the network name, the container
@@ -7,6 +8,9 @@
 //! In each sandbox, the resolver opens sockets, and installs nftables rules that redirect DNS queries to these sockets.
 //! It normally answers at 127.0.0.11. If another DNS server (a *foreign resolver*, such as Docker's) uses that address,
 //! the resolver leaves the address to that server.
+//!
+//! The resolver also listens on the *gateways*, the host's own addresses in the container networks. These sockets serve
+//! clients outside the sandboxes, such as the host itself (module `gateways`).
 //!
 //! A namespace is identified by its inode and its cookie (`SO_NETNS_COOKIE`). The kernel reuses inodes, but not
 //! cookies.
@@ -128,7 +132,9 @@ impl Sandboxes {
         errors
     }
 
-    /// Opens or closes the sockets in the sandbox of one attachment.
+    /// Handles a plugin's request to update the attachment `tag`, for example after ADD or DEL. Opens the sockets in
+    /// the attachment's sandbox, or closes them if the sandbox has left its last network. Also updates the sockets on
+    /// the gateway addresses.
     pub(crate) fn update(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<(), String> {
         self.networks.expire();
         let updated = self.update_attachment(tag, plugin_pid);
@@ -153,13 +159,13 @@ impl Sandboxes {
         let Some(file) = file else { return Ok(()) };
         self.attachments.insert(tag.to_owned(), file.clone());
         self.update_sandbox(&file, plugin_pid)?;
-        // Deleting the sandbox files of dead namespaces requires the lock `/run/cnm-dns.lock`. A plugin holds that lock
-        // while it waits for the resolver, so delete them only during a plugin's request.
+        // `remove_earlier_attachments` deletes sandbox files, which is only safe under the lock `/run/cnm-dns.lock`.
+        // That lock is held if a plugin has requested this update: the plugin keeps it until the resolver answers.
         if plugin_pid.is_some() { self.remove_earlier_attachments(&file) } else { Ok(()) }
     }
 
-    /// Removes stale attachments whose network namespace had the inode that the namespace of `file` has now. The kernel
-    /// has reused the inode, so their namespace must have been deleted.
+    /// Removes the attachments that have the same inode as `file`, but describe a different network namespace. The
+    /// kernel reuses an inode only after its namespace is deleted, so these attachments are stale.
     ///
     /// This deletes the attachments' sandbox files, which requires the lock `/run/cnm-dns.lock`. So call this only
     /// during a request from a plugin, which holds that lock.
@@ -169,11 +175,12 @@ impl Sandboxes {
         earlier.try_for_each(|(tag, _)| self.directory.remove_sandbox(&tag)).map_err(|error| error.to_string())
     }
 
-    /// Opens or closes the sockets in a sandbox, according to all its attachments.
+    /// Updates the sandbox that `file` describes. If any attachment still connects the sandbox to a network, sets up
+    /// the sandbox's sockets and redirection rules. Otherwise closes the sockets and deletes the rules.
     fn update_sandbox(&mut self, file: &SandboxFile, plugin_pid: Option<i32>) -> Result<(), String> {
-        // The resolver may have sockets in a different namespace (another cookie) with the inode that `file` records.
-        // The sockets keep that namespace alive, and two live namespaces never share an inode. So in this case, the
-        // namespace that `file` describes must have been deleted.
+        // Fail if `file` describes a deleted namespace whose inode the kernel has reused. This is the case if the
+        // resolver has sockets in a namespace with the same inode but a different cookie: the sockets keep that
+        // namespace alive, and two live namespaces never share an inode.
         let sandbox = self.served.get(&file.inode);
         if sandbox.is_some_and(|sandbox| !sandbox.listeners.is_empty() && sandbox.file.has_other_cookie(file.cookie)) {
             return Err(format!("the network namespace {} does not exist any more", file.path));
@@ -202,9 +209,10 @@ impl Sandboxes {
             has_foreign_resolver: self.has_foreign_resolver(file, &path)?,
             gateways: self.networks.get_all(&networks).iter().flat_map(|network| network.gateways.clone()).collect(),
         };
-        // If the resolver already has sockets in the sandbox, keep them. An entry in `served` can be without sockets,
-        // because another DNS server was using 127.0.0.11. That server may have exited, so such a sandbox is set up
-        // again after this block, like a new one.
+        // If the resolver already has sockets in the sandbox, keep them.
+        //
+        // A sandbox can also be in `served` without sockets, if another DNS server occupied 127.0.0.11. That server may
+        // have exited since, so such a sandbox skips this block and is set up like a new one.
         if let Some(sandbox) = self.served.get_mut(&file.inode).filter(|sandbox| !sandbox.listeners.is_empty()) {
             sandbox.handler.set_networks(networks);
             // Install the DNS redirection rules even if nothing has changed, so that `cnm repair` restores rules that
@@ -226,8 +234,9 @@ impl Sandboxes {
 
     /// Whether 127.0.0.11 belongs to another DNS server in a sandbox.
     ///
-    /// Always true if a sandbox file says that the runtime runs its own DNS server there (`has_own_resolver`), even if
-    /// nothing listens yet. Docker may start its DNS server only after the plugins have run.
+    /// Some runtimes, like Docker, run their own DNS server in the sandbox, and may start it only after the plugins
+    /// have run. The sandbox file announces such a server (`has_own_resolver`). The result is then true even if nothing
+    /// listens yet.
     fn has_foreign_resolver(&self, file: &SandboxFile, path: &str) -> Result<bool, String> {
         if self.attachments.values().any(|other| other.has_own_resolver && other.has_same_netns(file)) {
             return Ok(true);
@@ -243,7 +252,8 @@ impl Sandboxes {
         self.gateways.update(&self.directory.list_networks().unwrap_or_default(), &mut self.inherited);
     }
 
-    /// Fails unless queries from an attachment's sandbox, and queries to the gateways, reach the resolver.
+    /// Checks that DNS queries in the sandbox of the attachment `tag` can reach a DNS server. Also runs
+    /// [`Self::check_gateways`].
     pub(crate) fn check(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<(), String> {
         self.check_gateways()?;
         let file = self.attachments.get(tag).ok_or("cnm-resolver does not know the container; run `cnm repair`")?;
@@ -264,7 +274,8 @@ impl Sandboxes {
         Ok(())
     }
 
-    /// Fails unless queries to the gateways reach the resolver.
+    /// Checks the nftables rules that redirect DNS queries for the gateway addresses (the host's addresses in the
+    /// container networks) to the resolver. Fails if a rule is missing.
     pub(crate) fn check_gateways(&mut self) -> Result<(), String> {
         self.gateways.check()
     }

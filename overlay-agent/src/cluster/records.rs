@@ -87,8 +87,8 @@ impl Claim {
 
 /// What the agent remembers about another host, for up to 30 days after that host's last heartbeat.
 ///
-/// An unreachable host cannot advertise its reserved host subnets. So a reachable host advertises this record in its
-/// place, which keeps the subnets reserved.
+/// The record keeps the host's address ranges (host subnets) reserved while the host is unreachable. The host cannot
+/// advertise its reservations during that time, so one of the reachable hosts advertises this record on its behalf.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownHost {
     pub(super) id: Option<HostId>,
@@ -118,7 +118,8 @@ pub struct KnownHost {
 }
 
 impl KnownHost {
-    /// Returns the host's own copy of the settings of the network `name`, as it was before the host went down.
+    /// Returns the settings that the host last advertised for the network `name` before it went down. `None` if the
+    /// host did not have that network.
     pub(super) fn definition_of(&self, name: &str) -> Option<HostDefinition<'_>> {
         let network = self.claims.values().find(|claim| claim.network.name == name)?.network.clone();
         Some(HostDefinition { host: &self.name, id: self.id, is_down: true, network, links: None })
@@ -138,16 +139,23 @@ pub(crate) struct NetworkRecord {
     /// Whether the host's kernel has the routing rules of an internal network.
     // COMPAT(0.3.0): versions before 0.4.0 omit the field.
     pub(super) internal: Option<bool>,
+    /// The address at which the host receives the network's VXLAN packets.
     pub(crate) vtep: IpAddr,
-    /// The host's own addresses in the network. They show which host subnet it uses.
+    /// The host's own addresses in the network, which are its containers' gateways. Each lies in a range from which the
+    /// host assigns addresses, so other hosts can tell that this range is taken.
     pub(crate) gateways: BTreeSet<IpAddr>,
-    /// The random id that the gossip library chitchat uses for the host's current set of endpoints in this network.
-    /// Receivers ignore sets with another id, such as the set from before the host's agent was restarted.
-    pub(super) generation: u64,
-    /// The host's range of ingress addresses, if the network has a routing mesh (the option `ingress`).
+    /// A random id that identifies the host's current list of endpoints in this network (`generation_id` in the gossip
+    /// library chitchat).
     ///
-    /// The host assigns a virtual address from this range to each remote container with published ports. To forward a
-    /// connection to such a container, the host DNATs the connection to that virtual address.
+    /// The list is gossiped separately from this record, and carries the same id. Other hosts ignore a list with a
+    /// different id, such as a list from before the host's agent was restarted.
+    pub(super) generation: u64,
+    /// The range of virtual addresses that the host uses for the routing mesh. `None` unless the network has the option
+    /// `ingress`.
+    ///
+    /// The host assigns an address from this range to each remote container with published ports, and DNATs connections
+    /// for that container to this address. The container's host looks up whose range contains the address, and so knows
+    /// through which host the replies must return.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ingress: Option<Ipv4Net>,
 }
@@ -176,8 +184,10 @@ pub(super) fn changed_endpoints(old: &Endpoints, new: &Endpoints) -> ChangedEndp
     changed.map(|(mac, record)| (*mac, Some(record.clone()))).chain(added.map(|mac| (*mac, None))).collect()
 }
 
-/// A host of the cluster, with everything that it advertises by gossip. An update from the host is applied only when
-/// all of its parts have arrived.
+/// A host of the cluster, with everything that it advertises by gossip.
+///
+/// A host's update can arrive in several pieces. It is applied only when it is complete, so a `Member` never shows half
+/// an update.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Member {
     /// The UDP address of the host's agent.
@@ -249,7 +259,8 @@ impl Member {
         with_links.chain(self.claims.values().map(|claim| &claim.network.name)).collect()
     }
 
-    /// Returns the host's own copy of the settings of the network `name`.
+    /// Returns the settings that the host advertises for the network `name`. `None` if the host does not have that
+    /// network.
     pub(super) fn definition_of(&self, name: &str) -> Option<HostDefinition<'_>> {
         let claimed = self.claims.values().map(|claim| &claim.network).find(|network| network.name == name).cloned();
         let record = self.networks.iter().find(|(_, record)| record.definition.name == name);
@@ -287,7 +298,8 @@ impl HostDefinition<'_> {
     /// An overlay from a hand-written configuration file counts only while its links exist, because the agent does not
     /// learn when that file is deleted.
     pub(super) const fn exists(&self) -> bool {
-        // COMPAT(0.2.0): `is_from_command` is false for all definitions from before 0.3.0, so also test `creator`.
+        // COMPAT(0.2.0): `is_from_command` does not recognise a network that `cnm network create` has created before
+        // 0.3.0. Such a network is recognised by its `creator` instead.
         self.links.is_some() || self.network.is_from_command() || matches!(self.network.creator, Some(Creator::Cnm(_)))
     }
 }

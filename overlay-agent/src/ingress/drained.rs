@@ -13,9 +13,11 @@ use linux::Linux;
 use model::{Kernel as _, KernelError, Link, LinkName, Netns, OwnerTag};
 use system::file::{self, Access, Durability};
 
-/// The link indexes of the drained containers' host-side veths, and the path of the file in which they are saved.
+/// The containers on this host that get no new connections from the routing mesh, because of `cnm drain`.
 pub(super) struct Drained {
+    /// The file in which `links` is saved.
     path: PathBuf,
+    /// The link index of each drained container's host-side veth.
     links: BTreeSet<u32>,
 }
 

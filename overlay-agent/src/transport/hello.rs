@@ -16,7 +16,7 @@ use super::datagram::{NEWEST_VERSION, OLDEST_VERSION};
 /// The handshake by which an agent process introduces itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Hello {
-    /// The newest version of the datagrams that the sender can read.
+    /// The highest version of the datagram format that the sender supports.
     pub(super) version: u8,
     /// The sender's advertised address. If its datagrams arrive from another address, the sender is behind NAT.
     pub(super) address: SocketAddr,
