@@ -1,4 +1,4 @@
-//! The values that a shell offers to complete an argument.
+//! Lists the candidates that the shell offers when the user tab-completes an argument of `cnm`.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ pub(super) fn sandboxes() -> Vec<CompletionCandidate> {
     names.into_iter().map(CompletionCandidate::new).collect()
 }
 
-/// The drivers of new networks.
+/// The driver names that `cnm network create --driver` offers, like `bridge`.
 pub(super) fn drivers() -> Vec<CompletionCandidate> {
     Driver::ALL.into_iter().map(|driver| CompletionCandidate::new(driver.name())).collect()
 }

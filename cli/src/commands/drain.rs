@@ -59,6 +59,8 @@ fn host_links(attachments: &[Attachment], argument: &str) -> Result<Vec<String>,
         id = Some(&container.container_id);
     }
 
+    // Select the attachments by namespace path or container id. A veth's name is derived from the attachment's network,
+    // container id and interface name.
     let connected = attachments
         .iter()
         .filter(|attachment| sandbox.is_at(&attachment.netns) || id == Some(&attachment.container_id));

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use system::file::is_same_file;
 
-/// The search path of root's shell for commands.
+/// The directories in which root's shell looks for commands (its usual `PATH`).
 pub(crate) const COMMAND_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin";
 /// systemd's search path for units.
 pub(crate) const UNIT_PATH: &str = "/etc/systemd/system:/usr/local/lib/systemd/system:/usr/lib/systemd/system";

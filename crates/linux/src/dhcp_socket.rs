@@ -65,7 +65,7 @@ impl DhcpSocket {
     fn open(link: c_int) -> io::Result<Self> {
         let kind = libc::SOCK_DGRAM | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
         // With protocol 0, the socket receives nothing until it is bound to the link.
-        // SAFETY: the call takes three numbers.
+        // SAFETY: socket(2) takes only integers, and no pointers.
         let descriptor = Errno::result(unsafe { libc::socket(libc::AF_PACKET, kind, 0) })?;
         // SAFETY: the kernel has just created this descriptor, and nothing else uses it.
         let socket = Self { socket: unsafe { OwnedFd::from_raw_fd(descriptor) }, link };
@@ -88,6 +88,7 @@ impl DhcpSocket {
         Ok(socket)
     }
 
+    /// Returns the socket address for sending IPv4 packets to `mac` on this socket's link.
     fn address(&self, mac: Mac) -> sockaddr_ll {
         let mut bytes = [0; 8];
         bytes[..6].copy_from_slice(&mac.0);

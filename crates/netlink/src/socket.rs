@@ -37,6 +37,7 @@ const MERGED_DUMPS: usize = 3;
 #[derive(Debug)]
 pub struct Netlink {
     socket: Socket,
+    /// The sequence number of the next batch's first message.
     sequence: u32,
     buffer: Vec<u8>,
 }
@@ -45,7 +46,7 @@ impl Netlink {
     /// Opens a socket for a protocol ([`ROUTE`], [`GENERIC`] or [`NETFILTER`]) in the network namespace of the calling
     /// thread.
     pub fn open(protocol: isize) -> io::Result<Self> {
-        // No bind(2): the kernel binds the socket when it sends the first message.
+        // bind(2) is not needed: the kernel binds the socket automatically when the first message is sent.
         let socket = Socket::new(protocol)?;
 
         // Ask for error texts, short acknowledgements and filtered dumps. Ignore errors, because all are optional:
@@ -227,10 +228,12 @@ impl Netlink {
         Ok(reply.unwrap_or(Ok(None)))
     }
 
-    /// Requests a list of objects. `fill` adds the message, with [`flags::DUMP`]. `each` gets every object and adds it
-    /// to the result.
+    /// Requests a list of objects from the kernel (a dump), such as all links.
     ///
-    /// Begins again if objects change while the kernel lists them.
+    /// `fill` must write the request into the batch, with the flag [`flags::DUMP`]. `each` is called for every message
+    /// of the reply, and can add the parsed object to the list that is returned.
+    ///
+    /// The dump is repeated if objects change while the kernel lists them.
     ///
     /// # Errors
     /// The kernel's error. `EINTR` if objects change during each of several attempts.

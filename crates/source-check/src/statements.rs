@@ -17,21 +17,22 @@ type Arguments = Punctuated<Expr, Token![,]>;
 
 /// The `bool` parameters of the project's own functions.
 ///
-/// Calls are matched by the function's name and the parameter's position, because types are not known here.
+/// This check sees only syntax, not types. So it matches a call to a function by the function's name and its number of
+/// parameters.
 #[derive(Default)]
 pub(crate) struct BoolParameters(BTreeSet<Parameter>);
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Parameter {
     function: String,
-    /// Starts at 0, and does not count `self`.
+    /// The parameter's index in the function's parameter list, starting at 0. `self` is not counted.
     position: usize,
     /// How many parameters the function has, without `self`.
     count: usize,
 }
 
 impl BoolParameters {
-    /// Adds the parameters of the functions that `file` declares.
+    /// Adds the `bool` parameters of the functions that `file` declares.
     pub(crate) fn add_file(&mut self, file: &syn::File) {
         self.visit_file(file);
     }

@@ -1,4 +1,5 @@
-//! Sends requests to `overlay-agent` on this host, and diagnoses an agent that does not answer.
+//! Sends requests to *the agent*, the daemon `overlay-agent` on this host, which exchanges the state of overlay
+//! networks with the cluster's other hosts. If the agent does not answer, this module also finds out why.
 
 use std::env;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,9 @@
 //! Connects a sandbox (a container's network namespace) to a network: the sequence that `cnm connect` and the drivers
 //! of podman and Docker share.
+//!
+//! The caller first creates a [`Connector`], which locks the network and the sandbox, and reads the existing
+//! attachments (connections of containers to networks) from the cache of CNI results. [`Connector::connect`] then calls
+//! the plugins.
 
 use std::fs::File;
 
@@ -33,13 +37,16 @@ impl<'a> Connector<'a> {
         Ok(Self { runtime, attachments: runtime.attachments()?, _locks: locks })
     }
 
-    /// A faster [`Connector::lock`] for Docker and podman: takes a shared lock, and usually reads only this container's
-    /// saved attachments. Other containers' attachments are not needed, because these engines choose the interface name
-    /// and the addresses themselves.
+    /// Locks the network (shared) and the sandbox of `attachment`. This is a faster variant of [`Connector::lock`] for
+    /// Docker and podman.
+    ///
+    /// It is faster because it usually reads only this container's attachments from the result cache. Docker and podman
+    /// choose the interface name and the addresses themselves, so cnm does not need the other containers' attachments.
     pub fn lock_for(runtime: &'a Runtime, attachment: &Attachment) -> Result<Self, Error> {
         let locks = (lock_network(&attachment.network, LockMode::Shared)?, sandbox::lock(&attachment.netns)?);
         let sandbox = Sandbox::from_argument(&attachment.netns)?;
-        // The second argument selects the links of one master, such as a bridge. 0 selects all links.
+        // List all links in the sandbox. The argument 0 means that the list is not limited to the ports of one master,
+        // such as a bridge.
         let links = sandbox.open()?.links(Netns::Sandbox, 0)?;
         let interfaces: Vec<&Link> = links.iter().filter(|link| link.up && link.name != "lo").collect();
 
@@ -74,6 +81,7 @@ impl<'a> Connector<'a> {
         attachment: &Attachment,
         finish: impl FnOnce(Object) -> Result<T, Error>,
     ) -> Result<T, Error> {
+        // If ADD fails and is undone, an interface that already had this name must not be deleted.
         let has_interface = Sandbox::at(&attachment.netns).has_interface(&attachment.ifname)?;
         let ifname_state = if has_interface { IfnameState::Taken } else { IfnameState::Free };
         let result = attach(self.runtime, network, attachment, ifname_state)?;

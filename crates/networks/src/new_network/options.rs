@@ -38,14 +38,16 @@ pub(super) enum Setting {
     Text(&'static str),
     /// A key of the driver's plugin whose value is a list. The user separates the items with colons: `eth0:eth1`.
     List(&'static str),
-    /// A key whose value is a number of bits. The option may end with `k`, `M` or `G`.
+    /// A key whose value is a number of bits. The user may write the number with the suffix `k`, `M` or `G`, like
+    /// `100M`.
     Bits(&'static str),
     /// A key of a chained plugin. For example, `Chained("portmap", &Text("defaultHostIP"))` sets the string
     /// `defaultHostIP` in the configuration of `portmap`.
     Chained(&'static str, &'static Setting),
     /// An option that is not passed to a plugin. [`families`], [`Driver::with_mode`] or `cnm connect` reads it.
     ReadByCnm,
-    /// The option `isolate`: whether other networks reach this network's containers only through published ports.
+    /// The option `isolate`. If it is true, containers of other networks can reach this network's containers only
+    /// through published ports.
     Isolate,
     /// The prefix length of the address range (host subnet) that each host gets in an overlay.
     HostPrefix,
@@ -116,8 +118,8 @@ pub(super) struct OptionSpec {
 impl OptionSpec {
     /// Whether `driver` supports the option.
     ///
-    /// An option that configures a chained plugin, such as `portmap`, is not limited to `self.drivers`. It also works
-    /// with any other driver whose containers can publish ports.
+    /// Some options configure a chained plugin, such as `portmap`, instead of the driver's own plugin. Besides the
+    /// drivers in `self.drivers`, such an option works with every driver whose traffic the host routes, like `ptp`.
     pub(super) fn is_for(&self, driver: Driver) -> bool {
         let is_for_chained_plugin = matches!(self.setting, Chained(..)) && driver.is_routed_by_host();
         self.drivers == ALL_DRIVERS || self.drivers.contains(&driver) || is_for_chained_plugin
@@ -273,8 +275,9 @@ pub(super) fn invalid_value(name: &str, value: &str, error: Error) -> NetworkErr
 /// Rewrites a plugin's error so that it names the option that the user typed, instead of the plugin's key. For example,
 /// `master: …` becomes `option parent: …`.
 ///
-/// The flag `--interface-name` is another way to set an option, such as macvlan's `parent`. If the user has typed this
-/// flag, `interface_option` is the name of that option, and the error names the flag instead of the option.
+/// `interface_option` is `Some` if the user has typed the flag `--interface-name`. It is the name of the option that
+/// this flag sets, such as `parent` for macvlan. An error about that option then names the flag: `master: …` becomes
+/// `--interface-name: …`.
 pub(crate) fn replace_key_with_option(
     mut error: Error,
     options: &BTreeMap<String, String>,

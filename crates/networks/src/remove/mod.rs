@@ -129,8 +129,9 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         runtime.note(format!("{name} stays on this host, because {engine} still uses this network"));
         return delete_file(network).map(|()| Report::new(name));
     }
-    // To set up an `ingress` overlay on a host without containers, cnm briefly connects an empty network namespace.
-    // Remove that namespace if a killed process has left it behind.
+    // An overlay with the routing mesh (the option `ingress`) needs its links even on a host without containers. cnm
+    // creates these links by connecting a temporary, empty network namespace. Remove that namespace if a killed cnm
+    // process has left it behind.
     ingress::remove_stale_sandbox(runtime, network)?;
     if if_in_use == IfInUse::Refuse {
         check_unused(runtime, network)?;
@@ -147,6 +148,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         pruned => pruned?,
     };
 
+    // Delete the address reservations of the IPAM plugin `host-local`.
     let data_dir = network.ipam().and_then(|ipam| ipam.data_dir());
     host_local::delete_network(data_dir, name)?;
     if has_pod_routes(network) {
@@ -155,17 +157,20 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     }
     delete_file(network)?;
 
-    // Delete the network's remaining links. The configuration file is already gone, but the removal can still be
-    // completed if this process is killed here: `cnm prune` deletes the links, and repeating `cnm network rm` releases
-    // the address ranges that this host has reserved in an overlay.
+    // Delete the network's remaining links, such as its bridge.
+    //
+    // The configuration file is already gone, but the user can still finish the removal if this process is killed here.
+    // `cnm prune` deletes the links, and a second `cnm network rm` releases this host's address ranges in an overlay.
     let still_connected = Pruner::new(runtime, &options, name)?.prune_without_configuration(name)?.kept;
     // For an overlay, release the address ranges that this host has reserved for its containers, and report the removal
     // to the other hosts.
     if definitions::is_agent_overlay(network) {
         definitions::forget(runtime, name);
-        // cnm learns of a `podman network rm` only afterwards, so the user may already have created a new overlay with
-        // the same name. `forget` identifies overlays only by name, so it has then withdrawn the new overlay from the
-        // cluster, too. Advertise the new overlay again.
+        // If a new overlay with the same name already exists, advertise it again. `forget` has just withdrawn it from
+        // the cluster, because `forget` identifies overlays only by name.
+        //
+        // This can happen with podman: cnm cleans up some time after `podman network rm`, and the user may have
+        // recreated the overlay in between.
         let current_networks = store::read_networks(runtime)?.networks;
         current_networks.iter().filter(|other| other.name == *name).for_each(definitions::define);
     }
@@ -179,11 +184,13 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     Ok(pruned)
 }
 
-/// Disconnects the containers that the `cnm` command has connected to an overlay. Does nothing unless `network` is the
-/// configuration that `cnm` has created for the overlay.
+/// Disconnects cnm's containers from an overlay that cnm shares with Docker or podman on this host. cnm's containers
+/// are the ones that were connected with the configuration file from `cnm network create`.
 ///
-/// This is needed when `cnm` removes its configuration, but Docker or podman still has the same overlay on this host.
-/// If the containers stayed connected, they would be treated as stale when that engine later removes the overlay.
+/// For a shared overlay, `cnm network rm` deletes only that file, and the links stay for Docker or podman. If cnm's
+/// containers stayed connected, they would be treated as stale when that engine later removes the overlay.
+///
+/// Does nothing if `network` is another program's configuration of the overlay, such as Docker's.
 fn disconnect_cnm_containers(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
     let mut attachments = runtime.attachments_to(&network.name)?;
     if network.metadata.origin != Origin::Cnm {

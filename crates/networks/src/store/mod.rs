@@ -1,7 +1,8 @@
 //! Finds networks where they are stored: in CNI configuration files, in podman's directory, and in the files of cnm's
 //! driver for Docker.
 //!
-//! The parameter `argument` is a network's name, id or id prefix, as the user has typed it.
+//! Many functions in this module take a parameter `argument`: the command-line argument with which the user has
+//! selected a network. It is the network's name, its id, or a prefix of its id.
 
 pub(crate) mod conflist;
 pub mod docker;
@@ -145,8 +146,8 @@ fn guess_network_names(file: &Path) -> Vec<String> {
     names
 }
 
-/// Resolves a network's name or id to its name. Returns an unknown argument unchanged, because it may name a network
-/// whose file was deleted.
+/// Resolves a network's name or id to its name. If no network matches, returns `argument` unchanged, because it may be
+/// the name of a network whose file was deleted.
 pub(crate) fn network_name(runtime: &Runtime, argument: &str) -> String {
     let networks = read_networks(runtime).unwrap_or_default().networks;
     find(runtime, &networks, argument).map_or_else(|| argument.to_owned(), |network| network.name.clone())

@@ -1,4 +1,5 @@
-//! Migrates the host's firewall settings during `cnm upgrade`, and reports the effect on published ports.
+//! Migrates the host's firewall settings during `cnm upgrade`, and reports the effect on published ports. Also finds
+//! networks whose outgoing packets the host drops.
 //!
 //! ufw drops forwarded packets by default, including connections to published ports. cnm before 0.4.0 adds rules that
 //! accept these connections anyway. Later versions add such rules only with the setting `"acceptPublishedPorts": true`,
@@ -66,8 +67,11 @@ enum Decision {
     SettingOverridesAllowList,
     /// The upgrade has written `"acceptPublishedPorts": true` to the host's settings, so published ports stay open.
     KeepOpen,
-    /// One of ufw's `rules` admits only certain clients to containers. To preserve that restriction,
-    /// `acceptPublishedPorts` stays unset, so each published port needs a ufw rule.
+    /// The upgrade has left `acceptPublishedPorts` unset, because ufw has an allow-list: a rule that lets only certain
+    /// clients reach containers. The setting would let all clients in. Without it, each published port needs a ufw
+    /// rule.
+    ///
+    /// The fields hold ufw's allow rules and the host's networks, which are needed to advise the user.
     LeaveToUfw { rules: Vec<AllowRule>, networks: Vec<NetworkConfig> },
 }
 
@@ -126,9 +130,9 @@ impl FirewallUpgrade {
             }
             Decision::LeaveToUfw { rules, networks } => {
                 text += &describe_allow_list(rules, networks, ports_left_to_ufw(&chains));
-                // Remove ufw's chain, so that `default_drop::describe` below gives no advice for it. That function
-                // would advise `ufw route allow to any`, which also opens the ports that the administrator has limited
-                // to certain clients.
+                // The advice for ufw is complete, so leave ufw's chain out of the rest of the report. Otherwise
+                // `default_drop::describe` would advise `ufw route allow to any`, which also opens the ports that the
+                // administrator has limited to certain clients.
                 chains.retain(|chain| !chain.has_ufw);
             }
         }
@@ -157,29 +161,36 @@ fn common_ports(first: &[Redirection], second: &[Redirection]) -> Vec<Redirectio
     second.iter().filter(|port| first.contains(port)).cloned().collect()
 }
 
-/// Decides whether a host with active ufw gets `"acceptPublishedPorts": true`, and writes the setting if so. The host
-/// does not get it if a ufw rule admits only certain clients to containers (an allow-list).
+/// Writes `"acceptPublishedPorts": true` to the host's firewall settings, so that published ports stay open although
+/// ufw is active. Returns what was decided.
+///
+/// The setting is not written in these cases:
+///
+/// - ufw has an allow-list: a rule that lets only certain clients reach containers.
+/// - The key already has a value.
+/// - An earlier upgrade has already migrated the settings.
 fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
     let rules = ufw_rules::read()?;
     let networks = all_networks(runtime)?;
     let mut subnets = subnets_of(&networks);
     let mut host = Linux::open(None)?;
     for rule in &rules {
-        // A ufw rule may name a container subnet that cnm does not know. For example, cnm does not know Nomad's subnet
-        // while no Nomad container runs.
+        // Also count the rule's destination as a container subnet if it could be one, because `networks` may be
+        // incomplete. For example, cnm does not know Nomad's network while no Nomad container runs.
         subnets.extend(rule.possible_container_subnet(&mut host)?);
     }
     let has_allow_list = subnets.iter().any(|subnet| rules.iter().any(|rule| rule.is_allow_list_for(subnet)));
     match FirewallSettings::read()?.accepts_published {
         Some(true) if has_allow_list => return Ok(Decision::SettingOverridesAllowList),
         None if has_allow_list => {
-            // A network can have `"acceptPublishedPorts": true` in its own configuration. Repair such networks now, or
-            // the rest of the upgrade would open their restricted ports to all clients.
+            // The host's setting stays unset, but a network can have `"acceptPublishedPorts": true` in its own
+            // configuration. Keep the rest of the upgrade from opening such a network's restricted ports to all
+            // clients.
             //
-            // For each port that ufw restricts to certain clients, cnm 0.3.0 has written a RETURN rule. That rule skips
-            // cnm's accept rules, and so leaves the port to ufw. A later upgrade step keeps the RETURN rules only if
-            // the ruleset shows that the network has this setting. The repair stores the setting in the ruleset, as the
-            // suffix `//published` in the name of an nftables chain.
+            // These ports are protected by RETURN rules from cnm 0.3.0, which skip cnm's accept rules and so let ufw
+            // decide. A later step of the upgrade keeps the RETURN rules, but only if it sees the network's setting in
+            // the nftables ruleset, as a chain whose name ends in `//published`. Repairing the network creates that
+            // chain.
             for network in networks.iter().filter(|network| accepts_published_ports(network)) {
                 repair(runtime, Some(&network.name), RepairMode::Differences)?;
             }
@@ -200,8 +211,11 @@ fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
 
 /// Returns the advice for a host on which ufw admits only certain clients to containers (an allow-list).
 ///
-/// The advice lists the `ports` that still need a ufw rule. It also warns of each network that has
-/// `"acceptPublishedPorts": true` in its own configuration, because that setting overrides the allow-list.
+/// `ports` are the published ports that cnm leaves to ufw. For the ports that ufw's `rules` do not open yet, the advice
+/// includes the ufw commands that open them.
+///
+/// The advice also has a warning for each network with `"acceptPublishedPorts": true` in its own configuration, because
+/// that setting overrides the allow-list.
 fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut ports: Vec<Redirection>) -> String {
     let subnets = subnets_of(networks);
     // A port needs no advice if a ufw rule already admits some or all clients to it.
@@ -215,9 +229,9 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     if !ports.is_empty() {
         text += &format!("these ports are closed now: {}. To open them:\n", format_ports(&ports));
     }
-    // Find the ports whose suggested ufw rule must name the container's address. For example, ufw may restrict port 80
-    // of one container to certain clients. Opening port 80 of a second container with `allow to any port 80` would then
-    // open the first container to all clients, too.
+    // The usual advice, `ufw route allow to any port 80`, opens port 80 of every container. That would defeat an
+    // allow-list for port 80 of another container. So if an allow-list covers the port number, advise a rule that names
+    // the container's address instead of `any`.
     //
     // Skip SCTP ports, and ports whose container port is unknown: a ufw command cannot express them.
     let needs_address = |port: &mut Redirection| {
@@ -230,9 +244,9 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     for Redirection { protocol, target, .. } in ports.extract_if(.., needs_address) {
         let address = target.ip();
         let port = target.port();
-        // The routing mesh forwards connections for a container on another host to a stand-in address (from 240.0.0.0/4
-        // for IPv4). ufw sees that address instead of the container's, so the rule must allow the whole range of
-        // stand-in addresses.
+        // If the container is on another host, the routing mesh DNATs the connection to a virtual address that
+        // represents the container (from 240.0.0.0/4 for IPv4). ufw sees that virtual address instead of the
+        // container's own, so the rule allows the whole range of virtual addresses.
         let range = ingress_addresses(Family::of(address));
         let to = if range.contains(&address) { range.to_string() } else { address.to_string() };
         text += &format!("  ufw route allow to {to} port {port} proto {protocol}\n");

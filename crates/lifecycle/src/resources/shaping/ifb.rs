@@ -3,9 +3,12 @@
 //! A queueing discipline (qdisc) can limit only outgoing packets, but a container's packets are incoming on its
 //! host-side veth. So they are redirected to an ifb device, whose qdisc limits them.
 //!
-//! As in the reference plugin, the device's name is derived from the network and the container id. If a container has
-//! two interfaces in one network, the names would collide, so the second device gets a different name. The device's MAC
-//! address identifies the container interface that it belongs to.
+//! As in the reference plugin (the CNI project's `bandwidth`), the device's name is derived from the network and the
+//! container id. If a container has two interfaces in one network, the names would collide, so the second device gets a
+//! different name.
+//!
+//! Each device belongs to one attachment (a container's interface in a network), which an `Owner` identifies. cnm
+//! derives the device's MAC address from the attachment, and recognises the device by that address.
 
 use std::collections::HashSet;
 
@@ -29,8 +32,10 @@ impl Ifb {
     }
 }
 
-/// The creator of a host link that has the name of an attachment's ifb device. The name alone does not prove that the
-/// link belongs to the attachment.
+/// Who has created a link: cnm, the reference plugin, or another program.
+///
+/// cnm looks up an attachment's ifb device by name, but a matching name does not prove that the link belongs to the
+/// attachment. For example, the name is the same for all of a container's interfaces in one network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Creator {
     /// cnm created the device for this attachment.
@@ -55,8 +60,10 @@ fn creator(link: &Link, owner: &Owner) -> Creator {
     }
 }
 
-/// Creates the ifb device, or returns the device of an earlier ADD. The device stays down until it has its queueing
-/// discipline, because changing the discipline of a device that is up takes some milliseconds.
+/// Creates an attachment's ifb device, or returns the existing device if an earlier ADD has created it.
+///
+/// A new device is left down. The caller should add the qdisc before it brings the device up, because changing the
+/// qdisc of a device that is up takes some milliseconds.
 pub(super) fn create(kernel: &mut dyn Kernel, owner: &Owner, mtu: u32) -> Result<Ifb, Error> {
     let spec = |name: String| LinkSpec {
         mtu: Some(mtu),
@@ -64,6 +71,8 @@ pub(super) fn create(kernel: &mut dyn Kernel, owner: &Owner, mtu: u32) -> Result
         group: network_group(&owner.network),
         ..LinkSpec::new(name, LinkKind::Ifb)
     };
+    // If another link already has the usual name, such as the ifb device of the container's other interface, try the
+    // second name.
     let mut refusal = None;
     for name in [owner.ifb_name(), owner.second_ifb_name()] {
         match kernel.create(&spec(name.clone())) {

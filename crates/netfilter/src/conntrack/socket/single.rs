@@ -12,6 +12,7 @@ use super::*;
 
 /// The type of the netlink message that creates a conntrack entry (`IPCTNL_MSG_CT_NEW`).
 const NEW: u16 = SUBSYSTEM << 8;
+// The `CTA_*`, `TCP_*` and `IPS_*` constants have the same names and values as in the kernel's netfilter headers.
 const CTA_PROTOINFO: u16 = 4;
 const CTA_NAT_SRC: u16 = 6;
 const CTA_TIMEOUT: u16 = 7;
@@ -78,6 +79,8 @@ impl Conntrack {
     }
 }
 
+/// Writes a connection's addresses, protocol and ports as a conntrack tuple. `attribute` selects the direction:
+/// `CTA_TUPLE_ORIG` or `CTA_TUPLE_REPLY`.
 fn write_tuple(batch: &mut Batch, attribute: u16, Connection { protocol, source, destination }: Connection) {
     batch.nest(attribute, |tuple| {
         tuple.nest(CTA_TUPLE_IP, |addresses| {
