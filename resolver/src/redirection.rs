@@ -35,8 +35,8 @@ pub(crate) const RESOLVER_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// The resolver's address in containers where another DNS server uses 127.0.0.11. Users pass it to `docker run --dns`;
 /// it is the same on every host.
 const ALTERNATIVE_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
-/// The ports on which the resolver listens inside a container instead of port 53, assigned from the highest down. IANA
-/// has reserved them, so no other program uses them.
+/// The ports on which the resolver listens inside a container, instead of port 53. It uses the highest port first, and
+/// the lower ports if it needs more sockets. IANA has reserved these ports, so no other program uses them.
 const LISTEN_PORTS: RangeInclusive<u16> = 249..=REDIRECTED_PORT;
 /// The index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
@@ -98,7 +98,8 @@ impl Redirection {
     }
 
     /// Opens the resolver's sockets in the sandbox at `path`, and installs the rules that redirect DNS queries to them.
-    /// If the sandbox reaches the resolver at 169.254.53.53, also adds a route to that address.
+    /// If another DNS server occupies 127.0.0.11, also adds a route to the resolver's alternative address,
+    /// 169.254.53.53.
     ///
     /// `previous` is the sandbox's current redirection, if it has one, with the addresses of its open sockets. These
     /// sockets are not opened again. `inherited` has the sockets of the resolver that ran before an upgrade.
@@ -130,8 +131,9 @@ impl Redirection {
         }
         let installed = installed.map_err(|error| format!("cannot listen on {RESOLVER_ADDRESS} in {path}: {error}"))?;
 
-        // The route to 169.254.53.53 (`ALTERNATIVE_ADDRESS`) was added above, or for the `previous` redirection. Delete
-        // it unless queries to that address are redirected.
+        // The sandbox needs the route to 169.254.53.53 (`ALTERNATIVE_ADDRESS`) only while queries to that address are
+        // redirected. Delete the route if the rules could not be installed, or if only the `previous` redirection used
+        // the address.
         let had_route =
             self.has_foreign_resolver || previous.is_some_and(|(previous, _)| previous.has_foreign_resolver);
         let needs_route = self.has_foreign_resolver && installed.is_redirected;
@@ -159,6 +161,7 @@ impl Redirection {
             }
             Ok(())
         };
+        // Both kinds of rules, stateless and NAT, send queries to this socket.
         let main_address = SocketAddr::from((RESOLVER_ADDRESS, REDIRECTED_PORT));
         bind(main_address)?;
 
@@ -167,8 +170,8 @@ impl Redirection {
             // Do not switch a sandbox from NAT to stateless rules: conntrack already has NAT entries for its queries.
             let method = if previous_method == Some(DnsMethod::Nat) { DnsMethod::Nat } else { preferred };
             let targets = self.set_rules(&mut rules, method, &mut bind);
-            // If the sandbox already had rules, `set_rules` has deleted them. After a deletion, closing the netfilter
-            // socket blocks for 10 to 20 ms.
+            // If the sandbox already had rules, `set_rules` may have deleted them to install new ones. After a
+            // deletion, closing the netfilter socket blocks for 10 to 20 ms, so leave that to another thread.
             if previous_method.is_some() {
                 close_in_background(rules);
             }
@@ -227,8 +230,8 @@ impl Redirection {
         if self.has_foreign_resolver { delete_route(path) } else { Ok(()) }
     }
 
-    /// Whether the sandbox at `path` still has its DNS redirection rules. A sandbox that reaches the resolver at
-    /// 169.254.53.53 must also have a route to that address.
+    /// Whether the sandbox at `path` still has its DNS redirection rules. If the sandbox uses the resolver's
+    /// alternative address 169.254.53.53, also checks that it has a route to that address.
     pub(crate) fn exists(&self, path: &str) -> Result<bool, String> {
         // connect(2) on a UDP socket checks that some route exists, without sending a packet.
         let has_route = || {
@@ -292,8 +295,10 @@ const fn bring_up_loopback() -> Change {
     Change::Up(LinkName::Index(LOOPBACK), true)
 }
 
-/// Applies changes to the links and routes of the sandbox at `path`. The outer `Result` fails if the sandbox cannot be
-/// opened. The inner `Result` has the kernel's error for the first change that it has refused.
+/// Applies changes to the links and routes of the sandbox at `path`.
+///
+/// The outer `Result` is an error if the sandbox cannot be opened. The inner `Result` is an error if the kernel refuses
+/// a change; only the first refusal is returned.
 fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, String> {
     let mut kernel = Linux::open(Some(open_sandbox(path)?)).map_err(|error| error.to_string())?;
     Ok(kernel.apply(Netns::Sandbox, changes).into_iter().collect())
@@ -301,11 +306,10 @@ fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, Stri
 
 /// Whether another DNS server, such as Docker's, listens on 127.0.0.11 in the calling thread's network namespace.
 ///
-/// True if all of these conditions hold:
-/// - An unconnected UDP socket is bound to 127.0.0.11, on a port outside of this resolver's `LISTEN_PORTS`.
-/// - cnm's resolver did not listen on 127.0.0.11:53 before an upgrade. If it did, its socket is in `inherited`.
-/// - cnm's rules do not redirect 127.0.0.11 yet. If they do, an unknown socket on that address belongs to a DNS client,
-///   not to a server.
+/// The sign of such a server is an unconnected UDP socket on 127.0.0.11 whose port is not one of `LISTEN_PORTS`. There
+/// are two exceptions, in which the result is false despite such a socket:
+/// - `inherited` has a socket on 127.0.0.11:53. Then cnm's own resolver has listened there before an upgrade.
+/// - cnm's rules already redirect the queries for 127.0.0.11. Then the socket belongs to a DNS client, not to a server.
 pub(crate) fn detect_foreign_resolver(inherited: &InheritedSockets) -> bool {
     // Search `/proc/net/udp` for an unconnected socket on 127.0.0.11. The second and third columns are the local and
     // the remote `ADDRESS:PORT`, in hexadecimal. An unconnected socket has only zeros in the remote column.

@@ -48,7 +48,8 @@ pub(crate) struct GraphHost {
     pub(crate) problems: Vec<String>,
     /// The host's containers, grouped by network. Only each network's name and containers are used.
     pub(crate) networks: Vec<GraphNetwork>,
-    /// The networks in which this host is unreachable from the host that runs `cnm graph`.
+    /// The connectivity problems between the local host (which runs `cnm graph`) and this host. Each entry names a
+    /// network in which this host is unreachable.
     pub(crate) broken_paths: Vec<BrokenPath>,
 }
 

@@ -1,5 +1,6 @@
-//! The definition of an overlay: its subnets and the options that must be the same on all hosts. Agents send
-//! definitions to each other, so that every host can create the same network.
+//! The definition of an overlay network: its subnets and the options that must be the same on all hosts. Each host runs
+//! an agent (the daemon `overlay-agent`). The agents send definitions to each other, so that every host can create the
+//! same network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -70,7 +71,8 @@ pub struct OverlayDefinition {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Creator {
-    /// `cnm network create`, with these flags in addition to the subnets.
+    /// `cnm network create`, with the flags that it was given. The subnets are not among the flags: they are in
+    /// [`OverlayDefinition::subnets`].
     Cnm(CreateFlags),
     /// `podman network create`.
     Podman,
@@ -130,10 +132,10 @@ impl OverlayDefinition {
         self.options.is_some()
     }
 
-    /// Compares two hosts' definitions of an overlay, and returns the first difference that forbids traffic between
-    /// their containers:
-    /// - a difference that keeps packets from arriving, such as the VNI;
-    /// - a difference in an access restriction, such as `internal` or `icc`.
+    /// Compares two hosts' definitions of an overlay, and returns the first difference that makes them incompatible.
+    /// There are two kinds of such differences:
+    /// - The hosts cannot exchange packets, for example because the VNIs differ.
+    /// - The hosts restrict access to the containers differently, for example with `internal` or `icc`.
     ///
     /// Other settings may differ, so that an administrator can change them host by host.
     #[must_use]
@@ -164,6 +166,8 @@ impl OverlayDefinition {
         self.subnets.iter().all(|here| other.subnets.iter().any(|there| here.contains(there) || there.contains(here)))
     }
 
+    /// Returns the options that restrict access to the containers (`SAFETY_OPTIONS`), or `None` if the definition's
+    /// options are unknown.
     fn safety_options(&self) -> Option<BTreeMap<String, String>> {
         let mut options = self.options.clone()?;
         options.retain(|name, _| SAFETY_OPTIONS.contains(&name.as_str()));

@@ -27,7 +27,7 @@ pub enum Code {
     /// 50, from STATUS only: the plugin cannot attach containers now.
     NotAvailable,
     /// 51, from STATUS only: containers may have limited connectivity. In the specification, this code also means that
-    /// ADD would fail. cnm's plugins, however, use it for problems with which ADD usually succeeds.
+    /// ADD would fail. When one of cnm's plugins returns it, however, ADD usually still succeeds.
     LimitedConnectivity,
     /// 999: any other failure.
     Internal,
@@ -82,7 +82,8 @@ impl From<u32> for Code {
 pub struct Error {
     /// The kind of failure.
     pub code: Code,
-    /// What is wrong, in one sentence that names the object, or the JSON path and the value.
+    /// What is wrong, in one sentence. It names the affected object, such as a link. For a configuration error, it
+    /// names the JSON path and the value.
     pub msg: String,
     /// Advice on how to fix the problem, or a further error, for example from the rollback. May be empty.
     pub details: String,

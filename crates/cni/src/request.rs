@@ -129,21 +129,22 @@ impl Request {
         Ok(is_set.then_some(dns))
     }
 
-    /// Returns whether the caller also wants to know about problems that let ADD succeed but limit the connectivity of
-    /// containers ([`ALL_PROBLEMS`]).
+    /// Returns whether the configuration sets [`ALL_PROBLEMS`], which asks STATUS and CHECK for a complete report. For
+    /// example, STATUS then also reports problems that limit the containers' connectivity, but do not make ADD fail.
     #[must_use]
     pub fn asks_for_all_problems(&self) -> bool {
         self.conf().flag(ALL_PROBLEMS).unwrap_or_default()
     }
 
-    /// Returns whether CHECK and REPAIR skip the container's network namespace ([`HOST_ONLY`]).
+    /// Returns whether the configuration sets [`HOST_ONLY`]. CHECK and cnm's own command REPAIR then examine only the
+    /// host, and leave the container's network namespace alone.
     #[must_use]
     pub fn is_host_only(&self) -> bool {
         self.conf().flag(HOST_ONLY).unwrap_or_default()
     }
 
-    /// Returns whether the caller asks CHECK, STATUS and GC to call the IPAM plugin only if it is one of cnm's
-    /// ([`OWN_IPAM_ONLY`]).
+    /// Returns whether the configuration sets [`OWN_IPAM_ONLY`]. CHECK, STATUS and GC then do not call a third-party
+    /// IPAM plugin. They still call cnm's own IPAM plugins.
     #[must_use]
     pub fn is_own_ipam_only(&self) -> bool {
         self.conf().flag(OWN_IPAM_ONLY).unwrap_or_default()

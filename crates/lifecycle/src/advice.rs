@@ -1,4 +1,5 @@
-//! Adds advice on the usual causes to the kernel's errors.
+//! Turns kernel errors into helpful CNI errors. If configuring a link, an address or a route fails with a well-known
+//! error, the user is told the usual cause and how to fix it.
 
 use cni::Error;
 use model::errno::{EACCES, EADDRINUSE, EHOSTUNREACH, EINVAL, ENETUNREACH};
@@ -12,8 +13,10 @@ pub(crate) const IPV6_MTU_TOO_SMALL: &str =
 /// The advice for an IPv6 address on a link with `disable_ipv6`.
 pub(crate) const IPV6_DISABLED: &str = "IPv6 is disabled on the interface: set the sysctl net.ipv6.conf.all.disable_ipv6 to 0, or leave the IPv6 subnet out of ipam";
 
-/// Converts the kernel's error for `change` into a CNI error that names the link instead of its index, and has advice
-/// on the usual causes. `link` is the changed link, if known.
+/// Converts the kernel's error for a failed `change` into a CNI error, and adds advice if the error has a well-known
+/// cause.
+///
+/// `link` is the link that was to be changed, if known. Its name replaces the link index in the message.
 pub(crate) fn explain(link: Option<&Link>, netns: Netns, change: &Change, error: KernelError) -> Error {
     let errno = error.errno;
     let error = match link {

@@ -10,6 +10,9 @@
 //!   (`IFLA_IFALIAS`) identifies the endpoint, and lists its IP addresses.
 //! - Other projects' plugins set neither mark. Their endpoints are assumed to exist as long as the host has a link that
 //!   could belong to them.
+//!
+//! Sometimes an owner seems to be gone, but cnm cannot prove it. [`DeleteUnproven`] decides whether such an owner's
+//! rules are deleted.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -22,11 +25,10 @@ use model::{
 
 use crate::errors::Failures;
 
-/// Selects the networks in which cnm deletes *unproven* firewall rules. The container or network of such a rule seems
-/// to be gone, but cnm cannot be certain.
+/// A firewall rule may look stale although cnm cannot prove it. This setting decides whether such a rule is deleted.
 ///
-/// A rule is unproven if a reference plugin may have created it, or if it does not record the host interface that leads
-/// to its container.
+/// There is no proof if a reference plugin may have created the rule, or if the rule does not record which host
+/// interface leads to its container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DeleteUnproven {
     /// If cnm is not certain that a rule is stale, it deletes the rule only under two conditions: cnm has created links
@@ -57,6 +59,7 @@ pub fn delete_selected_stale_rules(
     delete_selected(kernel, DeleteUnproven::InCnmNetworks, is_selected)
 }
 
+/// Deletes all stale firewall rules, and returns whose rules were deleted.
 pub(crate) fn delete(
     kernel: &mut dyn LockableKernel,
     delete_unproven: DeleteUnproven,
@@ -103,15 +106,17 @@ pub(crate) fn find(kernel: &mut dyn Kernel, delete_unproven: DeleteUnproven) -> 
     // Its rules are stale only if every occurrence is found to be stale.
     let mut is_stale: HashMap<RuleOwnerId, bool> = HashMap::new();
     for rule_owner in rule_owners {
+        // `device` is the host link through which the rules' container or subnet was reached, usually a bridge.
         let device = find_device(kernel, &links, &rule_owner)?;
         let is_gone = device.is_none_or(|device| !may_be_attached_to(&links, device, &rule_owner));
-        // The rules count as managed by cnm in either of two cases:
-        // - cnm has certainly created them, and knows which link to look for (`is_traceable`).
+        // Be careful with rules that may belong to another project's plugin. Unless the caller asks for
+        // `InAllNetworks`, delete rules in only two cases:
+        // - cnm has certainly created them, and knows which link shows whether their owner exists (`is_traceable`).
         // - `device` still exists, and cnm has created a link for the rules' network.
         let is_managed = rule_owner.is_traceable || (device.is_some() && live_owners.has_network_of(&rule_owner.id));
         let may_delete = is_managed || delete_unproven == DeleteUnproven::InAllNetworks;
-        // Rules can count as stale only if their owner can be looked for. A network is found by link groups and
-        // aliases. For any other owner, the rules must name an interface or an address.
+        // Keep rules that name neither an interface nor an address, because cnm does not know where to look for their
+        // owner. The rules of a whole network need neither: the network's name is enough to recognise its links.
         let has_location = rule_owner.device.is_some()
             || rule_owner.address.is_some()
             || matches!(rule_owner.id, RuleOwnerId::Network(_));
@@ -122,13 +127,16 @@ pub(crate) fn find(kernel: &mut dyn Kernel, delete_unproven: DeleteUnproven) -> 
         return Ok(Vec::new());
     }
 
-    // A macvlan or ipvlan container has no link on the host, so its rules look stale so far. Search the other network
-    // namespaces for such links. Skip veth, ifb and VXLAN devices: if they have cnm's alias or link group, they belong
-    // to a separate instance of cnm, which uses that namespace as its host.
+    // So far, only the host's links were examined. A macvlan or ipvlan container has no link on the host, so also
+    // search the other network namespaces.
+    //
+    // Ignore the veth, ifb and VXLAN devices there, because these are host-side devices. If one has cnm's alias or link
+    // group, assume that a second installation of cnm runs inside that namespace and has created the device.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         if !matches!(other.link.kind, LinkKind::Veth | LinkKind::Ifb | LinkKind::Vxlan(_)) {
             live_owners.add(&other.link);
         }
+        // `false` continues the search, so that it visits every link.
         false
     })?;
     // Report nothing as stale if a namespace could not be listed: it might hold any of the missing containers.
@@ -143,12 +151,13 @@ pub(crate) fn find(kernel: &mut dyn Kernel, delete_unproven: DeleteUnproven) -> 
 /// the alias (`IFLA_IFALIAS`) that it has set on them.
 #[derive(Default)]
 struct LiveOwners {
-    /// The tags in the links' aliases. A tag is a pair of hashes that identifies a network and an endpoint.
+    /// The tag of each endpoint that still has a link. A tag is a pair of hashes that identifies a network and an
+    /// endpoint. cnm stores it in the link's alias.
     tags: HashSet<OwnerTag>,
-    /// The hashes of the network names that occur in the links' aliases.
+    /// The networks that still have an endpoint, each as a hash of its name.
     networks: HashSet<String>,
-    /// Each endpoint's link group and container id. The id is `None` if the alias was truncated; the endpoint may then
-    /// belong to any container.
+    /// The containers that still have an endpoint, as pairs of the endpoint's link group (which identifies the network)
+    /// and the container id. The id is read from the link's alias, and is `None` if it did not fit there.
     containers: HashSet<(u32, Option<String>)>,
     /// The groups of all links. cnm derives three groups from a network's name: for its endpoints, for endpoints that
     /// DEL is removing (`leaving_group`), and for shared links such as the bridge.
@@ -159,6 +168,7 @@ struct LiveOwners {
 }
 
 impl LiveOwners {
+    /// Records the network, endpoint and container to which `link` belongs.
     fn add(&mut self, link: &Link) {
         self.groups.insert(link.group);
         if matches!(link.kind, LinkKind::Vxlan(_)) {
@@ -183,7 +193,8 @@ impl LiveOwners {
             RuleOwnerId::Endpoint { tag, .. } => self.tags.contains(tag),
             RuleOwnerId::Container(Owner { network, container, .. }) => {
                 let group = network_group(network);
-                // An endpoint whose alias was truncated has no container id, and may belong to this container.
+                // A link's alias holds at most 255 bytes, so the container id in it may be cut off. If the network has
+                // a link with a truncated alias, assume that the link belongs to this container.
                 let has_unknown_container = self.containers.contains(&(group, None));
                 has_unknown_container || self.containers.contains(&(group, Some(container.clone())))
             }
@@ -199,18 +210,20 @@ impl LiveOwners {
     }
 }
 
-/// Returns the host link, usually a bridge, that leads to the container or subnet for which some firewall rules exist.
-/// `rule_owner` has the interface name or IP address from these rules, by which the link is found.
+/// Returns the host link, usually a bridge, that leads to the container or subnet `rule_owner`.
+///
+/// If the owner's firewall rules name an interface, that interface is the result. Otherwise the link is found by the IP
+/// address in the rules.
 fn find_device<'a>(
     kernel: &mut dyn Kernel,
     links: &'a [Link],
     rule_owner: &RuleOwner,
 ) -> Result<Option<&'a Link>, Error> {
     Ok(match (&rule_owner.id, &rule_owner.device, rule_owner.address) {
-        // There is no link to examine in three cases:
-        // - The rules are for a whole network. The caller has already looked for the network's links.
-        // - The rules let a subnet through another program's firewall, but newer rules do the same (`is_replaced`). So
-        //   the old rules can be deleted even if the subnet is in use.
+        // Return no link in these cases:
+        // - The rules belong to a whole network. The caller has already looked for the network's links.
+        // - The rules accept a subnet in another program's firewall, and cnm has since added other rules that accept
+        //   the same subnet (`is_replaced`). The old rules are redundant, whether or not the subnet is in use.
         // - The rules name neither an interface nor an address.
         (RuleOwnerId::Network(_) | RuleOwnerId::Subnet { is_replaced: true, .. }, ..) | (_, None, None) => None,
         (_, Some(name), _) => links.iter().find(|link| link.name == *name),
@@ -221,10 +234,11 @@ fn find_device<'a>(
     })
 }
 
-/// Whether the container or subnet of a firewall rule may still be attached to `device`, which is usually a bridge.
+/// Whether the container `rule_owner` may still be attached to `device`, which is usually a bridge. If `rule_owner` is
+/// a subnet, the question is whether any container on `device` may still use that subnet.
 ///
-/// The caller has found no link that cnm has marked as this container's. The container may exist nevertheless, for
-/// example if another project's plugin has attached it.
+/// The caller has found no link whose alias names the owner. That does not prove that the owner is gone: for example,
+/// other projects' plugins do not set cnm's alias.
 fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> bool {
     let bridge = match &device.kind {
         LinkKind::Bridge { .. } => Some(device.index),
@@ -241,13 +255,16 @@ fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> 
         ports().find(|port| OwnerTag::addresses(&port.alias).iter().any(|address| is_wanted(address.addr())))
     };
 
-    // Find the bridge port whose alias lists the IP address in the firewall rule. The port may belong to a newer
-    // container that has reused the address.
+    // cnm writes a container's IP addresses into the alias of its bridge port. Find the port that has the address from
+    // the firewall rules. That port may belong to a newer container that has reused the address, so the `match` below
+    // checks whose port it is.
     let port_alias = find_port(&|address| Some(address) == rule_owner.address).map(|port| port.alias.as_str());
     match (&rule_owner.id, port_alias) {
-        // A subnet is in use if a container on the bridge has an address in it, or has unknown addresses. Each bridge
-        // port's alias lists its container's addresses, or has `[?]` if they did not fit. A VXLAN port also
-        // counts, because it leads to the containers of other hosts.
+        // A subnet may be in use if the bridge has any of these ports:
+        // - a container's port with an address in the subnet;
+        // - a container's port with unknown addresses: either another project's plugin has created it, or its alias has
+        //   `[?]` because the addresses did not fit;
+        // - a VXLAN device, which leads to the containers of other hosts.
         (RuleOwnerId::Subnet { subnet, .. }, _) => {
             find_port(&|address| subnet.contains(&address)).is_some()
                 || ports().any(|port| {
@@ -256,24 +273,25 @@ fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> 
                         || port.alias.contains("[?]")
                 })
         }
-        // Compare only the container and interface, not the network name. Multus passes one network name to the plugin
-        // that creates the link, and another to the chained plugins that create the rules.
+        // The port belongs to the rules' endpoint if both have the same container id and interface name. The network
+        // names may differ: Multus passes one name to the plugin that creates the link, and another name to the chained
+        // plugins that create the rules.
         (RuleOwnerId::Endpoint { tag, .. }, Some(alias)) => {
             OwnerTag::read(alias).is_none_or(|port_tag| port_tag.endpoint == tag.endpoint)
         }
         (RuleOwnerId::Container(owner), Some(alias)) => {
             Owner::of_alias(alias).is_none_or(|port_owner| port_owner.container == owner.container)
         }
-        // No port's alias lists the rule's address. The container may still be on a port that another project's plugin
-        // has created.
+        // The IP address from the firewall rules is not in any bridge port's alias, where cnm would have written it.
+        // But the container may be on a port that another project's plugin has created.
         _ => ports().any(may_be_foreign_endpoint),
     }
 }
 
 /// Whether a bridge port may lead to a container that another project's CNI plugin has attached.
 fn may_be_foreign_endpoint(port: &Link) -> bool {
-    // A port with cnm's link group but no alias belongs to an unfinished ADD. It owns no rules, because ADD sets the
-    // alias before it installs rules.
+    // cnm's own ports normally have cnm's alias. During ADD, however, a port briefly has only cnm's link group. Such a
+    // port cannot be the owner of any rules, because ADD sets the alias before it installs rules.
     let is_cnm_endpoint =
         OwnerTag::read(&port.alias).is_some() || (is_endpoint_group(port.group) && port.alias.is_empty());
     // A container's port is a veth whose peer is in another namespace (`parent_netns`), or a virtual machine's tap.

@@ -28,8 +28,10 @@ pub(crate) struct Sockets {
 }
 
 impl Sockets {
-    /// Opens the socket of the host's network namespace, in which the calling thread must be. If `sandbox` is given, it
-    /// already contains such a socket, which is reused.
+    /// Sets up the sockets for the host and, optionally, for a `sandbox`. The calling thread must be in the host's
+    /// network namespace.
+    ///
+    /// A [`Sandbox`] already holds an open socket for the host, so that socket is reused.
     pub(crate) fn open(sandbox: Option<Sandbox>) -> Result<Self, KernelError> {
         let (sandbox_netns, host) = match sandbox {
             Some(Sandbox { netns, host_socket }) => (Some(netns), host_socket),

@@ -15,7 +15,7 @@ pub(crate) struct HostPort {
     pub(crate) port: u16,
 }
 
-/// A port of the host whose packets are sent to an endpoint (destination NAT).
+/// One published port: a DNAT from a port of the host to a container's address and port.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Redirection {
     /// The protocol of both ports.
@@ -29,7 +29,10 @@ pub struct Redirection {
 }
 
 impl Redirection {
-    /// Returns one redirection for each port that `publication` publishes in the family of its container address.
+    /// Returns one redirection for each port in `publication`.
+    ///
+    /// A publication leads to a single container address, which is either IPv4 or IPv6. Ports that are published at a
+    /// host address of the other family are skipped. For example, `[2001:db8::1]:8080` cannot lead to 10.0.0.2.
     pub(crate) fn of(publication: &Publication) -> impl Iterator<Item = Self> {
         let target = publication.target.addr();
         let family = Family::of(target);

@@ -16,8 +16,10 @@ pub const AGENT_CONFIG: &str = "/run/pod/overlay-agent.toml";
 pub const UNCHECKED_AGENT_CONFIG: &str = "/run/pod/unchecked.toml";
 /// A copy of the last valid cluster key, from which the Kubernetes Secret is restored if it becomes empty.
 pub const KEY: &str = "/run/pod/key";
-/// The desired CNI configuration, if the pod network uses `overlay-agent` (the mode `overlay`). The process
-/// `cnm-kubernetes agent` writes it, and a more privileged process copies it to `INSTALLED_CONFLIST`.
+/// The CNI configuration that is waiting to be installed on the node. Used only in the mode `overlay`.
+///
+/// The process `cnm-kubernetes agent` generates the configuration, but lacks the privileges to install it. So it writes
+/// this file, and a more privileged process copies the file to `INSTALLED_CONFLIST`.
 pub const DESIRED_CONFLIST: &str = "/run/pod/network.json";
 /// The reason why the node is not ready. The file is empty while the node is ready.
 const STATE: &str = "/run/pod/state";
@@ -47,7 +49,7 @@ pub fn check_ready() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The liveness probe.
+/// The liveness probe. It fails if the daemon has not touched its state file for `MAX_SILENCE`.
 pub fn check_alive() -> anyhow::Result<()> {
     let silence = fs::metadata(STATE)?.modified()?.elapsed().unwrap_or_default();
     ensure!(

@@ -37,6 +37,7 @@ impl Binding {
         Self { address: net.addr(), options }
     }
 
+    /// Returns the value of a DHCP option that holds a time in seconds, or `None` if it is missing or malformed.
     fn seconds(&self, option: u8) -> Option<i64> {
         let bytes: [u8; 4] = self.options.get(&option)?[..].try_into().ok()?;
         Some(u32::from_be_bytes(bytes).into())
@@ -126,6 +127,7 @@ impl Binding {
         let mut routes: Vec<Route> =
             pairs.filter_map(|pair| Some(Route::new(classful_network(pair[0])?, Some(pair[1].into())))).collect();
         if let Some(gateway) = self.gateway() {
+            // Add the default route: `Ipv4Net::default()` is 0.0.0.0/0.
             routes.push(Route::new(Ipv4Net::default().into(), Some(gateway)));
         }
         routes

@@ -17,8 +17,9 @@ pub(crate) enum Uplink {
     Parent(Parent),
     /// A dummy interface that ADD creates for the network (`internal`).
     Internal,
-    /// The parent is not known. DEL and GC do not need it, and STATUS cannot see a parent that is in a container
-    /// (`linkInContainer`).
+    /// The configuration names no parent, and the default parent was not looked up. This happens in two cases:
+    /// - The command is DEL or GC, which need no parent.
+    /// - The command is STATUS, which has no container, but the parent is inside the container (`linkInContainer`).
     Unknown,
 }
 
@@ -38,9 +39,10 @@ pub struct Macvlan {
     pub(crate) broadcast_cutoff: Option<i32>,
     /// `hostAccess`: whether the host gets an address on the network. The reference plugin does not have this key.
     pub(crate) host_access: bool,
-    /// `hostAddress`: the host's addresses for `hostAccess`. An internal network may omit them: the host then takes the
-    /// gateway address.
+    /// `hostAddress`: the addresses that the host gets on the network if `hostAccess` is set. The key is optional for
+    /// an internal network, where the host uses the gateway address by default.
     pub(crate) host_addresses: Vec<IpAddr>,
+    /// `ipam.type`: the name of the IPAM plugin, or `None` if containers get no IP addresses.
     pub(crate) ipam: Option<String>,
     pub(crate) dns: Dns,
 }

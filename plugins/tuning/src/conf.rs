@@ -41,6 +41,7 @@ pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
     let args = request.args_cni()?;
     let sources: Vec<&Node<'_>> = std::iter::once(&conf).chain(&args).collect();
     let entries = sysctl_entries(&sources)?;
+    // CHECK only reads the sysctls, so the allowlist does not apply to it.
     let sets_sysctls = !entries.is_empty() && request.command != Command::Check;
     // The administrator can limit the permitted sysctls in `/etc/cni/tuning/allowlist.conf`.
     if sets_sysctls && let Some(list) = allowlist::read()? {
@@ -110,10 +111,13 @@ fn parse_sysctls(entries: &[SysctlEntry<'_>], ifname: &str) -> Result<Vec<(Strin
     Ok(sysctls.into_iter().map(|sysctl| (sysctl.path, sysctl.value)).collect())
 }
 
+/// Parses the interface attributes, such as the MTU, from `sources`: the top-level configuration, and then `args.cni`.
+/// A later source overrides an earlier one.
 fn parse_attributes(request: &Request, sources: &[&Node<'_>]) -> Result<Attributes, Error> {
     let mut attributes = Attributes { mac: wanted_mac(request, MAC_SOURCES)?, ..Attributes::default() };
     for node in sources {
-        // The value 0 is parsed as `None`, so `"mtu": 0` in `args.cni` cancels an MTU that the top-level key sets.
+        // `"mtu": 0` means "leave the MTU unchanged", and `mtu()` returns `None` for it. Assign that `None`, too, so
+        // that a 0 in `args.cni` overrides a top-level MTU.
         if node.get("mtu")?.is_some() {
             attributes.mtu = mtu(node)?;
         }

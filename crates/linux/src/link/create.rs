@@ -38,8 +38,9 @@ struct Creation<'a> {
 impl Creation<'_> {
     fn run(&self, sockets: &mut Sockets) -> Result<CreatedLink, KernelError> {
         let Self { spec, .. } = self;
-        // The network namespace in which the request is sent. That is the new link's own namespace (`spec.netns`),
-        // unless the link has a parent interface elsewhere: for a container's macvlan, it is usually the host.
+        // The request to create a link is sent in the network namespace of its parent interface. For a container's
+        // macvlan, that is usually the host. For a link without a parent, the request is sent in the link's own
+        // namespace (`spec.netns`).
         let requested_in = spec.requested_in();
         // The index of the new link's parent or bridge, or 0 if the link has neither.
         let attached_to = match spec.attached_to() {
@@ -84,11 +85,13 @@ impl Creation<'_> {
         Ok(link.ok_or_else(|| self.error(Errno::ENODEV, format!("there is no interface {name}")))?.index)
     }
 
-    /// Replaces the `error` of a failed creation with `ENODEV` if the new link's parent or bridge was deleted after its
-    /// index (`attached_to`) was looked up. The kernel itself reports a nonexistent index only as `EINVAL`.
+    /// Improves the `error` of a failed creation, in case the new link's parent or bridge was deleted meanwhile.
+    ///
+    /// The request refers to the parent or bridge by its index, `attached_to`. If that index does not exist any more,
+    /// the kernel just says `EINVAL`. This function then returns `ENODEV` with the name of the deleted link.
     fn explain_deleted_parent(&self, sockets: &mut Sockets, attached_to: u32, error: KernelError) -> KernelError {
         let Some(name) = self.spec.attached_to() else { return error };
-        // Remove the cached index, which may be stale.
+        // The cache may still have the old index of the parent or bridge. Remove that entry, and ask the kernel.
         sockets.host_links.retain(|(cached, _)| cached != name);
         match get(sockets, self.spec.requested_in(), &LinkName::Name(name.to_owned())) {
             Ok(link) if link.as_ref().is_none_or(|link| link.index != attached_to) => {
@@ -98,8 +101,8 @@ impl Creation<'_> {
         }
     }
 
-    /// Creates the link in `netns`, by a request that is sent in the same namespace. If the link is a veth, its peer
-    /// may be created in the sandbox.
+    /// Creates the link in `netns` through that namespace's own netlink socket. This is the usual case. If the link is
+    /// a veth, the same request may create its peer in the sandbox.
     fn create_in(
         &self,
         sockets: &mut Sockets,

@@ -22,8 +22,8 @@ impl Mac {
         Self(random)
     }
 
-    /// Derives a MAC address from an IP address. A container that gets the IP address later has the same MAC address,
-    /// so the ARP entries of its neighbours stay valid.
+    /// Derives a MAC address from an IP address. This way, a container that reuses an IP address also reuses the MAC
+    /// address, so the neighbours' ARP entries stay valid.
     ///
     /// For IPv4 it is `02:42` and the four bytes of the address, as Docker did up to version 27. For IPv6 it is `06`
     /// and a hash of the whole address. The last bytes alone would not be unique, because containers on two hosts of an

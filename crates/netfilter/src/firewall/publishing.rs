@@ -46,8 +46,8 @@ impl HostFirewall {
                 check_ingress_enabled(nft, publication)?;
             }
 
-            // Other containers may publish the same host ports, and their conntrack entries must survive
-            // `delete_misdirected` below. So `valid_redirections` includes those containers' redirections.
+            // Other containers may publish the same host ports. `install` returns their redirections along with the new
+            // ones, so that `delete_misdirected` below keeps those containers' conntrack entries.
             let valid_redirections = nftables::ports::install(nft, owner, &by_nftables)
                 .map_err(|error| explain_missing_feature(error, nft))?;
             // Add the rules for ports with portmap's `conditionsV4` or `conditionsV6`.
@@ -57,8 +57,9 @@ impl HostFirewall {
         }
 
         for publication in publications(intents, Backend::Iptables) {
-            // Another container may already publish the host port with nftables. If `may_wait` is set, this container
-            // gets the port when the other container is deleted. Otherwise the conflict is an error.
+            // Fail if another container already publishes one of the host ports with nftables. Skip this check if the
+            // publication allows waiting (`may_wait`): this container then takes over the port when the other container
+            // is deleted.
             if !publication.may_wait
                 && let Some(nft) = self.nft()?
             {
@@ -90,8 +91,8 @@ impl HostFirewall {
             let nft = self.required_nft()?;
             differences = nftables::ports::compare(nft, owner, &by_nftables)?;
             differences.extend(nftables::ports::conditions::compare(nft, owner, &by_nftables)?);
-            // Missing rules are no fault if the attachment has rules in the reference plugin's format instead: the
-            // container may have started before cnm was installed.
+            // Report no differences if the attachment has rules in the format of the reference plugin `portmap`. That
+            // plugin may have published the ports before cnm was installed.
             if !differences.is_empty()
                 && (reference::has_ports(nft, owner)? || has_chain(Some(nft), "nat", &dnat_chain(owner))?)
             {
@@ -101,8 +102,8 @@ impl HostFirewall {
 
         for publication in publications(intents, Backend::Iptables) {
             let missing = iptables::host_ports::compare(self.nft()?, owner, publication)?;
-            // Missing iptables rules are no fault if nftables publishes the ports instead. The default backend depends
-            // on the state of the host, so it may have changed since the container was connected.
+            // Do not report missing iptables rules if nftables publishes the ports instead. The default backend depends
+            // on the state of the host, so ADD may have used a different backend than this call does.
             if !missing.is_empty() && !self.is_published_by_nftables(owner, publication)? {
                 differences.extend(missing);
             }
@@ -115,7 +116,8 @@ impl HostFirewall {
         nft.map_or(Ok(false), |nft| Ok(nftables::ports::compare(nft, owner, &[publication])?.is_empty()))
     }
 
-    /// Deletes the published ports of an attachment from every backend, and the connections to them.
+    /// Deletes an attachment's published ports from both backends. Also deletes the conntrack entries that lead to
+    /// these ports.
     pub(super) fn remove_ports(&mut self, owner: &Owner) -> Result<(), KernelError> {
         let mut errors = Errors::default();
         let mut nft = errors.ok_or_store(self.nft()).flatten();

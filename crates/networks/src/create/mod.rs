@@ -100,6 +100,7 @@ fn create_with_defaults(
     if name == default_bridge::NAME && !new.subnets.is_empty() && !flags.ignore && driver == Driver::Bridge {
         networks.retain(|network| !default_bridge::is_built_in_bridge(network));
     }
+    // `find_exact_network` also matches network ids. Only a network with the same name is a conflict.
     match find_exact_network(&networks, name) {
         Some(network) if flags.ignore => return Ok(network.clone()),
         Some(network) if network.name == *name => return Err(store::name_in_use(network).into()),

@@ -34,12 +34,12 @@ pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Inte
     let tag = owner.tag();
     let is_endpoint_tag = |other: &OwnerTag| *other == tag;
     if let Some(intents) = known {
-        // Look up the expected `elements` by key. Their keys can be wrong, for example if ADD has used another MAC
-        // address. So also look up the element `port`, which enables the MAC check for the container's veth. Its key is
-        // only the veth's name, so it does not depend on the MAC address. There are three outcomes:
+        // Compute the expected `elements`, and look them up by key. That can miss an element, for example if ADD has
+        // stored a different MAC address than the one in `intents`. So also look up `port`, the element that turns on
+        // the MAC check for the container's veth: its key is just the veth's name. There are three outcomes:
         // - No element exists: there is nothing to delete.
         // - All elements exist: delete them by key.
-        // - Only some exist: `delete_elements` below searches the whole sets.
+        // - Only some exist: `delete_elements` below lists the sets, and finds the elements by their comments.
         let port = port_element(owner, &owner.host_link());
         let elements = endpoint_elements(owner, intents);
         let requests: Vec<Request<'_>> = std::iter::once(&port).chain(&elements).map(Request::Element).collect();
@@ -55,9 +55,12 @@ pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Inte
     delete_elements(nft, &ENDPOINT_SETS, &is_endpoint_tag)
 }
 
-/// A callback that plans the removal of subnets from iptables and firewalld. It returns steps for an nf_tables
-/// transaction. These steps delete cnm's accept rules for the subnets from iptables, and mark the subnets for later
-/// removal from their firewalld zone.
+/// A callback that cleans up iptables and firewalld when subnets are not used any more. It gets a description of the
+/// rules that cnm has added there to accept the subnets' packets.
+///
+/// The callback deletes these rules from `iptables-legacy` at once. It returns the remaining work as steps for the
+/// caller's nf_tables transaction. The steps delete the rules from `iptables-nft`, and add the subnets to a queue for
+/// later removal from their firewalld zone.
 pub(crate) type DeleteAccepts<'a> = &'a dyn Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError>;
 
 /// Cleans up for the CNI command GC:
@@ -72,8 +75,8 @@ pub(crate) fn remove_invalid(
 ) -> Result<(), KernelError> {
     let network = OwnerTag::network_hash(network);
     delete_elements(nft, &ENDPOINT_SETS, &|tag| tag.network == network && !valid.contains(tag))?;
-    // The search for unused chains covers all networks. So a process that runs GC for many networks needs to repeat it
-    // only if the ruleset has changed.
+    // `delete_unused_chains` cleans up all networks at once. If this process runs GC for several networks in a row,
+    // skip the call unless the ruleset has changed since the previous call.
     nft.once_per_generation("delete unused chains", |nft| delete_unused_chains(nft, delete_accepts))
 }
 
@@ -138,9 +141,10 @@ pub(crate) fn delete_owners(
 }
 
 /// Deletes the elements of the map [`CHAIN_OWNERS`] for which `select` returns true, and deletes each chain that loses
-/// its last owner. Each element records that one network or endpoint needs one chain.
+/// its last owner.
 ///
-/// [`delete_owners`] selects only by owner. Here `select` gets the whole element, so it can also select by chain.
+/// An element of the map says "this network or endpoint needs this chain". `select` sees both parts, so the caller can
+/// release just some of an owner's chains. [`delete_owners`] releases all of them.
 pub(crate) fn delete_owner_elements(
     nft: &mut Nft,
     select: &dyn Fn(&Element) -> bool,
@@ -190,13 +194,17 @@ fn plan_deletion(
     // A transaction must fit into the socket's buffer, so limit the number of chains. The loop in
     // `delete_unused_chains` deletes the remaining chains in further transactions.
     chains.truncate(MAX_STEPS);
-    // A chain with a name like `accept-cni0-10.1.2.0/24` records that cnm has added accept rules for this interface and
-    // subnet to other programs' firewalls. These rules must be deleted with the chain.
+    // Some of the chains may be empty marker chains with a name like `accept-cni0-10.1.2.0/24`. The name says that cnm
+    // has added accept rules for this interface and subnet to other programs' firewalls. These rules must be deleted
+    // together with the marker chain.
     let accepts = records::accepts(&chains);
+    // Look up the chains in the kernel, together with the map elements that jump to them.
     let snapshot = look_up(nft, &RequiredObjects { chains, ..RequiredObjects::default() }, &[])?;
 
     let mut steps: Vec<Step> = owners.into_iter().map(Step::DeleteElement).collect();
-    // `snapshot.elements` has the map elements that jump to the chains. Delete those that exist in the kernel.
+    // Delete the map elements that jump to the chains. `wanted` is an element as cnm would create it, and `existing` is
+    // what the kernel has under the same key. Leave `existing` alone if it differs, for example because it jumps to
+    // another chain.
     for (wanted, existing) in snapshot.elements {
         if existing.is_some_and(|existing| has_same_range_and_verdict(&existing, &wanted))
             && !steps.contains(&Step::DeleteElement(wanted.clone()))

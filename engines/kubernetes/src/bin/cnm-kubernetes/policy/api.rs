@@ -24,21 +24,25 @@ use tokio::time::sleep;
 
 use crate::api::watch_config;
 
+/// The number of pods or namespaces that one list request fetches.
 const PAGE_SIZE: u32 = 200;
 /// The pause before a failed watch is retried. There is no exponential backoff: after an API outage, the node would
 /// learn of new policies late, and new pods would be unprotected meanwhile.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// If a failed watch reports nothing for this long, the API may be working again. `wait_for_answer` then sends a test
-/// request to find out.
+/// The interval at which `wait_for_answer` polls the API after a watch has failed, to find out whether the API works
+/// again.
 const RECOVERY_TIME: Duration = Duration::from_secs(5);
 
 pub(super) type Events = BoxStream<'static, (Kind, ObjectEvent)>;
 
-/// The watch of one kind of object. `listed` collects the objects' names while the API delivers a full list.
+/// A watch of one kind of Kubernetes object, such as pods.
 struct Watch {
     api: Api<DynamicObject>,
     events: BoxStream<'static, watcher::Result<Event<DynamicObject>>>,
+    /// The names of the objects that the current listing has delivered so far. When the listing is complete, the names
+    /// are passed on in `ObjectEvent::Listed`, so that the receiver can forget all other objects.
     listed: BTreeSet<ObjectName>,
+    /// Whether the watch has reported an error, and the API has not answered since.
     has_failed: bool,
 }
 
@@ -49,8 +53,8 @@ pub(super) fn watch(client: &Client, kind: Kind) -> Events {
         Kind::Namespace => ApiResource::erase::<core::Namespace>(&()),
         Kind::Pod => ApiResource::erase::<core::Pod>(&()),
     };
-    // List the policies without pagination. Rules are written as objects arrive, so between two pages the kernel would
-    // enforce a mixture of old and new policies.
+    // Fetch all policies in a single page. cnm updates the firewall whenever objects arrive, so with several pages it
+    // would enforce a mixture of old and new policies until the last page has arrived.
     let config = watcher::Config { page_size: (kind != Kind::Policy).then_some(PAGE_SIZE), ..watch_config(None) };
     let api = Api::all_with(client.clone(), &resource);
     let events = watcher(api.clone(), config).boxed();
@@ -59,8 +63,11 @@ pub(super) fn watch(client: &Client, kind: Kind) -> Events {
 }
 
 impl Watch {
-    /// Waits for the next event of the watch. After a failure, returns `ObjectEvent::Recovered` if a test request
-    /// succeeds before the watch reports anything.
+    /// Waits for the next event of the watch.
+    ///
+    /// A watch that has reconnected after a failure stays silent until an object changes. So after a failure, this
+    /// function also polls the API, and returns `ObjectEvent::Recovered` if the API answers before the next event
+    /// arrives.
     async fn next(&mut self) -> Option<ObjectEvent> {
         if self.has_failed {
             sleep(RETRY_PAUSE).await;
