@@ -2,7 +2,7 @@
 //! deleting cnm's firewall rules.
 //!
 //! `networks::repair` checks and repairs each attachment (a container's connection to one network). This module calls
-//! it and formats the outcomes.
+//! it and formats the outcomes. In the output, an attachment is called a "connection".
 
 use cni::{Code, Error};
 use docker_driver::Containers;
@@ -44,6 +44,7 @@ pub(crate) fn watch(runtime: &Runtime, arguments: &RepairArguments) -> Result<Ou
     match networks::watch::watch(runtime, network_name(runtime, arguments)?.as_deref())? {}
 }
 
+/// Returns the name of the network that the command line selects, or `None` if the command applies to all networks.
 fn network_name(runtime: &Runtime, arguments: &RepairArguments) -> Result<Option<String>, Error> {
     let Some(argument) = &arguments.network else { return Ok(None) };
     store::used_network_name(runtime, argument, &runtime.attachments()?).map(Some)
@@ -53,7 +54,7 @@ fn network_name(runtime: &Runtime, arguments: &RepairArguments) -> Result<Option
 pub(super) struct Repaired {
     /// The lines that describe what was repaired or could not be checked.
     pub(super) changes: String,
-    /// The line that counts the intact connections.
+    /// The line that counts the intact attachments, such as "3 connections are intact".
     pub(super) summary: String,
     pub(super) json: Value,
 }
@@ -142,6 +143,7 @@ fn describe_intact(outcomes: &[(Attachment, Outcome)]) -> String {
     }
 }
 
+/// Returns the JSON output for one attachment: its description, plus the fields `state` and `differences`.
 fn to_json(locator: &Locator, attachment: &Attachment, outcome: &Outcome, mode: RepairMode) -> Value {
     let (state, differences) = match outcome {
         Outcome::Intact => ("intact", [].as_slice()),

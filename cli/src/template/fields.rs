@@ -1,8 +1,9 @@
 //! Lets `cnm inspect --format` accept the same field names as Docker.
 //!
-//! Docker applies a template to a Go struct, and cnm applies it to JSON. Some fields of Docker's struct are not in
-//! Docker's JSON: the JSON omits some fields if they are empty, and renames others (`ID` becomes `Id`). This module
-//! adds the struct's fields to the JSON before the template runs, and removes them again for `{{json .}}`.
+//! Docker applies a template to a Go struct, whereas cnm applies it to JSON. Docker's JSON differs from the struct in
+//! two ways: some fields are omitted if they are empty, and some have another name (the struct's `ID` is `Id` in JSON).
+//! So this module adds the missing fields to the JSON before the template runs. It removes them again if the template
+//! prints JSON, as in `{{json .}}`.
 
 use serde_json::{Map, Value, json};
 
@@ -26,8 +27,8 @@ pub(super) fn add(network: &mut Value) {
     if let Some(created) = network["Created"].as_str().map(go_time) {
         network["Created"] = json!(created);
     }
-    // `IPAM.Config` may be missing. For `--format 'table …'`, this function is also called with an object that holds
-    // the column headings, and there `IPAM` is just a string.
+    // Use `pointer_mut`, because indexing would insert a missing `IPAM.Config`, and would panic if `IPAM` is a string.
+    // It is a string with `--format 'table …'`, which also passes an object of column headings to this function.
     for config in network.pointer_mut("/IPAM/Config").and_then(Value::as_array_mut).into_iter().flatten() {
         for field in ["Gateway", "IPRange"] {
             if config[field].is_null() {

@@ -19,6 +19,7 @@ enum Announce {
 }
 
 /// Assigns all addresses in the IPAM result `lease` to one interface, given by its index in the result's `interfaces`.
+/// `ipam` is the IPAM plugin's name, for the error message.
 ///
 /// # Errors
 /// When the lease has no address.
@@ -74,7 +75,7 @@ pub fn first_address(subnet: IpNet) -> Option<IpAddr> {
 }
 
 /// Returns the resources that apply the IPAM result `lease` to a container's link: they add the addresses, bring the
-/// link up, and add the routes.
+/// link up, and add the routes. `dad` selects the duplicate address detection for IPv6.
 #[must_use]
 pub fn link_resources(link: &str, lease: &AddResult, dad: Dad) -> Vec<Resource> {
     resources(link, lease, dad, Announce::Never)

@@ -1,4 +1,7 @@
 //! Probes a daemon's Unix socket to find out whether the daemon is running, and kills a daemon that hangs.
+//!
+//! [`Listener`] only connects to the socket, and works for any daemon. [`OnDemandDaemon`] also sends a ping to detect a
+//! hang. It covers the two daemons that plugins start on demand: the resolver (cnm's DNS server) and the DHCP daemon.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::net::UnixStream;
@@ -102,6 +105,7 @@ impl OnDemandDaemon {
 
         let (request, framing) = self.ping;
         let response = socket::ask(stream, request, framing, PING_TIMEOUT);
+        // A socket reports a timeout as `WouldBlock`.
         let has_timed_out = response.is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
         if !has_timed_out {
             return DaemonHealth::Fine;

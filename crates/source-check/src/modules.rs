@@ -33,6 +33,8 @@ enum Target {
     Item,
 }
 
+/// The names that one module defines, imports and mentions. Modules refer to each other by their index in
+/// `Crate::modules`.
 #[derive(Default)]
 struct Module {
     file: PathBuf,
@@ -66,13 +68,15 @@ impl<'a> Crate<'a> {
     /// Returns, for each file, the files that it imports. Using a re-exported item counts as importing two files: the
     /// file with the re-export, and the file that defines the item.
     ///
-    /// A submodule counts as part of its ancestors, so using their items is not an import.
+    /// If a module uses an item of its parent or of another ancestor, that does not count as an import: the module is
+    /// considered a part of its ancestors.
     pub(crate) fn imports(&self) -> Imports<'_> {
         let mut imports = Imports::new();
         for (index, module) in self.modules.iter().enumerate() {
             let mut trail = Trail::new();
             for path in &module.paths {
                 if let Some(Target::Module(target)) = self.resolve(index, path, MAX_REEXPORTS, &mut trail) {
+                    // The path names a whole module. Record that under the name `self`, as in `use a::{self}`.
                     trail.push((target, "self"));
                 }
             }
@@ -131,8 +135,9 @@ impl<'a> Crate<'a> {
                 }
                 (TokenTree::Ident(_), _) => {
                     let (path, tail) = split_path(rest);
-                    // Record a path without `::` only if it is capitalized or is called as a function. Other single
-                    // words are variables, or were already recorded with the `use` that imports them.
+                    // Record every path with `::`. Record a single word only if it is capitalized or is called as a
+                    // function, because it may then name an item from a glob import. Any other single word is taken to
+                    // be a variable. If it is an imported name instead, its `use` declaration is recorded anyway.
                     let is_function =
                         starts_with_arguments(tail) && !self.modules[module].children.contains_key(&path[0]);
                     if path.len() > 1 || path[0].starts_with(char::is_uppercase) || is_function {
@@ -140,8 +145,8 @@ impl<'a> Crate<'a> {
                     }
                     tail
                 }
-                // Skip a name after a dot, because it is a field or a method. But if `::` follows the name, the dot
-                // belongs to a range such as `0..limits::MAX`, and the name begins a path.
+                // Skip the field or method name in `value.name`. Do not skip a name that is followed by `::`, as in the
+                // range `0..limits::MAX`, because such a name begins a path.
                 (_, [TokenTree::Ident(_), after @ ..]) if is_punct(token, '.') && !starts_with_colons(after) => after,
                 _ => tail,
             };
@@ -167,8 +172,10 @@ impl<'a> Crate<'a> {
         self.scan(child, &directory, tokens)
     }
 
-    /// Resolves the Rust path `path`, as written in the module `index`. Each item and re-export on the way is added to
-    /// `trail`. `hops` limits how many re-exports are followed.
+    /// Returns the module or item that the Rust path `path` refers to when it is written in the module `index`. Returns
+    /// `None` if the path cannot be resolved within this crate.
+    ///
+    /// Follows at most `hops` re-exports. Adds to `trail` each re-export that it follows, and the item that it finds.
     fn resolve<'s>(
         &'s self,
         mut index: usize,
@@ -182,8 +189,8 @@ impl<'a> Crate<'a> {
                 "self" => index,
                 "super" => self.modules[index].parent,
                 name => match self.modules[index].children.get(name) {
-                    // A submodule and an imported function can have the same name: `mod add; pub use add::add;`. Take
-                    // the name to mean the submodule, unless it is also imported and is the path's last segment.
+                    // A submodule and an imported function can have the same name: `mod add; pub use add::add;`. In
+                    // that case, `add` means the function at the end of a path, and the submodule anywhere else.
                     Some(child) if position + 1 < path.len() || !self.modules[index].uses.contains_key(name) => *child,
                     _ => match self.look_up(index, name, hops, trail)? {
                         Target::Module(module) => module,

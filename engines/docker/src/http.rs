@@ -19,6 +19,7 @@ pub(crate) fn read_request(connection: &UnixStream) -> io::Result<(String, Value
     parse_request(&mut BufReader::new(connection))
 }
 
+/// Parses Docker's HTTP request from `reader`. Returns the call's name, like `NetworkDriver.Join`, and the JSON body.
 pub(crate) fn parse_request(reader: &mut impl BufRead) -> io::Result<(String, Value)> {
     let (line, length) = read_head(reader)?;
     let call = line.split(' ').nth(1).and_then(|path| path.strip_prefix('/')).unwrap_or_default().to_owned();

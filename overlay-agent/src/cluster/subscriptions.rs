@@ -33,18 +33,20 @@ use crate::networks::{LocalNetwork, LocalNetworks, Vni};
 
 /// The longest time that this host waits to receive a network's endpoints before it advertises its own.
 ///
-/// Each advertised endpoint has a sequence number. If two endpoints have the same address, the one with the higher
-/// number gets the packets. [`number_endpoints`] chooses this host's numbers from the received ones: a container that
-/// has moved here needs a higher number than on its old host, and the other containers must keep their numbers across a
-/// restart of the agent.
+/// The host waits because each endpoint that it advertises needs a sequence number. If two endpoints have the same
+/// address, the one with the higher number gets the packets. [`number_endpoints`] needs the received endpoints in two
+/// cases:
+///
+/// - A container that has moved to this host must get a higher number than it had on its old host.
+/// - After a restart of the agent, this host's containers must keep the numbers that the previous process advertised.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long this host waits for the endpoints of a host that is new in a network, before it requests them. The new host
 /// normally sends them unasked.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long this host stays subscribed to a network while it waits for its first container.
 const FIRST_CONTAINER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a container may take to appear in the kernel after the agent has admitted its ADD. After that time, the ADD
-/// counts as failed.
+/// How long the agent waits for a new container's link and address to appear, after it has allowed the container's ADD
+/// to proceed. After that time, the agent assumes that the ADD has failed.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many hosts are asked at once for missing endpoints. Each answers with the endpoints of all hosts.
 const MAX_ASKED_HOSTS: usize = 3;
@@ -57,10 +59,11 @@ pub(super) enum ReadScope {
     ChangedHosts,
 }
 
+/// The overlay networks whose endpoints this host exchanges with other hosts.
 pub(super) struct Subscriptions {
     pub(super) networks: BTreeMap<Vni, Subscription>,
-    /// Whether this host's networks have been read from the kernel and passed to [`Subscriptions::publish`]. After its
-    /// start, the agent waits for that, at most for [`JOIN_TIMEOUT`], before it advertises this host to the cluster.
+    /// Whether [`Subscriptions::publish`] has been called with the networks that the agent found in the kernel. A newly
+    /// started agent does not advertise this host to the cluster until this is true or [`JOIN_TIMEOUT`] has passed.
     pub(super) is_published: bool,
     /// Notified when another host has changed its endpoints.
     wake: Arc<Notify>,
@@ -69,13 +72,17 @@ pub(super) struct Subscriptions {
 /// A network whose endpoints this host receives.
 pub(super) struct Subscription {
     pub(super) gossip: Instance,
+    /// The network's settings and endpoints on this host.
     pub(super) local: LocalNetwork,
-    /// Whether the network does not exist on this host yet, so that there are no endpoints to advertise. The agent
-    /// subscribes that early because the ADD of the first container must know which addresses other hosts use.
+    /// True until the network is created on this host. Until then, this host has no endpoints to advertise.
+    ///
+    /// The agent subscribes before the network is created, because the ADD of the first container must know which
+    /// addresses other hosts use.
     pub(super) is_receive_only: bool,
-    /// Whether the other hosts' endpoints have arrived. This host advertises its own endpoints only after that.
+    /// Whether this host may advertise its own endpoints. Becomes true when the other hosts' endpoints have arrived, or
+    /// after [`JOIN_TIMEOUT`].
     pub(super) has_joined: bool,
-    /// The last time at which this host had the endpoints of all live hosts.
+    /// When this host last found that it had received the endpoints of every reachable host in the network.
     last_complete: Instant,
     /// The start times of the ADDs in progress, the earliest first. An ADD is in progress from the agent's approval
     /// until its container appears in `local`, at most for [`CONNECT_TIMEOUT`].
@@ -97,7 +104,7 @@ impl Subscriptions {
         self.networks.values().any(|network| !network.has_joined)
     }
 
-    /// Whether all endpoints that a host has in the subscribed networks have arrived.
+    /// Whether this host has received the endpoints of `host` for every network that both hosts take part in.
     pub(super) fn has_all_endpoints_of(&self, host: &Member) -> bool {
         host.networks.keys().all(|vni| !self.networks.contains_key(vni) || host.endpoints.contains_key(vni))
     }
@@ -127,9 +134,11 @@ impl Subscriptions {
         });
     }
 
-    /// Stores this host's current networks and endpoints, which [`Subscriptions::write`] later sends to the other
-    /// hosts. Subscribes to new networks, and unsubscribes from removed ones. Returns whether an endpoint has gained an
-    /// address.
+    /// Updates the subscriptions from `networks`, this host's current networks and endpoints. Subscribes to new
+    /// networks, and unsubscribes from removed ones. The endpoints are only stored here; [`Subscriptions::write`] sends
+    /// them.
+    ///
+    /// Returns whether an endpoint has gained an IP address. The caller then sends the endpoints without delay.
     pub(super) async fn publish(&mut self, networks: &LocalNetworks, members: &mut Members) -> anyhow::Result<bool> {
         self.retain(members, |vni, _| networks.contains_key(&vni));
 
@@ -158,7 +167,8 @@ impl Subscriptions {
         Ok(has_new_addresses)
     }
 
-    /// Records that an ADD in progress is about to take one of the free addresses.
+    /// Records that the agent has allowed an ADD in the network `vni` to proceed. The IPAM plugin is about to give the
+    /// container an address, so [`Subscriptions::usage`] counts one more address as used until the container appears.
     pub(super) fn note_admission(&mut self, vni: Vni) {
         if let Some(network) = self.networks.get_mut(&vni) {
             network.admitted.retain(|time| time.elapsed() < CONNECT_TIMEOUT);
@@ -198,8 +208,8 @@ impl Subscriptions {
                     Some(host) if *address != members.this.address => {
                         view.apply_remote(vni, host, changed, &network.local)
                     }
-                    // The previous agent process on this host has advertised these endpoints, so they must not be
-                    // applied as remote endpoints. Have the view rebuilt instead.
+                    // These endpoints are this host's own: the agent advertised them before its restart. `apply_remote`
+                    // handles only other hosts' endpoints, so mark the view for a full rebuild.
                     _ => view.is_outdated = true,
                 }
             }
@@ -210,14 +220,15 @@ impl Subscriptions {
         }
     }
 
-    /// Exchanges endpoints with a host now.
+    /// Exchanges endpoints with `host` at once, without waiting for the next gossip interval.
     pub(super) fn gossip_with(&self, host: &Member) {
         for network in host.networks.keys().filter_map(|vni| self.networks.get(vni)) {
             network.gossip.gossip(host.address);
         }
     }
 
-    /// Returns the records in which this host advertises its networks.
+    /// Returns what this host advertises to the cluster about each of its networks, such as its VTEP and gateway
+    /// addresses. `claims` holds the address ranges that this host has reserved.
     pub(super) fn records(&self, claims: &Claims) -> BTreeMap<Vni, NetworkRecord> {
         let records = self.local().map(|(vni, Subscription { local, gossip, .. })| {
             let record = NetworkRecord {
@@ -233,7 +244,8 @@ impl Subscriptions {
         records.collect()
     }
 
-    /// Sends the endpoints of this host to the other hosts of each network that it has joined.
+    /// Sends this host's endpoints in each network to the network's other hosts. Skips a network while this host is
+    /// still waiting for the other hosts' endpoints (`has_joined` is false).
     pub(super) async fn write(&self, members: &mut Members, view: &mut View) {
         members.this.endpoints.retain(|vni, _| self.networks.contains_key(vni));
 
@@ -267,11 +279,13 @@ impl Subscription {
         if missing.is_empty() {
             self.last_complete = Instant::now();
         }
+        // While joining, ask at once. Later, first give a new host some time to send its endpoints unasked.
         if !self.has_joined || self.last_complete.elapsed() >= WRITE_TIMEOUT {
             missing.sample(&mut rand::rng(), MAX_ASKED_HOSTS).for_each(|address| self.gossip.gossip(*address));
         }
-        // Just after the agent's start, `missing` may be empty only because no other host is known yet. So wait until
-        // the hosts are known, unless that would delay the ADD of the network's first container (`is_receive_only`).
+        // Just after the agent's start, `missing` may be empty only because no other host is known yet. So an empty
+        // list counts only once the hosts are known. The exception is a network without local containers
+        // (`is_receive_only`): the ADD of its first container is waiting for `has_joined`, and must not be delayed.
         let has_all = missing.is_empty() && (knows_hosts || self.is_receive_only);
         self.has_joined |= has_all || self.gossip.age() >= JOIN_TIMEOUT;
     }

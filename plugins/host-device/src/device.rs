@@ -26,8 +26,11 @@ pub(crate) enum Device {
 }
 
 impl Device {
-    /// Parses the keys that select the device. `runtimeConfig.deviceID` replaces `pciBusID`. As in the reference
-    /// plugin, the first key that is set wins: `device`, `hwaddr`, `kernelpath`, `pciBusID`.
+    /// Parses the keys that select the device. As in the reference plugin, the first key that is set wins: `device`,
+    /// `hwaddr`, `kernelpath`, `pciBusID`.
+    ///
+    /// If the runtime passes `runtimeConfig.deviceID`, that value replaces `pciBusID`. It is either a PCI address, or
+    /// the name of a device on the kernel's auxiliary bus.
     pub(crate) fn of_request(request: &Request) -> Result<Self, Error> {
         let conf = request.conf();
         let runtime = request.runtime_config()?;
@@ -120,7 +123,7 @@ fn refuse_path(key: &str, name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the first entry of a directory, by name.
+/// Returns the name that sorts first among a directory's entries.
 fn first_entry(directory: &Path) -> Option<String> {
     let entries = fs::read_dir(directory).ok()?.flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok()).min()

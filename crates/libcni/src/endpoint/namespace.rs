@@ -32,10 +32,11 @@ impl NetnsSnapshot {
         Ok(Self { path: path.to_owned(), id: kernel.sandbox_id()?, links, addresses })
     }
 
-    /// Returns an [`Endpoint`] in this namespace, with `link` as the container's interface.
+    /// Returns the [`Endpoint`] of a container that has this network namespace. `link` is the container's interface, or
+    /// `None` if the interface was not found.
     ///
-    /// The endpoint counts as in use even if `link` is `None`. This keeps `cnm prune` from releasing the addresses of a
-    /// container whose namespace still exists.
+    /// The container may still be running as long as its namespace exists. So the endpoint is marked as in use even
+    /// without an interface, which keeps `cnm prune` from releasing its IP addresses.
     pub(super) fn endpoint(&self, link_state: LinkState, link: Option<&Link>) -> Endpoint {
         Endpoint {
             netns_state: NetnsState::Exists,

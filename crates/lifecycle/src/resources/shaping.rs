@@ -3,6 +3,10 @@
 //! A queueing discipline (qdisc) can only delay outgoing packets. Traffic to the sandbox leaves through the host-side
 //! veth, so a qdisc on that veth limits it. Traffic from the sandbox is incoming on that veth, so it is redirected to
 //! an ifb device and limited by the ifb device's qdisc.
+//!
+//! The sandbox is the container's network namespace. The limits `Shaping::ingress` and `Shaping::egress` are named from
+//! the container's point of view. In contrast, the *ingress qdisc* is on the host-side veth: it redirects the
+//! container's egress traffic to the ifb device.
 
 mod compare;
 mod ifb;
@@ -86,8 +90,8 @@ fn plan_changes(shaping: &Shaping, host_veth: u32, ifb: Option<&Ifb>) -> Vec<Cha
     let on_link = |link: u32| move |change: QdiscChange| Change::Qdisc(LinkName::Index(link), change);
     let mut changes = Vec::new();
     if let (Some(limit), Some(ifb)) = (shaping.egress, ifb) {
-        // Write the attachment's identity into the ifb device's alias (`ip link set … alias`). An alias can also list
-        // IP addresses, but this one needs none.
+        // Record in the ifb device's alias (`ip link set … alias`) which container interface the device belongs to.
+        // `&[]` leaves the container's IP addresses out of the alias.
         let alias = shaping.owner.alias(&[]);
         changes.push(Change::Alias(LinkName::Index(ifb.index), alias));
         changes.extend(
@@ -157,7 +161,8 @@ fn find_host_veth(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<Link, Er
     Ok(host_veth)
 }
 
-/// Deletes the qdiscs that an earlier ADD has created on a link. Fails if the link has another program's qdisc.
+/// Deletes the qdiscs that an earlier ADD has created on the link with the index `link`. Fails if the link has another
+/// program's qdisc. `host_veth` and the EEXIST error `conflict` are used only for the error message.
 fn delete_earlier_qdiscs(
     kernel: &mut dyn Kernel,
     link: u32,
@@ -182,7 +187,7 @@ fn delete_earlier_qdiscs(
     delete_all(kernel, changes.map(|change| Change::Qdisc(LinkName::Index(link), change)).as_slice())
 }
 
-/// Sends deletions. Objects that do not exist are no error.
+/// Applies `changes`, which delete qdiscs or links on the host. Ignores the errors for objects that do not exist.
 fn delete_all(kernel: &mut dyn Kernel, changes: &[Change]) -> Result<(), Error> {
     // Also ignore EINVAL: the kernel returns it if the link's qdisc is not of the kind that is to be deleted.
     apply_all(kernel, Netns::Host, changes, &[ENOENT, ENODEV, EINVAL])

@@ -65,7 +65,8 @@ pub struct Network {
 /// network with [`Network::outlives_endpoints`], which keeps both its links and its rules.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum LinkLifetime {
-    /// Until GC finds no valid attachment, like the reference plugin's bridge.
+    /// Until the runtime calls GC with an empty list of valid attachments. DEL keeps the links, just as the reference
+    /// plugin's DEL keeps its bridge.
     #[default]
     UntilGc,
     /// Until the last endpoint is removed. Two networks cannot share such links.
@@ -119,8 +120,8 @@ pub struct Join {
     /// Name of the sandbox link whose addresses ADD announces (gratuitous ARP, unsolicited neighbour advertisements)
     /// once the bridge port forwards frames.
     pub announce: Option<String>,
-    /// The container's name, for the alias of its link on the host. An overlay's control plane advertises the name to
-    /// the other hosts.
+    /// The container's name. ADD writes it into the alias (`ip link set … alias`) of the container's host-side link. In
+    /// an overlay network, `overlay-agent` advertises the name to the other hosts.
     pub name: Option<String>,
     /// Existing links, such as `lo`, that ADD lists in its result although it has not created them.
     pub existing_links: Option<ExistingLinks>,
@@ -131,7 +132,7 @@ pub struct Join {
 /// Existing links that ADD lists in its result although it has not created them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExistingLinks {
-    /// The link lo of the sandbox, with its addresses.
+    /// The sandbox's loopback interface `lo`, with its addresses.
     Loopback,
     /// All links of the host, with their addresses.
     Host,

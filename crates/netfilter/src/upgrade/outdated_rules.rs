@@ -3,7 +3,7 @@
 //! An example is `-A CNI-FORWARD -d 10.1.2.3/32 -m conntrack --ctstate DNAT -j ACCEPT`. `FORWARD` jumps to
 //! `CNI-FORWARD` first, so such a rule accepts a client even if the administrator blocks that client further down in
 //! `FORWARD`. The callers of this module replace it with a rule that comes after the administrator's rules (see
-//! `iptables_inbound`).
+//! the module `foreign::iptables_inbound`).
 
 use ipnet::IpNet;
 use model::KernelError;
@@ -20,6 +20,7 @@ pub(crate) fn outdated_subnet_rules(
     tables: &mut Tables<'_>,
     accept: &ForwardAccept,
 ) -> Result<Vec<ListedRule>, KernelError> {
+    // The rule exists in two forms: without a conntrack match, and with `--ctstate DNAT` (`Match::Redirected`).
     let outdated = [None, Some(Match::Redirected)].map(|state| accept_rule(accept, state));
     tables.rules(FILTER, &accept.chain, &|rule| outdated.contains(rule))
 }

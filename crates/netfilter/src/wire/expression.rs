@@ -2,6 +2,9 @@
 //!
 //! The kernel runs a rule as a list of expressions that pass values in registers. For example, `th dport 53` is a
 //! `Load` of the port into a register, followed by a `Compare` of that register with 53.
+//!
+//! An expression that names no register uses the *first register*, [`FIRST_REGISTER`]. In the attribute names, `SREG`
+//! is the source register, and `DREG` is the destination register.
 
 use model::Family;
 use netlink::Batch;
@@ -39,11 +42,11 @@ pub(crate) enum Operator {
 /// A value of a packet or its connection that a rule can load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Selector {
-    /// Packet metadata, such as the input interface. The field is an `NFT_META_*` key.
+    /// Packet metadata, such as the input interface. The `u32` is an `NFT_META_*` key.
     Meta(u32),
-    /// A property of the packet's conntrack entry. The field is an `NFT_CT_*` key.
+    /// A property of the packet's conntrack entry. The `u32` is an `NFT_CT_*` key.
     Ct(u32),
-    /// A conntrack property in the connection's original direction (`ct original`). The field is an `NFT_CT_*` key.
+    /// A conntrack property in the connection's original direction (`ct original`). The `u32` is an `NFT_CT_*` key.
     CtOriginal(u32),
     /// Bytes of a header.
     Payload {
@@ -102,16 +105,17 @@ const DNAT: u32 = 1;
 /// One instruction of a rule. If a comparison or a look-up fails, the kernel skips the rest of the rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Expression {
-    /// Loads a value into a register.
+    /// Loads the value that the [`Selector`] names into a register. The `u32` is the register's number.
     Load(Selector, u32),
     /// Loads the result of a route look-up. `result` is `NFT_FIB_RESULT_*`, and `flags` are `NFTA_FIB_F_*`.
     Fib {
         result: u32,
         flags: u32,
     },
-    /// Converts the number in the first register to network byte order. The field is the number's size in bytes.
+    /// Converts the number in the first register to network byte order. The `u32` is the number's size in bytes.
     ToNetworkOrder(u32),
-    /// Loads the largest TCP MSS that the routes to the packet's source and destination allow: `rt mtu`.
+    /// Loads the largest TCP MSS that fits the path MTU in both directions. nft writes this as `rt mtu`, although the
+    /// value is an MSS.
     RouteMss,
     /// Lowers the MSS option of a TCP packet to the value in the first register.
     LowerMss,
@@ -141,7 +145,8 @@ pub(crate) enum Expression {
     Add(&'static Set),
     /// Loads bytes into the first register.
     Immediate(Vec<u8>),
-    /// Adds the labels in the first register to the connection.
+    /// Sets conntrack labels on the packet's connection: `ct label set`. The first register holds the labels as a
+    /// bitmask.
     SetLabels,
     /// `meta nftrace set`, with the value in the first register.
     SetTrace,
@@ -303,6 +308,7 @@ impl Expression {
                     (NFTA_BITWISE_LEN, mask.len() as u32),
                 ]);
                 data.nest(NFTA_BITWISE_MASK, |value| value.attribute(NFTA_DATA_VALUE, mask));
+                // The kernel computes `(register & mask) ^ xor`, so an `xor` of zeros leaves only the masking.
                 data.nest(NFTA_BITWISE_XOR, |value| value.attribute(NFTA_DATA_VALUE, &vec![0; mask.len()]));
             }
             Self::Compare { operator, bytes } => {

@@ -38,11 +38,11 @@ const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two status requests. cnm must poll, because the agent sends no events.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// `cnm cluster leave` assumes that another host has received the leave message if that host's last heartbeat is more
-/// recent than this.
+/// The maximum age of another host's last heartbeat at which `cnm cluster leave` assumes that the host has received the
+/// leave message.
 ///
-/// The agent has just gossiped the message for 1.5 seconds. A heartbeat that arrived within that period shows that the
-/// other host was reachable while the message was being sent.
+/// The agent gossips the message for 1.5 seconds, and cnm then checks the heartbeats. This limit is slightly shorter,
+/// so a heartbeat within the limit shows that the other host was reachable while the message was being sent.
 const MAX_SILENCE_SECONDS: f64 = 1.3;
 /// The maximum number of host addresses in a token.
 const MAX_TOKEN_SEEDS: usize = 3;
@@ -65,7 +65,8 @@ pub struct Removed {
     pub subnets: BTreeSet<IpNet>,
 }
 
-/// Creates a cluster with this host as its first member. Other hosts will reach this host at `address`.
+/// Creates a cluster with this host as its first member. Other hosts will reach this host at `address`. If
+/// `address` is `None`, they use the source address of this host's default route.
 ///
 /// # Errors
 /// If the host is in a cluster already, or the agent does not start.
@@ -80,8 +81,9 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
             .with_details("`ip address show` lists this host's addresses"));
     }
 
-    // Make the agent advertise `--address` as its own address. The agent advertises the source address of its route to
-    // the first host in the configuration's `seeds` list. So write `--address` as the only entry of that list.
+    // Pass `--address` to the agent as its only seed. The agent determines its own address by looking up the route to
+    // the first seed, and taking the route's source address. If the seed is an address of this host, the source is that
+    // same address. So the agent advertises `--address` to the other hosts.
     let seeds = address.into_iter().collect();
     agent_files::write_first_configuration(&Token {
         port: AGENT_PORT,
@@ -139,8 +141,8 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
     Ok(started)
 }
 
-/// Rewrites the agent's configuration file from the join `token`, and reloads or stops a running agent. `current_token`
-/// holds the port and the keys of the old file.
+/// Rewrites the agent's configuration file from the join `token`, and reloads or stops a running agent. Does nothing if
+/// the file already matches `token`. `current_token` holds the port and the keys of the old file.
 fn replace_configuration(runtime: &Runtime, current_token: &Token, token: &Token) -> Result<(), Error> {
     let has_same_seeds = agent_files::seeds_if_unedited(current_token).as_ref() == Some(&token.seeds);
     if has_same_seeds && (current_token.port, &current_token.keys) == (token.port, &token.keys) {
@@ -154,7 +156,8 @@ fn replace_configuration(runtime: &Runtime, current_token: &Token, token: &Token
         // Ignore errors: if the unit is not installed, `start_agent` reports that later.
         let _ = systemctl(&["stop", agent::PROGRAM]);
     }
-    // A reload cannot change the agent's UDP port, so stop the agent if the port differs.
+    // Without systemd, the agent may still be running. SIGHUP makes it reload its configuration. But a reload cannot
+    // change the agent's UDP port, so stop the agent if the port differs.
     signal_agent(if current_token.port == token.port { Signal::SIGHUP } else { Signal::SIGTERM })
 }
 
@@ -192,6 +195,8 @@ fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
         return Ok(false);
     }
 
+    // Return `false` unless the file is exactly as `join` writes it. That excludes a file that somebody has edited, and
+    // a file from `cnm cluster init`, which begins with a "Written by" comment.
     let Some(seeds) = agent_files::seeds_if_unedited(current_token) else { return Ok(false) };
     // COMPAT(0.2.0): in that version, `cnm cluster init` does not mark its configuration file with a comment, so the
     // file looks as if `join` had written it. Check `seeds` to tell the difference: only `join` lists another host
@@ -292,8 +297,9 @@ fn announce_leaving(runtime: &Runtime) -> Result<Removed, Error> {
 /// Fails if this host has a container in an overlay. `cnm cluster leave` calls this only if the agent is stopped,
 /// because a running agent does the check itself.
 fn check_no_containers(runtime: &Runtime) -> Result<(), Error> {
-    // Check each overlay that the agent manages on this host. Such an overlay has a configuration file here, or the
-    // agent has reserved one of its address ranges for this host.
+    // Collect the overlays that may have containers on this host:
+    // - the overlays that have a configuration file here and use the agent;
+    // - the overlays in which the agent has reserved an address range (a host subnet) for this host's containers.
     let configured = store::networks(runtime)?.into_iter().filter(definitions::is_agent_overlay);
     let names: BTreeSet<String> =
         configured.map(|network| network.name).chain(agent_files::claimed_networks()).collect();

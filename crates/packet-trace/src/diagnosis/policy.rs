@@ -14,6 +14,8 @@ use netfilter::policy_table::{self, Decision};
 use crate::path::Hop;
 use crate::report::{Cause, CauseKind};
 
+/// Returns the NetworkPolicy decisions for the traced packet at `hop`: one for each matched rule in a pod's policy
+/// chain.
 fn decisions(hop: &Hop<'_>) -> Result<Vec<Decision>, Error> {
     let mut decisions = Vec::new();
     for rule in hop.rules.iter().filter(|rule| rule.table_name() == policy_table::NAME) {
@@ -44,6 +46,8 @@ pub(super) fn explain_network_policy_drop(hop: &Hop<'_>) -> Result<Option<Cause>
     Ok(Some(Cause::new(CauseKind::Firewall, text).with_advice(advice)))
 }
 
+/// Returns a phrase that says why the pod's connections are restricted, such as "the server is isolated by
+/// NetworkPolicy …".
 fn describe_isolation(decision: &Decision) -> String {
     let pod = if decision.direction == Direction::Ingress { "server" } else { "client" };
     if decision.policies.is_empty() {

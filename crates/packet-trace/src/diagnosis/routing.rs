@@ -16,7 +16,8 @@ use crate::namespace::Namespace;
 use crate::path::{Hop, routed_hops};
 use crate::report::{Cause, CauseKind};
 
-/// Returns the inputs of a route lookup for the packet at a hop: its addresses, input link and firewall mark.
+/// Returns the inputs of a route lookup for the traced packet: its addresses, input link and firewall mark. They are
+/// taken from `hop`, which describes the packet in one netfilter hook.
 fn packet_at<'a>(hop: &Hop<'a>) -> Packet<'a> {
     let checkpoint = hop.checkpoint;
     let mut input = checkpoint.input;
@@ -58,7 +59,7 @@ pub(super) fn last_routed<'a, 'n>(path: &'a [Hop<'n>]) -> Option<&'a Hop<'n>> {
     routed_hops(path).into_iter().rfind(|hop| hop.is_at(Layer::Ip, HookPoint::Postrouting, Position::First))
 }
 
-/// Describes the last route that a packet has taken.
+/// Describes the last route that a packet has taken. Returns the text "another link" if `path` shows no routing.
 pub(super) fn describe_exit(path: &[Hop<'_>]) -> Result<String, Error> {
     last_routed(path).map_or(Ok("another link".into()), describe)
 }
@@ -73,6 +74,7 @@ pub(super) fn next_hop(hop: &Hop<'_>) -> Result<Option<IpAddr>, Error> {
 }
 
 /// Explains why a packet has passed the prerouting hook, but has reached neither the input nor the forward hook.
+/// `origin` is the namespace that has sent the packet.
 pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error> {
     const IPV6_FORWARDING: &str = "net/ipv6/conf/all/forwarding";
     let namespace = hop.namespace;
@@ -113,8 +115,9 @@ pub(crate) fn explain_missing_route(
     packet: Packet<'_>,
     origin: &Namespace,
 ) -> Result<Cause, Error> {
-    // The real cause may be a link that is down, because the kernel deletes the routes of such a link. Examine the
-    // link in the destination's subnet, or else a container's only link besides `lo`.
+    // The route may be missing because its link is down: the kernel deletes the routes of such a link. So check the
+    // link whose subnet contains the destination. If there is no such link, and the namespace is a container with a
+    // single link besides `lo`, check that link.
     let is_only_link = |name: &str| !namespace.is_host() && namespace.links.len() == 2 && name != "lo";
     let link =
         namespace.link_to_neighbour(packet.to).or(namespace.links.values().find(|link| is_only_link(&link.name)));

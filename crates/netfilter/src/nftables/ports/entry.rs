@@ -34,8 +34,9 @@ fn add_port(key: Key, protocol: Protocol, port: u16) -> Key {
     key.bytes(&[protocol.number()]).bytes(&port.to_be_bytes())
 }
 
-/// Returns the key of an entry in the nftables map `published4` or `published6`, as an element without a value. Several
-/// attachments may publish the same host `port`, and `index` selects one of their entries.
+/// Returns the key under which the nftables map `published4` or `published6` stores an [`Entry`]. Several attachments
+/// may publish the same host `port`, and `index` selects one of their entries. The returned [`Element`] has only this
+/// key, and no value.
 pub(super) fn slot(port: HostPort, index: usize) -> Element {
     Element::new(
         &maps(port.family).published,
@@ -73,8 +74,9 @@ impl PortRange {
         (first.port..=self.last).map(move |port| HostPort { port, ..first })
     }
 
-    /// Returns the key of a port range in the nftables map `publishers`, as an element without a value. `tag`
-    /// identifies the attachment, and `index` selects one of its port ranges.
+    /// Returns the key under which the nftables map `publishers` stores one of an attachment's port ranges. `tag`
+    /// identifies the attachment, and `index` is the range's position among the attachment's ranges. The returned
+    /// [`Element`] has only this key, and no value.
     pub(super) fn slot(tag: &OwnerTag, index: usize) -> Element {
         // `tag` is a pair of hexadecimal hashes that identifies the attachment. `hash_to_key` packs them into 32-bit
         // fields.
@@ -93,7 +95,8 @@ impl PortRange {
         Element { data: data.into_bytes(), ..Self::slot(tag, index) }
     }
 
-    /// Parses an element of `publishers`.
+    /// Decodes a port range from an element of the nftables map `publishers`. [`PortRange::element`] describes the
+    /// format.
     pub(super) fn read(element: &Element) -> Option<Self> {
         // nftables pads each field to 4 bytes, so the protocol is at offset 4 and the port at offset 8.
         let count_and_version = u32::from_ne_bytes(element.data.get(..4)?.try_into().ok()?);
@@ -133,7 +136,8 @@ pub(super) struct Entry {
     pub(super) device: String,
     /// The clients whose connections are masqueraded.
     pub(super) masquerade: Hairpin,
-    /// Whether the port has `conditionsV4` or `conditionsV6`. It is then redirected by rules, not by map elements.
+    /// Whether the `portmap` configuration restricts the port with `conditionsV4` or `conditionsV6`. The port is then
+    /// redirected by rules, not by map elements.
     pub(super) conditional: bool,
     /// Whether the container has a default route in the network through which the port is published.
     pub(super) has_default_route: bool,
@@ -143,12 +147,11 @@ pub(super) struct Entry {
     pub(super) comment: String,
 }
 
-/// The flag bit that is set if the port has `conditionsV4` or `conditionsV6`. The flags are the last field in the value
-/// of a `published4` or `published6` element.
+/// The bit in a stored [`Entry`]'s flags that is set if the port has `conditionsV4` or `conditionsV6`.
 const CONDITIONAL_FLAG: u32 = 0x100;
-/// The flag bit that is set if the container has no default route in the network through which the port is published.
+/// The bit in a stored [`Entry`]'s flags that is set if [`Entry::has_default_route`] is false.
 const NO_DEFAULT_ROUTE_FLAG: u32 = 0x200;
-/// The flag bit that is set for an ingress port, which all hosts of the overlay publish.
+/// The bit in a stored [`Entry`]'s flags that is set for an ingress port, which all hosts of the overlay publish.
 const INGRESS_FLAG: u32 = 0x400;
 
 impl Entry {
@@ -162,6 +165,8 @@ impl Entry {
         entries
     }
 
+    /// Returns an entry for each port that `publication` redirects to its container address. Skips the ports of the
+    /// other address family.
     fn of_publication(owner: &Owner, publication: &Publication) -> Vec<Self> {
         let target = publication.target.addr();
         let family = Family::of(target);
@@ -182,6 +187,7 @@ impl Entry {
         publication.ports.iter().filter(|port| port.is_of(family)).map(entry).collect()
     }
 
+    /// Whether the entry belongs to the attachment that `tag` identifies.
     pub(super) fn is_of(&self, tag: &OwnerTag) -> bool {
         OwnerTag::read(&self.comment).as_ref() == Some(tag)
     }
@@ -223,7 +229,8 @@ impl Entry {
         Redirection { protocol, port, host: self.host, target: SocketAddr::new(self.target, self.target_port) }
     }
 
-    /// Parses an element of `published4` or `published6`, including the host port in its key.
+    /// Decodes an entry from an element of the nftables map `published4` or `published6`. Unlike [`Entry::read`], takes
+    /// the host port from the element's key.
     pub(super) fn read_with_key(element: &Element) -> Option<Self> {
         let family = if element.set.name == maps(Family::V6).published.name { Family::V6 } else { Family::V4 };
         let protocol = Protocol::of_number(*element.key.first()?)?;
@@ -231,8 +238,11 @@ impl Entry {
         Self::read(HostPort { family, protocol, port }, element)
     }
 
-    /// Encodes the entry as an element of `published4` or `published6`. `index` is its position among the entries for
-    /// the same host port.
+    /// Encodes the entry as an element of the nftables map `published4` (IPv4) or `published6` (IPv6). `index` is the
+    /// entry's position among the entries for the same host port.
+    ///
+    /// The value consists of `host`, `target`, `target_port`, `device`, and 32 bits of flags. The lowest bits of the
+    /// flags hold `masquerade`.
     fn element(&self, index: usize) -> Element {
         let unspecified = if self.host_port.family.is_v6() {
             IpAddr::V6(Ipv6Addr::UNSPECIFIED)
@@ -254,7 +264,8 @@ impl Entry {
         Element { data: data.into_bytes(), comment: self.comment.clone(), ..slot(self.host_port, index) }
     }
 
-    /// Parses the value of an element of `published4` or `published6`.
+    /// Decodes an entry for `host_port` from an element of the nftables map `published4` or `published6`.
+    /// [`Entry::element`] describes the format.
     pub(super) fn read(host_port: HostPort, element: &Element) -> Option<Self> {
         let length = if host_port.family.is_v6() { 16 } else { 4 };
         let (host, rest) = element.data.split_at_checked(length)?;
@@ -371,6 +382,7 @@ pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
             if preferred == Some(entry) {
                 add(entry.dnat_element(Clients::All));
             } else if !entry.device.is_empty() && preferred.is_some_and(|preferred| preferred.device != entry.device) {
+                // The preferred entry is in another network, so this entry serves only the clients in its own network.
                 add(entry.dnat_element(Clients::SameNetwork));
             }
         }

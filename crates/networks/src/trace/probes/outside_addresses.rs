@@ -39,8 +39,10 @@ pub(super) fn find_outside_addresses(host: &Namespace, family: Family) -> Vec<Ip
     outside_addresses
 }
 
-/// Returns the last address of the LAN in which the host has `host_address`. Returns `None` for cnm's links and for
-/// bridges, most of which lead to containers or virtual machines.
+/// Returns the last address of the LAN in which the host has `host_address`.
+///
+/// Returns `None` if `host_address` is on one of cnm's links or on a bridge, because most such links lead to containers
+/// or virtual machines. Also returns `None` if the last address is the host's own.
 pub(super) fn find_lan_address(host: &Namespace, host_address: IpAddr) -> Option<IpAddr> {
     let link = host.link_with(host_address)?;
     if is_shared_group(link.group) || is_endpoint_group(link.group) || matches!(link.kind, LinkKind::Bridge { .. }) {
