@@ -8,16 +8,16 @@
 //! | `control` | handles the plugins' requests; ends the process when no container is left |
 //! | `sandboxes` | opens and closes the sockets in the sandboxes |
 //! | `redirection` | redirects a container's queries from port 53 to the ports of the resolver's sockets |
-//! | `gateways` | additional sockets on the networks' gateway addresses, for clients such as the host itself |
+//! | `gateways` | opens additional sockets on the networks' gateway addresses, for clients such as the host itself |
 //! | `listener` | receives queries, by UDP and TCP |
 //! | `handler` | answers or forwards the queries of one sandbox or gateway |
 //! | `limit` | limits each client's concurrent queries and connections |
 //! | `message` | parses queries and builds responses |
 //! | `lookup` | looks up the queried name or address among the containers' DNS names |
-//! | `network` | the containers of one network, by name and address |
-//! | `networks` | reloads the networks from the files that plugins and `overlay-agent` write |
-//! | `upstream` | the upstream servers, and the exchange with one of them |
-//! | `forward` | when to query each upstream server, and which response the client gets |
+//! | `network` | indexes the containers of one network by name and address |
+//! | `networks` | caches each network's data, which it reads from files that plugins and `overlay-agent` write |
+//! | `upstream` | sends a query to one upstream server, and receives the response |
+//! | `forward` | decides when each upstream server is queried, and which response the client gets |
 //! | `privileges` | drops the capabilities that are not needed |
 //! | `inherited_sockets` | takes over the sockets of the resolver that ran before an upgrade |
 //! | `upgrade` | upgrades from the resolver of 0.1.0, and downgrades to it |
@@ -61,8 +61,8 @@ use crate::inherited_sockets::InheritedSockets;
 const MAX_OPEN_FILES: rlim_t = 1 << 20;
 /// How long to wait for another resolver process to exit and release its lock.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a starting resolver tries to take the lock that allows only one resolver to run. It has to poll, because
-/// flock(2) has no timeout.
+/// The pause between two attempts to take the lock that keeps a second resolver from running. A starting resolver has
+/// to poll for this lock, because flock(2) has no timeout.
 const LOCK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Runs the resolver until no container needs it.
@@ -95,17 +95,19 @@ fn println_or_ignore(line: &str) {
 }
 
 fn run() -> io::Result<()> {
+    // During an upgrade, the running resolver executes the new binary, which inherits its sockets and its lock.
     let mut descriptors = system::process::take_inherited_descriptors();
-    // Raise `RLIMIT_NOFILE`: each sandbox needs four sockets, and the usual limit is 1,024. In a user namespace, even
-    // root cannot raise the hard limit. In that case, raise only the soft limit, up to the hard limit.
+    // Raise `RLIMIT_NOFILE`: the resolver needs four sockets for each container, and the usual limit is 1,024. In a
+    // user namespace, even root cannot raise the hard limit. In that case, raise only the soft limit, up to the hard
+    // limit.
     let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, MAX_OPEN_FILES, MAX_OPEN_FILES)
         .or_else(|_| setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit))?;
 
     let directory = Directory::unlocked();
     directory.create()?;
-    // COMPAT(0.1.0): if a resolver of that version is running, copy its sockets and stop it. A later resolver upgrades
-    // itself instead: it executes the new binary, which inherits the sockets.
+    // COMPAT(0.1.0): if a resolver of 0.1.0 is running, copy its sockets and stop it. Unlike later versions, it cannot
+    // pass on its sockets by executing the new binary.
     descriptors.extend(upgrade::replace_0_1_0(&directory)?);
     let mut inherited = InheritedSockets::new(descriptors);
     let lock_file = match inherited.lock.take() {

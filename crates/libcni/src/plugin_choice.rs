@@ -21,10 +21,12 @@ use crate::own_keys::{self, OwnKey};
 use crate::plugin_kind::PluginKind;
 use crate::runtime::Runtime;
 
-/// The name of a plugin that only cnm provides. Its file identifies a directory with cnm's plugins.
+/// The name of a plugin that only cnm provides. A directory that contains this plugin is therefore known to hold cnm's
+/// plugins.
 pub const UNIQUE_PLUGIN: &str = "vxlan-overlay";
 
-/// Another project's plugin, and the keys of a network that it would ignore.
+/// Keys in a network's configuration that would have no effect, because `CNI_PATH` selects another project's plugin,
+/// which does not support them.
 #[derive(Debug)]
 pub struct IgnoredKeys {
     /// The plugin's binary.
@@ -146,9 +148,11 @@ impl Runtime {
     /// Whether a file is one of cnm's plugins.
     fn is_own_plugin_binary(&self, binary: &Path) -> bool {
         let Ok(metadata) = binary.metadata() else { return false };
-        // Only cnm has the plugin `vxlan-overlay`, and all of cnm's plugins are copies or links of one binary. So a
-        // file is cnm's if it has the same size and modification time as the `vxlan-overlay` next to it. The slower
-        // fallback executes the plugin to list its configuration keys, which only cnm's plugins can do.
+        // All of cnm's plugins are copies or links of one binary, and only cnm has the plugin `vxlan-overlay`. So the
+        // file is cnm's if it has the same size and modification time as the `vxlan-overlay` in the same directory.
+        //
+        // If this quick test fails, execute the file with `--keys`. Only cnm's plugins respond to that option with a
+        // list of their configuration keys.
         let unique = binary.with_file_name(UNIQUE_PLUGIN).metadata();
         let is_copy = unique.is_ok_and(|unique| copy_identity(&unique) == copy_identity(&metadata));
         is_copy || self.supported_keys_of_binary(binary).is_some()

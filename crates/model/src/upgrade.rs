@@ -6,8 +6,10 @@
 
 use crate::owner::tag::{MAX_COMMENT, OwnerTag, TAG_LENGTH, truncate};
 
-/// The words that an upgrade inserts into the comment of an nftables object from 0.1.0-alpha or 0.1.0-beta. Do not
-/// change the words: 0.1.0 writes them, too.
+/// The words that an upgrade inserts into the comment of an nftables object from 0.1.0-alpha or 0.1.0-beta.
+///
+/// Do not change the words. The release 0.1.0 inserts the same words, and later releases must recognise the objects
+/// that it has marked.
 const OUTDATED: &str = " from an older version";
 
 impl OwnerTag {
@@ -23,8 +25,8 @@ impl OwnerTag {
         }
     }
 
-    /// Returns whether an nftables object stems from 0.1.0-alpha or 0.1.0-beta. An upgrade has then marked its
-    /// `comment` with [`OwnerTag::outdated_comment`].
+    /// Returns whether an nftables object's `comment` has the words "from an older version". An upgrade adds these
+    /// words to the objects that 0.1.0-alpha or 0.1.0-beta has created (see [`OwnerTag::outdated_comment`]).
     #[must_use]
     pub fn is_outdated(comment: &str) -> bool {
         comment.get(TAG_LENGTH..).is_some_and(|rest| rest.starts_with(OUTDATED))

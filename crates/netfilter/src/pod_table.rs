@@ -63,8 +63,9 @@ pub struct PodRules {
     pub vxlan: Option<VxlanEndpoint>,
     /// The subnets whose packets may enter and leave the node only through the tunnel. Empty without encryption.
     pub encrypted: Vec<IpNet>,
-    /// The distinct netmasks of the subnets in [`PodElements::direct`], such as `255.255.255.0/24`. Each netmask gets
-    /// its own set and rule.
+    /// The distinct netmasks of the directly routed subnets ([`PodElements::direct`]). Each netmask gets its own
+    /// nftables set and rule. A netmask is stored together with its prefix length: every /24 subnet gives
+    /// `255.255.255.0/24`.
     pub direct_masks: BTreeSet<IpNet>,
     /// The destinations for which the packets of pods are not masqueraded.
     pub unmasqueraded: Vec<IpNet>,
@@ -102,7 +103,8 @@ impl PodElements {
     }
 }
 
-/// Elements of several nftables sets. An element is stored as `(set name, element's bytes)`, and maps to its set.
+/// A collection of elements from several nftables sets. Each map key identifies one element, by the name of its set and
+/// the element's bytes. The map value is the definition of that set.
 type Keys = std::collections::BTreeMap<(&'static str, Vec<u8>), &'static Set>;
 
 /// The table `inet cnm-pods`, in the network namespace of the thread that opened it.
@@ -198,8 +200,10 @@ impl PodRules {
     /// It can then notice rules with outdated addresses, for example after somebody has restored a saved ruleset.
     fn chains(&self) -> Vec<Chain> {
         let chain = |name: &str, hook, rules| Chain { table: TABLE, name: name.into(), hook, rules };
-        // A packet to another node's pod may come from outside this node's `podCIDR`, for example through a node port.
-        // Change its source to this node's gateway address, so that the replies are routed back to this node.
+        // The rules of the chain `to-other-nodes`, which handles packets for other nodes' pods. Such a packet may have
+        // a source outside this node's `podCIDR`, for example if an external client has sent it to a NodePort. The
+        // reply might then bypass this node. So change the source to this node's own address in its `podCIDR` (the
+        // pods' gateway).
         let to_pods = self.pod_cidrs.iter().filter_map(|pod_cidr| {
             let family = Family::of(pod_cidr.addr());
             let gateway = first_address(*pod_cidr)?;
@@ -248,11 +252,14 @@ impl PodRules {
 
     /// Returns rules that keep pod traffic from entering or leaving the node unencrypted.
     ///
-    /// The caller passes either the input interface and the source address, or the output interface and the
-    /// destination address, as `interface` and `match_address`. A packet passes if that interface is the tunnel, a
-    /// local pod's veth or `lo`. Any other packet is dropped if that address is in one of the `encrypted` subnets.
+    /// For incoming packets, `interface` selects the input interface, and `match_address` matches the source address.
+    /// For outgoing packets, they select the output interface and match the destination address.
+    ///
+    /// A packet passes if the interface is the tunnel, a local pod's veth or `lo`. On any other interface, the packet
+    /// is dropped if the address is in one of the `encrypted` subnets.
     fn drop_clear_text(&self, interface: Selector, match_address: fn(Rule, IpNet) -> Rule) -> Vec<Rule> {
-        // The prefix has no terminating NUL, so the comparison matches `veth*`.
+        // The kernel compares only the bytes of `POD_LINK_PREFIX`, without a terminating NUL. So the rule matches
+        // `veth*`.
         let mut rules = vec![leave_chain(Rule::default().is(interface, POD_LINK_PREFIX), "a pod of this node")];
         for (name, reason) in [(self.tunnel, "encrypted"), ("lo", "this node")] {
             rules.push(leave_chain(Rule::default().is(interface, Key::default().ifname(name).into_bytes()), reason));
@@ -309,7 +316,8 @@ impl PodRules {
         let mut rules = self.match_pod_destinations(&Verdict::Return);
         let exempt = |subnet: &IpNet| leave_chain(Rule::default().daddr(*subnet), &format!("{subnet} is exempt"));
         rules.extend(self.unmasqueraded.iter().map(exempt));
-        // Without random source ports, simultaneous connections of two pods can get the same port, and lose a packet.
+        // Masquerade the pods' remaining packets, so that their destinations see the node's address. Choose the source
+        // ports at random. Otherwise simultaneous connections of two pods can get the same port, and lose a packet.
         let masquerade = |pod_cidr: &IpNet| Rule::default().saddr(*pod_cidr).then([Expression::MasqueradeRandomly]);
         rules.extend(
             self.pod_cidrs.iter().map(|pod_cidr| masquerade(pod_cidr).comment("others see the node's address")),
@@ -339,14 +347,16 @@ impl VxlanEndpoint {
         let from_node =
             || Rule::default().daddr(self.address.into()).lookup(&[Selector::saddr(family)], node_set(family));
         let mut rules = Vec::new();
-        // Accept the VXLAN packets that other nodes send to this node's address through the uplink. In IPv4, do so even
-        // if this node sends nothing through the tunnel: other nodes may still use the tunnel while the cluster changes
-        // its routing mode.
+        // Accept the VXLAN packets that other nodes send to this node's address through the uplink.
         //
-        // In IPv6, accepting them while the tunnel is unused would be unsafe. A pod could send a VXLAN packet with its
-        // node's source address, and that node would forward it:
-        // - The kernel refuses to forward packets with a local source address only in IPv4.
-        // - A node that does not use the tunnel filters VXLAN in the input hook, which forwarded packets do not pass.
+        // With IPv4, do so even if this node sends nothing through the tunnel. Other nodes may still use the tunnel
+        // while the cluster changes its routing mode.
+        //
+        // With IPv6, accept the packets only while this node uses the tunnel. When the tunnel is unused, a node's
+        // source address cannot be trusted: a pod could forge its node's address in a VXLAN packet, and that node would
+        // forward the packet. Neither of the usual safeguards would stop it:
+        // - The kernel refuses to forward a packet with a local source address, but only in IPv4.
+        // - cnm's VXLAN filter is in the input hook while the tunnel is unused, so it does not see forwarded packets.
         if self.is_used || !family.is_v6() {
             let reason = format!("from a node to {} on {}", self.address, self.uplink);
             rules.push(from_node().iifname(&self.uplink).verdict(Verdict::Accept).comment(&reason));

@@ -8,7 +8,8 @@ use kube_core::{DynamicObject, ResourceExt};
 use model::Protocol;
 use serde_json::Value;
 
-/// The runtime knows a static pod by the UID in this annotation, and not by the UID of its object in the API.
+/// The annotation that holds the real UID of a static pod. The API shows a static pod as a *mirror pod*, an object with
+/// a different UID. The container runtime uses the UID from this annotation.
 const STATIC_POD_UID: &str = "kubernetes.io/config.mirror";
 
 pub(crate) type Labels = BTreeMap<String, String>;

@@ -38,7 +38,7 @@ impl Wiring {
     }
 }
 
-/// The properties of the other nodes on which the firewall rules depend. If they change, the rules must be rewritten.
+/// What this node's firewall rules need to know about the other nodes. If it changes, the rules must be rewritten.
 #[derive(Debug, PartialEq)]
 pub(crate) struct FirewallInputs {
     /// The distinct netmasks of the `podCIDRs` that are routed without a tunnel. Each netmask needs its own nftables

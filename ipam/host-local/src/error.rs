@@ -33,7 +33,7 @@ pub(crate) enum Error {
     OutsideSubnets { address: String, reason: String },
     #[error("requested IP address {address} is not available in range set {set}: {holder} has it")]
     Taken { address: String, set: String, holder: String },
-    /// Asking the kernel whether the host uses an address has failed.
+    /// host-local could not ask the kernel whether an address is in use on the host.
     #[error("{0}")]
     Kernel(#[from] cni::Error),
     #[error("{action} {path}: {source}")]

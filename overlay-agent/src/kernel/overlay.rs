@@ -4,8 +4,8 @@
 //! writes its name and addresses into the veth's alias, and adds static forwarding (FDB) and neighbour entries to the
 //! bridge.
 //!
-//! Only overlays with a *control plane* are of interest. In those, a daemon (this agent, or a BGP daemon) writes the
-//! entries for the containers of other hosts.
+//! Only overlays with a *control plane* are of interest. A control plane is a daemon (this agent, or a BGP daemon) that
+//! writes the FDB and neighbour entries for the containers of other hosts.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::IpAddr;
@@ -59,15 +59,17 @@ pub(super) struct Overlay<'a> {
     is_internal: bool,
 }
 
-/// Returns `device` and its VXLAN settings, if it is cnm's VXLAN device for an overlay with a control plane. In such an
-/// overlay, a daemon (this agent, or a BGP daemon) writes the entries for the containers of other hosts.
+/// Returns `device` and its VXLAN settings, if it is the VXLAN device of a cnm overlay that has a control plane. A
+/// control plane is a daemon (this agent, or a BGP daemon) that writes the FDB and neighbour entries for the containers
+/// of other hosts.
 pub(super) fn control_plane_overlay(device: &Link) -> Option<(&Link, Vxlan)> {
     let LinkKind::Vxlan(vxlan) = device.kind else { return None };
     // cnm writes the network's name into the alias of each VXLAN device that it creates.
     Owner::network_of_alias(&device.alias)?;
-    // Only an overlay with a control plane has this combination: `learning` is off, `local` is set, and the bridge
-    // floods broadcasts and multicasts to the device. If an overlay's configuration lists the other hosts instead,
-    // `learning` is on. If the configuration lists all containers, flooding is off.
+    // If a daemon writes the overlay's FDB entries, then `learning` is off, `local` is set, and the bridge floods
+    // broadcasts and multicasts to the device. No other kind of overlay has this combination:
+    // - With the configuration key `peers` or `group`, the kernel learns the entries from traffic, so `learning` is on.
+    // - With static entries from the configuration key `fdb`, flooding is off.
     let floods = device.port.is_some_and(|flags| flags.flood == Flood::Multicast);
     (!vxlan.learning && floods && !vxlan.local.is_unspecified()).then_some((device, vxlan))
 }
@@ -87,15 +89,15 @@ impl Tables {
         let links: HashSet<u32> = members.clone().chain([bridge]).map(|link| link.index).collect();
         let entries = self.entries.iter().filter(|entry| links.contains(&entry.link)).collect();
 
-        // ADD puts each container's veth into a link group (`IFLA_GROUP`) that is derived from the network's name.
-        // Selecting that group skips containers that are being deleted, because DEL first moves their veth to another
-        // group.
+        // Find the containers' veths by their link group (`IFLA_GROUP`), which ADD derives from the network's name.
+        // This leaves out containers that are being deleted, because DEL begins by moving the veth to another group.
         let containers = members.filter(|port| port.group == network_group(name));
         let ports = containers
             .map(|link| (link.index, ContainerPort { link, addresses: OwnerTag::addresses(&link.alias) }))
             .collect();
         let gateways = self.addresses.iter().filter(|(link, _)| *link == bridge.index).map(|(_, net)| *net).collect();
-        // cnm creates routing rules only for internal networks.
+        // cnm isolates an internal network with policy routing rules (`ip rule`), and creates no such rules for other
+        // networks. So a network is internal if it has such a rule.
         let is_internal = self.rules.iter().any(|rule| rule.belongs_to(name));
         Some(Overlay { name, vxlan, device, bridge, ports, entries, gateways, is_internal })
     }
@@ -143,10 +145,12 @@ impl Overlay<'_> {
         })
     }
 
-    /// Returns the containers and the gateway of this host, by MAC address.
+    /// Returns the overlay's endpoints on this host, by MAC address. These are the local containers, and the bridge if
+    /// it has a gateway address.
     ///
     /// A container's IP addresses come from the static neighbour entries that ADD has written for its MAC address.
-    /// Entries with the flag `extern_learn` are skipped: a control plane has written them for other hosts' containers.
+    /// Entries with the flag `extern_learn` are skipped, because this agent or a BGP daemon has written them for other
+    /// hosts' containers.
     fn endpoints(&self) -> BTreeMap<Mac, Endpoint> {
         let mut endpoints: BTreeMap<Mac, Endpoint> = self
             .static_ports()

@@ -3,9 +3,10 @@
 //! In this module, an endpoint is a peer's UDP address, as in wg(8). A host can have several possible endpoints, and
 //! the planner tries them in turn until a handshake succeeds.
 //!
-//! Seeds are the hosts that agents contact first. A seed *observes* the public endpoint of a host behind NAT as the
-//! source address of that host's packets, and advertises it to the cluster. If two hosts behind NAT cannot connect
-//! directly, a seed relays their packets.
+//! The *seeds* are the hosts that every agent contacts first. They also help hosts behind NAT, which do not know their
+//! own public endpoints. When such a host sends packets to a seed, their source shows the public endpoint. The seed
+//! advertises this *observed* endpoint to the cluster, so that other hosts can try it. If two hosts behind NAT still
+//! cannot connect directly, a seed relays their packets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddr};
@@ -18,7 +19,8 @@ use super::host::TunnelHost;
 use super::key::{KeyOrder, PresharedKeys};
 use crate::host::{HostId, wireguard_address};
 
-/// How long each endpoint of a host is tried. WireGuard repeats a handshake after 5 seconds.
+/// How long to wait for a handshake at one endpoint before trying the host's next endpoint. WireGuard repeats an
+/// unanswered handshake after 5 seconds, so this time includes one repetition.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
 /// How many times each endpoint is tried before two hosts behind NAT use a relay. The first attempt at hole punching
 /// may fail, because a NAT router passes incoming packets only after its own host has sent packets to that peer.
@@ -71,7 +73,8 @@ pub(super) struct Plan {
 }
 
 impl Planner {
-    /// Compares the device's peers with the other hosts, and returns the changes. `now` is a monotonic time.
+    /// Returns the changes that give the WireGuard device one correctly configured peer for each of the other `hosts`.
+    /// `peers` are the device's current peers. `now` is a monotonic time.
     pub(super) fn plan(
         &mut self,
         this: &OwnHost<'_>,
@@ -88,8 +91,9 @@ impl Planner {
         self.attempts.retain(|id, _| hosts.iter().any(|host| host.id == *id));
 
         for host in hosts {
-            // Two hosts can have several cluster keys in common, and must pick the same one. So both take the first
-            // common key in the list of the host that has the lower id.
+            // The preshared key is derived from the cluster's secret key. During a key rotation, each host has a list
+            // of such keys, and both ends of a connection must pick the same one. So the host with the lower id
+            // decides: both hosts go through its list, and take the first key that they share.
             let order = if this.id < host.id { KeyOrder::ThisHost } else { KeyOrder::OtherHost };
             // Skip a host that shares no cluster key with this host, for example after a key rotation. Its WireGuard
             // peer is then removed below.
@@ -126,8 +130,11 @@ impl Planner {
         plan
     }
 
-    /// Chooses the endpoint to set for a peer: the first candidate if the host is new or has moved, and the next
-    /// candidate if it does not answer. Returns `None` to keep the peer's current endpoint.
+    /// Chooses the endpoint (UDP address) to set for the WireGuard peer of `host`. Returns `None` to keep the peer's
+    /// current endpoint.
+    ///
+    /// [`candidate_endpoints`] lists the possible endpoints. The first one is chosen if the host is new, or if that
+    /// list has changed. If the host does not answer in time, the next one is chosen.
     fn choose_endpoint(
         &mut self,
         this: &OwnHost<'_>,
@@ -144,8 +151,8 @@ impl Planner {
         if has_changed || is_connected(peer) {
             *attempts = no_attempts;
         }
-        // Keep the endpoint of a connected host, unless the host has moved. For a host behind NAT, keep it even then:
-        // WireGuard learns the endpoint from the host's packets.
+        // A connected host keeps its endpoint as long as its list of possible endpoints stays the same. A connected
+        // host behind NAT always keeps it, because WireGuard learns the endpoint from that host's packets.
         if is_connected(peer) && (host.is_behind_nat || !has_changed) {
             return None;
         }
@@ -164,8 +171,9 @@ impl Planner {
 
     /// Returns a relay if this host and `host` are both behind NAT, and no endpoint of `host` has answered.
     ///
-    /// The candidates are the seeds that advertise a public endpoint for both hosts, and so are connected to both. The
-    /// two hosts must choose the same relay, so they take the candidate with the lowest id.
+    /// The relay must be connected to both hosts. Each seed (a host that agents contact first) advertises in `observed`
+    /// which hosts behind NAT it is connected to. If several seeds list both hosts, the seed with the lowest id is
+    /// chosen, so that both hosts choose the same relay.
     fn find_relay(
         &self,
         this: &OwnHost<'_>,
@@ -190,7 +198,8 @@ const fn needs_connection(this: &OwnHost<'_>, host: &TunnelHost) -> bool {
     host.shares_encrypted_network || host.is_behind_nat || this.is_behind_nat
 }
 
-/// Removes the settings that `peer` already has from `change`. Returns `None` if nothing is left to change.
+/// Reduces `change` to the settings that differ from `peer`'s current settings. Returns `None` if nothing is left to
+/// change.
 fn without_unchanged(mut change: PeerChange, peer: Option<&Peer>) -> Option<PeerChange> {
     let Some(peer) = peer else { return Some(change) };
     change.preshared_key = change.preshared_key.filter(|key| *key != peer.preshared_key);
@@ -203,10 +212,12 @@ fn is_connected(peer: Option<&Peer>) -> bool {
     peer.is_some_and(|peer| peer.handshake.is_some_and(|age| age < SESSION_TIMEOUT))
 }
 
-/// Returns the endpoints to try for `host`, in this order:
-/// - If it is a seed behind NAT: its public address, which the agent's setting `seeds` lists.
-/// - If it is behind NAT: the public endpoints from which the seeds receive its packets.
-/// - The endpoint that it advertises itself. Behind NAT, that one is reachable only within its LAN.
+/// Returns the endpoints (UDP addresses) at which `host` may be reachable, in the order in which to try them:
+///
+/// - Its public address from the agent's setting `seeds`, which lists the hosts to contact first. This applies only if
+///   `host` is one of these seeds and is behind NAT.
+/// - If `host` is behind NAT: the public endpoints from which the seeds receive its packets.
+/// - The endpoint that `host` itself advertises. If `host` is behind NAT, this endpoint works only within its LAN.
 fn candidate_endpoints(this: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHost]) -> Vec<SocketAddr> {
     let public = host.public_address.map(|address| SocketAddr::new(address, host.tunnel.endpoint.port()));
     let mut endpoints = Vec::from_iter(public);
@@ -223,8 +234,11 @@ fn candidate_endpoints(this: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHos
     endpoints
 }
 
-/// Returns the public endpoints of the connected hosts behind NAT. Other hosts behind NAT need them to connect
-/// directly.
+/// Returns the public endpoint of each host that is behind NAT and has a WireGuard connection to this host. That
+/// endpoint is the source address and port of the host's packets, as they arrive here.
+///
+/// A seed (a host that agents contact first) advertises the result, so that two hosts behind NAT can connect to each
+/// other directly.
 pub(super) fn observed(hosts: &[TunnelHost], peers: &BTreeMap<PublicKey, Peer>) -> BTreeMap<HostId, SocketAddr> {
     let endpoints = hosts.iter().filter(|host| host.is_behind_nat).filter_map(|host| {
         let peer = peers.get(&host.tunnel.public_key).filter(|peer| is_connected(Some(peer)))?;

@@ -14,7 +14,7 @@ use crate::advice::explain;
 use crate::errors::{apply_all, is_different, missing};
 use crate::session::Session;
 
-/// `RT_SCOPE_LINK`: the destinations are on the link.
+/// `RT_SCOPE_LINK`: the scope of a route whose destinations are reached directly, without a gateway.
 const SCOPE_LINK: u8 = 253;
 
 /// What to do if a link already has an address that conflicts with a new address.
@@ -35,8 +35,9 @@ pub(super) fn add(session: &mut Session<'_>, netns: Netns, link: &str, address: 
 /// Adds a network's address, such as its gateway address, to the host link `name`. Fails if the address conflicts with
 /// another address of the host; see [`resolve_conflicts`].
 ///
-/// If the link already has the address, the kernel answers EEXIST and the search for conflicts is skipped. So after a
-/// network's first ADD, this function costs only one netlink request.
+/// On an existing link, this function adds the address first, and searches for conflicts afterwards. It skips the
+/// search if the kernel answers EEXIST, which means that the link already has the address. So after a network's first
+/// ADD, the function costs only one netlink request.
 pub(super) fn ensure(
     session: &mut Session<'_>,
     name: &str,
@@ -45,8 +46,9 @@ pub(super) fn ensure(
 ) -> Result<(), Error> {
     let index = session.index(Netns::Host, name)?;
     if session.has_created(name) {
-        // This plugin call has just created the link, so the address is certainly new. Check for conflicts before
-        // adding the address, because the route to a conflicting subnet could cut the host off from another network.
+        // This plugin call has just created the link, so the link cannot have the address yet, and the search for
+        // conflicts is needed in any case. Search before adding the address: the route to a conflicting subnet could
+        // cut the host off from another network.
         refuse_conflict(session.kernel, name, address.net)?;
     }
     let change = Change::AddAddress(LinkName::Index(index), address);
@@ -82,8 +84,9 @@ fn resolve_conflicts(
         return Err(different_address(name, net, *old));
     }
 
-    // Compare with the other links before deleting anything, so that a refused ADD leaves running containers their
-    // gateway. If this plugin call has created the link, `ensure` has made that comparison already.
+    // Check for conflicts with the host's other links before deleting this link's old addresses. Otherwise an ADD that
+    // fails this check would have deleted the gateway address of running containers. For a link that this plugin call
+    // has created, `ensure` has already done the check.
     let is_new_link = session.has_created(name);
     if !is_new_link {
         refuse_conflict(session.kernel, name, net)?;
@@ -100,8 +103,9 @@ fn resolve_conflicts(
         apply_all(session.kernel, Netns::Host, &[Change::AddAddress(LinkName::Index(index), address)], &[EEXIST])?;
     }
 
-    // Pin the bridge's MAC address. Otherwise the bridge takes the lowest MAC address of its ports, and all zeros after
-    // the last port is deleted. A new bridge was created with a fixed MAC address.
+    // Pin the bridge's MAC address. A bridge without a fixed MAC address uses the lowest MAC address of its ports, and
+    // changes to 00:00:00:00:00:00 when its last port is deleted. A bridge that this plugin call has created already
+    // has a fixed MAC address.
     if !is_new_link && matches!(link.kind, LinkKind::Bridge { .. }) {
         let mac = link.mac.filter(|mac| mac.is_assignable()).unwrap_or_else(|| session.kernel.random_mac());
         session.apply(Netns::Host, Change::Mac(LinkName::Index(index), mac))?;
@@ -150,7 +154,8 @@ pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, address
     if netns == Netns::Host { check_prefix_route(session, name, index, address.net) } else { Ok(()) }
 }
 
-/// Checks that the subnet route that the kernel creates with an address still exists.
+/// Checks that the host link `name` still has a route to the subnet of its address `net`. The kernel creates this route
+/// when the address is added.
 fn check_prefix_route(session: &mut Session<'_>, name: &str, index: u32, net: IpNet) -> Result<(), Error> {
     let is_wanted = |route: &Route| route.dst.trunc() == net.trunc() && route.gateway.is_none();
     // A /32 or /128 address needs no subnet route.
@@ -184,7 +189,8 @@ pub(crate) fn refuse_conflict(kernel: &mut dyn Kernel, name: &str, address: IpNe
     if is_link_local(address) {
         return Ok(());
     }
-    // A missing link gets the index 0, so all existing links count as other links.
+    // The checks below ignore the link `name` itself, which they recognise by its index. If that link does not exist
+    // yet, use the default index 0. No real link has this index, so no link is ignored.
     let link = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.unwrap_or_default();
     refuse_duplicate(kernel, name, &link, address)?;
     refuse_overlap(kernel, name, &link, address)
@@ -214,8 +220,11 @@ fn refuse_duplicate(kernel: &mut dyn Kernel, name: &str, link: &Link, address: I
         .with_details("give this network a subnet of its own, or remove the address from the other interface"))
 }
 
-/// Fails if the subnet of `address` contains an address or the default gateway of another host link, and would divert
-/// that link's traffic. There is no conflict if the other link's subnet has a longer prefix.
+/// Fails if adding `address` to `link` would divert traffic from another host link.
+///
+/// The kernel adds a route to the subnet of `address`. That route is a danger if the subnet contains another link's
+/// address, or the host's default gateway. It is harmless if the other link's subnet has a longer prefix, because the
+/// more specific route wins.
 fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpNet) -> Result<(), Error> {
     // A /32 or /128 address has no subnet that could divert traffic.
     if address.prefix_len() == address.max_prefix_len() {
@@ -223,7 +232,8 @@ fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpN
     }
     let mut other_addresses = kernel.all_addresses(Netns::Host)?;
     other_addresses.retain(|(index, _)| *index != link.index);
-    // The longest prefix wins: a new /24 may take traffic from an existing /16 or /24, but not from a /25.
+    // The route with the longest prefix wins. So the route to a new /24 could take over the traffic of an existing /16
+    // or /24, but not the traffic of a /25.
     let may_be_diverted = |net: &IpNet| net.prefix_len() <= address.prefix_len();
     let subnets = other_addresses.iter().filter(|(_, net)| address.contains(&net.addr()) && may_be_diverted(net));
     let mut diverted: Vec<(u32, String)> =
@@ -231,7 +241,8 @@ fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpN
     for route in kernel.default_routes(Netns::Host)?.iter().filter(|route| route.link != link.index) {
         let Some(gateway) = route.gateway.filter(|gateway| address.contains(gateway)) else { continue };
         let subnets = other_addresses.iter().filter(|(index, net)| *index == route.link && net.contains(&gateway));
-        // The default gateway is diverted in two cases:
+        // The new subnet contains the host's default gateway. The host could lose its connection to that gateway in two
+        // cases:
         // - The new address is the gateway's own address.
         // - The new subnet is at least as specific as `longest`, the most specific subnet through which the host
         //   reaches the gateway.

@@ -63,11 +63,13 @@ fn get_host_id(sockets: &mut Sockets) -> Result<Option<i32>, KernelError> {
 
 /// Returns the links in the network namespace `netns_id`. `kind` is passed to the kernel as a filter.
 ///
-/// Each link's `parent_netns` is converted to the host's point of view: it is `None` if the link's parent is on the
-/// host, and otherwise the netns ID of the parent's namespace.
+/// A link can have a parent in another namespace. For example, a container's macvlan usually has its parent on the
+/// host. In the result, `parent_netns` is `None` if the parent is on the host. Otherwise it is the netns ID of the
+/// parent's namespace.
 ///
-/// The conversion needs `host_id`, the netns ID of the host's own namespace. If that ID does not exist yet, the kernel
-/// may assign it during the dump. This function then stores it in `host_id`.
+/// To recognise a parent on the host, this function needs `host_id`: the netns ID under which the kernel reports the
+/// host's namespace. If `host_id` is `None` and the kernel assigns that ID during the dump, this function updates
+/// `host_id`.
 fn list(
     sockets: &mut Sockets,
     netns_id: i32,
@@ -93,7 +95,7 @@ fn list(
     Ok(links.into_iter().map(seen_from_host).collect())
 }
 
-/// Returns the links in the network namespace with this id, as the kernel reports them.
+/// Returns the links in the network namespace `netns_id`, as the kernel reports them.
 fn dump(sockets: &mut Sockets, netns_id: i32, kind: Option<&str>) -> Result<Vec<Link>, KernelError> {
     let request = |batch: &mut Batch| {
         // Omit `IFLA_EXT_MASK`: it makes the kernel first compute the message size of every host link, which is slow.
@@ -105,13 +107,14 @@ fn dump(sockets: &mut Sockets, netns_id: i32, kind: Option<&str>) -> Result<Vec<
     };
     let parse = |links: &mut Vec<Link>, message: Message<'_>| links.extend(parse(&message));
     match sockets.socket(Netns::Host)?.dump_changing(request, parse) {
-        // The namespace was deleted after its id was listed.
+        // EINVAL means that no namespace has this netns ID: the namespace was deleted after the caller listed the IDs.
         Err(refusal) if refusal.errno == Errno::EINVAL as i32 => Ok(Vec::new()),
         other => other.map_err(|refusal| refused(format!("list the links of namespace {netns_id}"), refusal)),
     }
 }
 
-/// Deletes the link `index` of the network namespace with this id.
+/// Adds a request to `batch` that deletes a link in the network namespace `netns_id`. `index` is the link's interface
+/// index in that namespace.
 pub(crate) fn delete_in_other_netns(batch: &mut Batch, netns_id: i32, index: u32) {
     batch.message(RTM_DELLINK, flags::ACK, &header(0, index, 0, 0));
     batch.u32(IFLA_TARGET_NETNSID, netns_id.cast_unsigned());

@@ -1,15 +1,18 @@
 //! ADD, CHECK, DEL and GC of the plugin `firewall`, for its backends nftables, iptables and firewalld. CHECK and DEL
-//! also handle rules that the reference plugin has created.
+//! also handle rules that the CNI project's reference plugin `firewall` has created.
 //!
-//! The plugin creates *accept rules*, which let a container's forwarded packets through other programs' firewalls. It
-//! describes the rules that it wants in a `Forwarding`, and passes that to this crate as an *intent*
-//! ([`Intent::Forward`]).
+//! The plugin creates *accept rules*, also called forwarding rules. They let a container's forwarded packets through
+//! other programs' firewalls. The plugin describes the rules that it wants in a `Forwarding`, and passes that
+//! description to this crate as an *intent* ([`Intent::Forward`]).
 //!
-//! DEL and GC must find the rules even without the network's configuration. So ADD leaves two hints in the kernel:
+//! DEL and GC must find the rules even without the network's configuration. So ADD stores the necessary information in
+//! the kernel, in two ways:
 //!
-//! - A rule's comment contains an `OwnerTag`: hashes that identify the endpoint (`owner`) or its whole network.
-//! - An empty *marker chain* in `inet cnm` serves as a note. For example, the name `accept-cni0-10.1.2.0/24` means that
-//!   this subnet on the bridge `cni0` needs accept rules. The code calls such chains `records`.
+//! - A rule's comment says who owns the rule: either one endpoint (a container's connection to the network), or the
+//!   whole network. The comment identifies the owner by hashes, which form an `OwnerTag`.
+//! - A *marker chain* says which subnet needs accept rules. It is an empty chain in cnm's nftables table `inet cnm`,
+//!   and all its information is in its name. For example, `accept-cni0-10.1.2.0/24` stands for the subnet 10.1.2.0/24
+//!   on the bridge `cni0`. The module `records` handles these chains.
 
 use std::collections::HashSet;
 
@@ -100,22 +103,24 @@ impl HostFirewall {
             || accepts.iter().any(|accept| has_legacy_table(accept.family(), "filter"))
     }
 
-    /// Applies the `firewall` plugin's key `acceptPublishedPorts` to all accept rules that a network has in other
-    /// programs' firewalls.
+    /// Updates all of a network's accept rules in other programs' firewalls, so that they match the key
+    /// `acceptPublishedPorts`. That key decides whether the rules let in connections to published ports.
     ///
-    /// The network's main plugin, such as `bridge`, also creates accept rules. It does so without knowing the key,
-    /// which is only in the `firewall` plugin's configuration. So this function corrects the main plugin's rules, too.
+    /// The key is only in the `firewall` plugin's configuration. The network's main plugin, such as `bridge`, also
+    /// creates accept rules, but does not see the key. So this function updates the main plugin's rules, too.
     pub(crate) fn correct_accepts_of_network(&mut self, forwarding: &Forwarding) -> Result<(), KernelError> {
         let nft = self.required_nft()?;
         let mut in_iptables = Vec::new();
         nft.transact(|nft| {
             let generation = nft.generation()?;
-            let mut records = records_of(nft, forwarding.device.as_deref())?;
-            let mut steps = other_tables::plan_correction(nft, &accepts(&records))?;
-            // Containers with `backend: iptables` already have iptables rules for each of their addresses. Omit their
-            // marker chains, or `iptables_accept::create` would add rules for their whole subnets.
-            records.retain(|record| record.kind.prefix != ACCEPT_BESIDE_IPTABLES.prefix);
-            in_iptables = accepts(&records);
+            // List the empty chains in `inet cnm` whose names say which of the network's subnets need accept rules.
+            let mut marker_chains = records_of(nft, forwarding.device.as_deref())?;
+            let mut steps = other_tables::plan_correction(nft, &accepts(&marker_chains))?;
+            // The remaining steps update iptables. Leave out the chains `nftaccept-…`, which stand for containers with
+            // `backend: iptables`. Those containers already have iptables rules for each of their addresses, and
+            // `iptables_accept::create` would add rules for their whole subnets.
+            marker_chains.retain(|chain| chain.kind.prefix != ACCEPT_BESIDE_IPTABLES.prefix);
+            in_iptables = accepts(&marker_chains);
             let replies = nft.ask(&iptables_accept::requests(&in_iptables))?.replies;
             steps.extend(iptables_accept::create(nft, &in_iptables, &replies, &forwarding.admin_chain)?);
             Ok((Some(generation), steps))
@@ -128,22 +133,23 @@ impl HostFirewall {
         )
     }
 
-    /// Installs the `firewall` plugin's rules if its backend is iptables. The rules for the other backends are
-    /// installed by `install_nftables`.
+    /// Installs the `firewall` plugin's accept rules if the plugin uses the backend iptables. For the backends nftables
+    /// and firewalld, this function does nothing, because `install_nftables` installs their rules.
     pub(crate) fn install_forwarding(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         for forwarding in forwardings_by_iptables(intents) {
             cni_forward::install(self.nft()?, owner, forwarding)?;
             if let Some(nft) = self.nft()? {
-                // A packet that iptables accepts can still be dropped by firewalld or another program's nftables table,
-                // so cnm must open those firewalls, too. First note this need in `inet cnm`, by creating an empty
-                // marker chain with a name like `nftaccept-cni0-10.1.2.0/24`.
+                // A packet that iptables accepts can still be dropped by firewalld or by another program's nftables
+                // table. So cnm must open those firewalls, too. Before it does, it creates an empty chain in `inet cnm`
+                // with a name like `nftaccept-cni0-10.1.2.0/24`. This name later tells DEL and GC which rules to
+                // delete.
                 let required = RequiredObjects::beside_iptables(owner, forwarding);
                 let findings = ruleset::install(nft, &required)?;
                 let accepts = required.accepts();
                 let replies = nft.ask(&[setting_requests(&accepts), vec![FIREWALLD_REQUEST]].concat())?.replies;
-                // The existing chains may stem from an earlier configuration of the network, for example with another
-                // value of `acceptPublishedPorts`. Set the flags that make `Firewall::install` look for such outdated
-                // chains and delete them.
+                // `inet cnm` may still have chains from an earlier configuration of the network, for example if
+                // `acceptPublishedPorts` has changed. The next two statements set flags in `self` if there is a sign of
+                // such chains. `Firewall::install` later reads the flags, and deletes the outdated chains.
                 self.has_changed_accept_setting |= has_other_accept_setting(&accepts, &replies);
                 self.remember_findings(findings);
                 self.restore_in_other_tables(&accepts)?;
@@ -160,9 +166,9 @@ impl HostFirewall {
         for forwarding in forwardings_by_iptables(intents) {
             differences.extend(cni_forward::compare(self.nft()?, forwarding)?);
             if let Some(nft) = self.nft()? {
-                // COMPAT(0.1.0-beta): that version did not create the empty marker chains (`nftaccept-…`) in
-                // `inet cnm`. So do not require these chains, and compare only the accept rules in other programs'
-                // tables.
+                // COMPAT(0.1.0-beta): compare only the accept rules in other programs' tables. ADD also creates empty
+                // chains named `nftaccept-…` in `inet cnm`, to keep track of these rules. Do not require those chains,
+                // because 0.1.0-beta did not create them.
                 let accepts = RequiredObjects::beside_iptables(owner, forwarding).accepts();
                 differences.extend(other_tables::compare(nft, &accepts)?);
                 let is_configured = forwarding.accepts_published.is_some();
@@ -182,7 +188,7 @@ impl HostFirewall {
         Ok(differences)
     }
 
-    /// Whether the reference plugin has installed all forwarding rules for the intents, in iptables or firewalld.
+    /// Whether the reference plugin has installed all accept rules for the intents, in iptables or firewalld.
     fn is_forwarded_by_reference(&mut self, intents: &[Intent]) -> Result<bool, KernelError> {
         for forwarding in forwardings(intents) {
             let addresses = single_addresses(&[forwarding]);
@@ -203,11 +209,12 @@ impl HostFirewall {
         Ok(true)
     }
 
-    /// Deletes an endpoint's forwarding rules from every backend. Rules for the whole network stay until its last
-    /// endpoint is deleted.
+    /// Deletes an endpoint's accept rules from every backend. Rules that the whole network shares stay until the
+    /// network's last endpoint is deleted.
     ///
-    /// `known` describes the rules that ADD has created, including the container's addresses. It is empty if DEL lacks
-    /// this information. The addresses are needed to find the reference plugin's rules.
+    /// `known` lists what ADD has requested for this endpoint, or is empty if DEL cannot reconstruct that. These
+    /// requests contain the container's IP addresses, which are needed to find rules that the reference plugin has
+    /// created.
     pub(crate) fn remove_forwarding(&mut self, owner: &Owner, known: &[Intent]) -> Result<(), KernelError> {
         let tag = owner.tag();
         let known = self.resolve_auto_backends(known);
@@ -223,7 +230,7 @@ impl HostFirewall {
         self.delete_forwarding(&owner.network, has_own_chains, &programs, &known, &|candidate| *candidate == tag)
     }
 
-    /// Deletes, from every backend, the forwarding rules of `network`'s endpoints that are not in `valid`.
+    /// Deletes, from every backend, the accept rules of `network`'s endpoints that are not in `valid`.
     pub(crate) fn remove_invalid_forwarding(
         &mut self,
         network: &str,
@@ -247,10 +254,10 @@ impl HostFirewall {
         self.delete_forwarding(network, has_own_chains, &programs, &[], &select)
     }
 
-    /// Deletes the forwarding rules of the endpoints that `select` matches.
+    /// Deletes the accept rules of the endpoints that `select` matches.
     ///
-    /// - `has_own_chains` says whether any of these endpoints is in the nftables set `firewall_owners`. The set lists
-    ///   the endpoints that have their own chains in `inet cnm`, instead of sharing their network's.
+    /// - `has_own_chains` says whether any of these endpoints has chains of its own in the table `inet cnm`. Usually,
+    ///   all endpoints of a network share the same chains. The nftables set `firewall_owners` lists the exceptions.
     /// - `programs` lists the iptables variants (nft, legacy) to search for rules.
     /// - `known` has the container's addresses, if they are known. They identify the reference plugin's rules.
     fn delete_forwarding(
@@ -275,12 +282,13 @@ impl HostFirewall {
         if let Some(nft) = self.nft()?
             && has_own_chains
         {
-            // Remove the unused subnets from their firewalld zone. So far, they have only been queued for removal.
+            // Remove the unused subnets from their firewalld zone. `delete_owners` above has only marked them for
+            // removal, because firewalld is too slow to be called under the host-wide lock.
             errors.add(zones::remove_leaving(nft, network));
             if errors.is_empty() {
-                // The set `firewall_owners` tells DEL and GC which endpoints still have chains to delete. So remove the
-                // endpoints from it last, and only if everything else has succeeded. Otherwise no later call would
-                // retry.
+                // Remove the endpoints from the set `firewall_owners` only after all other steps have succeeded. DEL
+                // and GC search for an endpoint's chains only while the endpoint is in this set. So if a step has
+                // failed, the endpoint must stay in the set, or no later call would retry that step.
                 errors.add(ruleset::delete_elements(nft, &[&FIREWALL_OWNERS], select));
             }
         }
@@ -294,9 +302,12 @@ impl HostFirewall {
 
 /// Returns the callback with which DEL and GC delete the accept rules of subnets that have become unused.
 ///
-/// The callback deletes the rules from iptables-legacy at once. It returns the remaining changes as steps for the
-/// caller's nf_tables transaction. These steps delete the rules from iptables-nft, and queue the subnets for removal
-/// from their firewalld zone. [`zones::remove_leaving`] performs that removal later.
+/// The callback deletes the rules from iptables-legacy at once. All other changes belong in the caller's nf_tables
+/// transaction, so the callback only returns them as steps:
+///
+/// - Steps that delete the rules from iptables-nft.
+/// - Steps that mark the subnets for removal from their firewalld zone. [`zones::remove_leaving`] removes the marked
+///   subnets later.
 pub(crate) fn delete_accepts(network: &str) -> impl Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     move |nft, accepts| {
         let mut steps = iptables_accept::delete(nft, accepts)?;

@@ -9,6 +9,7 @@
 //! - `schedule` decides when the next round begins.
 //! - `round` checks and repairs the containers.
 //! - `failures` tracks the repairs that must be retried.
+//! - `foreign_rules` decides which stale rules to leave to other projects' plugins.
 
 mod events;
 mod failures;
@@ -62,8 +63,8 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
     let mut watcher = Watcher::new(runtime, network);
     loop {
         let timeout = watcher.next_round().saturating_duration_since(Instant::now());
-        // Only netlink notifications end this wait. Limit it to `UPGRADE_INTERVAL` (a second), so that the loop also
-        // notices changed files, killed daemons and an upgraded `cnm` binary.
+        // A netlink notification interrupts this wait, but a changed file, a killed daemon or an upgraded `cnm` binary
+        // does not. To notice those soon, wait for at most `UPGRADE_INTERVAL` (a second).
         let kernel_events = monitors.wait(timeout.min(UPGRADE_INTERVAL)).map_err(|error| {
             Error::internal(format!("cannot read netlink notifications of link and firewall changes: {error}"))
                 .with_details("start `cnm repair --watch` again; if it runs as cnm-repair.service, systemd restarts it")
@@ -98,8 +99,8 @@ struct Watcher<'a> {
     known_attachments: KnownAttachments,
     /// The start time of the last round that had to handle a sign of damage, such as a deleted rule or link.
     last_damage: Option<Instant>,
-    /// Whether the watcher checks each newly connected container. This is true for [`LONGEST_ADD`] after `last_damage`,
-    /// because the damage may have happened during that container's ADD.
+    /// Whether the watcher checks each newly connected container. It does so until [`LONGEST_ADD`] has passed since
+    /// `last_damage`, because the damage may have hit a container whose ADD was still running.
     checks_new_results: bool,
     is_first_round: bool,
 }
@@ -144,8 +145,10 @@ impl<'a> Watcher<'a> {
         if summary.has_link_improved {
             self.failures.retry_soon();
         }
-        // cnm enables IPv6 forwarding, which makes a new uplink ignore router advertisements unless it has
-        // `accept_ra=2`. Uplinks belong to the whole host, so leave them alone if the user watches only one network.
+        // cnm enables IPv6 forwarding. With forwarding on, an interface ignores router advertisements unless it has
+        // `accept_ra=2`. So set that value on any uplink that may have appeared in the meantime.
+        //
+        // Skip this step if the user watches only one network, because the uplinks belong to the whole host.
         if self.network.is_none() && (summary.has_link_improved || self.is_first_round) {
             accept_router_advertisements();
         }
@@ -158,8 +161,8 @@ impl<'a> Watcher<'a> {
         }
         self.check_and_repair(summary, start);
 
-        // Log "is watching" only after the initial check of all containers. The log then shows when damage happened:
-        // repairs above this message concern damage from before the watcher started.
+        // Log "is watching" only after the first round, which checks all containers. Any repair that the log shows
+        // before this message then concerns damage that already existed when the watcher started.
         if self.is_first_round {
             self.is_first_round = false;
             log::info(format!("cnm {} is watching the firewall and the links of this host", cni::OWN_VERSION));
@@ -182,9 +185,10 @@ impl<'a> Watcher<'a> {
 
     /// Checks and repairs the containers that may be broken according to `summary`, and schedules the next check.
     fn check_and_repair(&mut self, mut summary: EventSummary, start: Instant) {
-        // For a while after a deletion of rules or links, newly connected containers are checked, too (see
-        // `LONGEST_ADD`). During that time, every round looks for new CNI result files itself, because the polling
-        // thread may report them late.
+        // For a while after rules or links were deleted, the watcher also checks newly connected containers (see
+        // `LONGEST_ADD`). It finds them by the files in which runtimes save the result of ADD. The thread in `polled`
+        // reports new files, but may be late. So during that time, make every round look for new files, even if none
+        // were reported.
         summary.has_new_results = self.checks_new_results;
         // `batched` reuses one process for the calls of each cnm plugin, which is faster for many containers.
         let round =
@@ -203,7 +207,8 @@ impl<'a> Watcher<'a> {
     }
 }
 
-/// Lets new uplinks accept IPv6 router advertisements, and logs the changes or the error.
+/// Sets `accept_ra=2` on each uplink (an interface with a default route) that ignores IPv6 router advertisements
+/// because forwarding is on. Logs the changes or the error.
 fn accept_router_advertisements() {
     match host::accept_advertisements() {
         Ok(changes) => changes.into_iter().for_each(log::info),

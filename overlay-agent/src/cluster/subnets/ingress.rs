@@ -2,13 +2,17 @@
 //!
 //! In the routing mesh, a host forwards connections for a published port to containers on other hosts. The replies must
 //! return through the forwarding host, which has to undo its DNAT. To achieve that without SNAT, the forwarding host
-//! DNATs each connection to an *ingress address*: a stand-in for the container, from a range that only this host uses.
-//! The replies have the ingress address as their source, so the container's host can tell where to send them.
+//! does not DNAT to the container's real address. It uses an *ingress address*: a stand-in for the container, from a
+//! range that only this host uses. The container's replies have the ingress address as their source, so the container's
+//! host can tell which host must get them.
 //!
-//! The ranges of two hosts must not overlap. Each host already has a unique *host subnet*, from which it assigns
-//! addresses to its containers. So 240.0.0.0/4 is divided in the same way as the overlay's subnet. For example,
-//! 10.94.7.0/24 has the *index* 7 among the 256 host subnets of 10.94.0.0/16. Its host gets 240.112.0.0/12, which has
-//! the index 7 among the 256 ranges in 240.0.0.0/4.
+//! All ranges are parts of 240.0.0.0/4, and the ranges of two hosts must not overlap. Each host already has a unique
+//! *host subnet*: the part of the overlay's subnet from which it assigns addresses to its containers. So the host takes
+//! the range with the same position (*index*) as its host subnet.
+//!
+//! For example, the overlay's subnet 10.94.0.0/16 is split into 256 host subnets of size /24. Then 240.0.0.0/4 is also
+//! split into 256 ranges, of size /12. The host subnet 10.94.7.0/24 has the index 7, so its host gets the range with
+//! the index 7, which is 240.112.0.0/12.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -21,20 +25,25 @@ use crate::cluster::records::Claim;
 /// container). The prefix 240.0.0.0/4 takes 4 bits, so at least 8 bits remain to identify the container.
 const MAX_INDEX_BITS: u8 = 20;
 
-/// Returns the IPv4 range from which the host that made `claim` takes its stand-in addresses for remote containers
-/// (ingress addresses). Returns `None` in these cases:
+/// Returns a host's IPv4 range of ingress addresses. The routing mesh on that host uses them as stand-ins for the
+/// containers of other hosts.
+///
+/// The range is derived from the host's *host subnet*: its part of the overlay's subnet, which it has reserved with
+/// `claim`. Returns `None` in these cases:
 ///
 /// - The network's option `ingress` is off.
-/// - The host has no host subnet, from which the range is derived.
-/// - The network has too many host subnets (`MAX_INDEX_BITS`).
+/// - The host does not use a host subnet yet.
+/// - The network has room for so many host subnets that numbering them takes more than `MAX_INDEX_BITS` bits.
 pub(in crate::cluster) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
     if !claim.network.ingress {
         return None;
     }
 
-    // A network can have several subnets, for example one for IPv4 and one for IPv6. All hosts must derive their
-    // ingress range from the same subnet. Choose the subnet that is divided into the fewest host subnets. It needs the
-    // fewest bits to identify a host, which leaves the most bits for containers.
+    // A network can have several subnets, for example one for IPv4 and one for IPv6. All hosts must base the
+    // computation on the same subnet.
+    //
+    // `index_bits` is the number of bits that tell the hosts' parts of a subnet apart: 8 for a /16 of which each host
+    // gets a /24. Choose the subnet with the fewest such bits, because that leaves the most bits for containers.
     let divided = claim.network.host_prefixes.iter();
     let divided = divided.map(|(subnet, prefix)| (prefix.saturating_sub(subnet.prefix_len()), *subnet));
     let (index_bits, subnet) = divided.min().filter(|(index_bits, _)| *index_bits <= MAX_INDEX_BITS)?;

@@ -31,21 +31,24 @@ pub(crate) static POLICY_BASE: Base = Base {
     },
 };
 
-/// The chain of a bridge with the policy `same-bridge`. It drops the bridge's packets to other bridges that have an
-/// `ingressPolicy`.
+/// Defines the chain that enforces the policy `same-bridge` for one bridge. The chain drops a packet from this bridge
+/// if the packet goes to a different bridge that also has an `ingressPolicy`.
 pub(crate) static SAME_BRIDGE: ChainKind = ChainKind {
     prefix: "ingress-same-bridge",
     rules: |chain| {
+        // Let a packet pass if it stays on this bridge. Otherwise the next rule would drop it.
         let inside = Rule::default().oifname(&chain.device).verdict(Verdict::Return);
         vec![inside.comment("inside of the network"), drop_to_bridges("to another network with an ingressPolicy")]
     },
     ..ISOLATED_KIND
 };
-/// The chain of a bridge with the policy `isolated`. It drops the bridge's packets to all bridges that have an
-/// `ingressPolicy`. That includes packets between two containers on this bridge.
+/// Defines the chain that enforces the policy `isolated` for one bridge. The chain drops a packet from this bridge if
+/// the packet goes to any bridge with an `ingressPolicy`. That includes this bridge itself, so its containers cannot
+/// reach each other.
 pub(crate) static ISOLATED: ChainKind = ISOLATED_KIND;
 
-/// The value of [`ISOLATED`]. [`SAME_BRIDGE`] shares all its fields except the name prefix and the rules.
+/// The definition of the chain for the policy `isolated`. It serves as the value of [`ISOLATED`], and as the template
+/// for [`SAME_BRIDGE`], which replaces only the name prefix and the rules.
 const ISOLATED_KIND: ChainKind = ChainKind {
     prefix: "ingress-isolated",
     scope: Scope::Interface,
@@ -57,6 +60,7 @@ const ISOLATED_KIND: ChainKind = ChainKind {
                networks on a bridge, and cannot change while containers are connected",
 };
 
+/// Returns a rule that drops packets to any bridge with an `ingressPolicy`. `reason` becomes the rule's comment.
 fn drop_to_bridges(reason: &str) -> Rule {
     Rule::default().lookup(&[Selector::OIFNAME], &POLICY_BRIDGES).verdict(Verdict::Drop).comment(reason)
 }

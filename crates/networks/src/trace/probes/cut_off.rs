@@ -1,11 +1,12 @@
-//! Explains why the host has dropped a test packet (a probe) between a container and the outside, and what to do.
+//! Explains why the host has dropped a test packet (a probe) between a container and the outside, and advises the user
+//! what to do. The input is a [`Cause`]: the result of tracing the packet through the host's firewall.
 //!
 //! A common cause is a *default drop*: another firewall's forward chain drops the packet by its policy or by a
 //! catch-all rule. cnm normally adds accept rules to such a chain, except in these cases:
 //!
 //! - The chain's table is listed under `forbiddenTables` in the host's firewall settings.
-//! - The table also blocks the host's own packets, so it may be a VPN's kill switch.
-//! - The network has nothing that requests accept rules, such as the plugin `firewall`.
+//! - The chain's table looks like a VPN's kill switch, because it blocks the host's own packets, too.
+//! - The network's configuration does not ask for accept rules. For example, it lacks the plugin `firewall`.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -66,8 +67,8 @@ pub(super) fn explain(
     }
 
     match cause.rule.as_deref() {
-        // The other arms give specific advice for a packet that a chain's policy or catch-all rule has dropped. For any
-        // other cause, keep the advice from above.
+        // More specific advice exists only for a packet that a forward chain's policy or catch-all rule has dropped. In
+        // all other cases, leave `msg` and `advice` as they are.
         _ if !is_default_drop => {}
         // cnm deliberately adds no accept rules to this table, because the table is listed in `forbiddenTables` or may
         // be a VPN's kill switch.
