@@ -1,4 +1,12 @@
-//! `cnm create`, `cnm rm`, `cnm ls`, `cnm inspect` and `cnm exists`.
+//! The commands that manage networks: `cnm create`, `cnm rm`, `cnm ls`, `cnm inspect` and `cnm exists`.
+//!
+//! Most networks have a configuration file on this host. The commands also know three kinds of networks without a file:
+//!
+//! - The built-in networks, like `host` and `none`.
+//! - Overlays that exist only on other hosts of the cluster.
+//! - Networks that appear only in the *saved results*: the output of ADD, which the runtime stores for each container.
+//!
+//! An *endpoint* is one container's connection to a network. CNI calls it an attachment.
 
 use cni::{Code, Error};
 use libcni::cache::Attachment;
@@ -150,7 +158,7 @@ fn list_format(arguments: &ListArguments) -> Option<&str> {
     }
 }
 
-/// `cnm exists NETWORK`: prints nothing, like podman.
+/// `cnm exists NETWORK`: reports through its exit status whether a network exists. Like podman, it prints nothing.
 ///
 /// # Errors
 /// An error without a message if there is no such network.

@@ -1,4 +1,7 @@
-//! `cnm upgrade`: switches systemd, the daemons and the running containers to the installed version.
+//! `cnm upgrade`: switches systemd, the daemons and the running containers to the installed version. `cnm install` also
+//! ends with this step.
+//!
+//! Running containers get the new version's firewall rules through a *repair*, the same operation as `cnm repair`.
 
 use std::path::Path;
 
@@ -17,14 +20,15 @@ use crate::installation::daemons::replace_daemons;
 use crate::installation::warn;
 use crate::output::{Output, Style};
 
-/// The command that runs an upgrade.
+/// The command that has called [`upgrade`]. It determines whether the output has a summary line like "3 connections are
+/// intact".
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// `cnm install`. It omits the repair's summary, like "3 connections are intact", if the host has neither
-    /// containers nor published ports.
+    /// The command `cnm install`. If the host has neither containers nor published ports, its output omits the summary
+    /// line, like "3 connections are intact".
     Install,
-    /// `cnm upgrade`. It prints the repair's summary, like "3 connections are intact", even if the host has no
-    /// containers.
+    /// The command `cnm upgrade`. Its output has a summary line, like "3 connections are intact", even if the host has
+    /// no containers.
     Upgrade,
 }
 
@@ -55,8 +59,10 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
     }
     // `None` selects the containers of all networks.
     let repaired = repair_containers(runtime, None, RepairMode::Everything, Style::PLAIN);
-    // Find the networks whose outgoing packets the host drops, and other firewalls' chains that drop by default.
+    // Send test packets from each network. A network is "cut off" if the host drops its outgoing packets.
     let cut_off_messages = find_cut_off_networks(runtime).map_err(warn).unwrap_or_default();
+    // Other firewalls, such as ufw, may drop forwarded packets by default. List their chains that do so, together with
+    // the published ports that are open or closed in each chain.
     let chains = default_drop_chains().map_err(warn).unwrap_or_default();
     let has_published_ports = chains.iter().any(|chain| chain.has_ports());
     let omits_summary = caller == Caller::Install
@@ -66,7 +72,8 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
     match repaired {
         Ok(repaired) => {
             text.push_str(&repaired.changes);
-            // The summary, like "3 connections are intact", would mislead if the host drops a network's packets.
+            // Omit the summary if the host drops the outgoing packets of any network. A line like "3 connections are
+            // intact" would then be misleading.
             if cut_off_messages.is_empty() && !omits_summary {
                 text.push_str(&repaired.summary);
             }
@@ -77,9 +84,9 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
         ),
     }
 
-    // Report what the upgrade has changed for published ports. It may have enabled the host setting
-    // `acceptPublishedPorts`, which keeps these ports open despite ufw. That also affects containers that start later,
-    // so report it even if no container is running.
+    // Report how the upgrade has affected published ports, even if no container is running. The upgrade may have
+    // enabled the host setting `acceptPublishedPorts`, which keeps published ports open despite ufw. This setting also
+    // applies to containers that start later.
     text.push_str(&firewall.describe(&chains));
     if !chains.is_empty() {
         json["droppingChains"] = json!(chains);

@@ -1,5 +1,8 @@
-//! The protocol on the Unix socket of `overlay-agent`. Its clients are the plugin `vxlan-overlay` and the command
-//! `cnm`. A request is one line of JSON, and so is its response.
+//! The protocol on the Unix socket of `overlay-agent` (the agent). This daemon runs on each host of a cluster, and
+//! exchanges the overlay networks and their containers with the other hosts.
+//!
+//! The agent's clients are the plugin `vxlan-overlay` and the command `cnm`. A request is one line of JSON, and so is
+//! its response.
 //!
 //! The plugin builds its requests with these types. From a response, it parses only the few keys that it needs.
 //!
@@ -171,8 +174,10 @@ pub struct AdmitRequest {
     // COMPAT(0.1.0): that version omits the field.
     #[serde(default)]
     pub local_source: Option<LocalSource>,
-    /// The address ranges (host subnets) that the plugin would use for this host's containers. If a range lies in one
-    /// of the subnets in `host_prefixes`, it is only a proposal, and the agent may choose another range.
+    /// The address ranges (host subnets) from which the plugin intends to assign addresses to this host's containers.
+    ///
+    /// If the hosts divide a subnet among themselves (see `host_prefixes`), a range in that subnet is only a proposal,
+    /// and the agent may choose a different range. The agent cannot change any other range.
     #[serde(rename = "parts")]
     pub host_subnets: Vec<IpNet>,
     /// The subnets that are divided between the hosts, each with the prefix length of the range that one host gets.
@@ -217,13 +222,14 @@ struct LinkSettingsInRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum LocalSource {
-    /// The configuration names no address or interface. The VXLAN device uses the address at which other hosts reach
-    /// the agent, or else an address of the default route's interface.
+    /// The network's configuration names neither an address nor an interface. The tunnel address is then normally the
+    /// address at which other hosts reach the agent. If the agent does not supply that address, the plugin takes an
+    /// address of the default route's interface.
     Default,
     /// The address belongs to the interface to which the VXLAN device is bound.
     Interface,
-    /// The network's configuration fixes the VXLAN device's local address. The agent never changes that address, even
-    /// if it disappears from the host's interfaces.
+    /// The network's configuration determines the VXLAN device's local address. The agent never changes that address,
+    /// even if it disappears from the host's interfaces.
     Fixed,
 }
 
@@ -247,8 +253,8 @@ impl AdmitRequest {
         }
     }
 
-    /// Returns this host's address ranges that the configuration fixes with `rangeStart` and `rangeEnd`. The agent must
-    /// not choose other ranges in their place.
+    /// Returns the address ranges that the network's configuration sets explicitly for this host, with `rangeStart` and
+    /// `rangeEnd`. The agent must not choose other ranges in their place.
     #[must_use]
     pub fn fixed_subnets(&self) -> Vec<IpNet> {
         let host_subnets = self.host_subnets.iter().copied();
@@ -280,8 +286,9 @@ pub enum Response {
     /// This host can take part in the network.
     #[serde(rename_all = "camelCase")]
     Accepted {
-        /// The layout version of the nftables sets in which the agent lists the hosts that may send VXLAN packets. A
-        /// lower number than the plugin's `FIREWALL_LAYOUT` means that the agent is outdated.
+        /// The agent writes nftables sets that the plugin's rules read, such as the set of hosts that may send VXLAN
+        /// packets. This number is the version of the sets' format. If it is lower than the plugin's `FIREWALL_LAYOUT`,
+        /// the agent is outdated.
         firewall_layout: u32,
         /// The address ranges that are reserved for this host's containers in the network, if there are any.
         #[serde(rename = "hostParts", skip_serializing_if = "Option::is_none")]
@@ -297,8 +304,8 @@ pub enum Response {
     Network {
         /// The network's definition. `None` if no host has the network.
         network: Option<OverlayDefinition>,
-        /// Whether the definition in the field `network` is mandatory for `cnm network create` on this host. It is not
-        /// mandatory after this host has removed the network, so that the user can create the network again with other
+        /// Whether `cnm network create` on this host must use the same settings as the cluster's definition in
+        /// `network`. False after this host has removed the network, so that the user can create it again with other
         /// settings.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         binding: bool,
@@ -320,14 +327,17 @@ pub enum Response {
         ///
         /// `None` tells the plugin to take an address of the default route's interface instead.
         ///
-        /// The agent sends `None` if another host has two different addresses for its agent and for VXLAN. That host's
-        /// VXLAN address may be on the default route's interface, and all hosts must use the same underlay network. For
-        /// a host with a version before 0.2.0, the agent assumes two addresses until it knows the host's VXLAN address.
+        /// All hosts must send VXLAN packets over the same underlay network. If another host uses one address for its
+        /// agent and a different one for VXLAN, the agents' addresses may be in the wrong network for VXLAN. So the
+        /// agent sends `None` if it knows such a host.
+        ///
+        /// COMPAT(0.1.0): versions before 0.2.0 always take their VXLAN address from the default route's interface. So
+        /// the agent also sends `None` if a host runs such a version and its VXLAN address is not known yet.
         address: Option<IpAddr>,
     },
     /// The response to [`Request::Remove`] and [`Request::Leave`].
     Removed {
-        /// The name of the host.
+        /// The name of the host that was removed from the cluster.
         host: String,
         /// The address ranges that were reserved for the removed host's containers.
         subnets: BTreeSet<IpNet>,

@@ -43,13 +43,15 @@ pub use sandbox_file::SandboxFile;
 /// A plugin's handle for container DNS: it writes the files with container names, and notifies `cnm-resolver`.
 #[derive(Debug)]
 pub struct HostDns {
-    /// The path of the sandbox's network namespace, if the call has one.
+    /// The path of the container's network namespace (the sandbox). `None` if the plugin was called without a
+    /// namespace.
     sandbox: Option<String>,
     /// The cookie (`SO_NETNS_COOKIE`) of the sandbox's network namespace, if the kernel supports cookies.
     netns_cookie: Option<u64>,
     /// Whether to ignore `sandbox` if an earlier ADD has already saved the path of the container's network namespace.
-    /// True in the calls of `cnm repair --watch`, which repairs only the host and leaves the container's namespace
-    /// alone.
+    ///
+    /// True if the plugin is asked to repair only the host's side of an attachment, as by `cnm repair --watch`. Such a
+    /// repair must not change the namespace in which the resolver listens.
     prefers_saved_path: bool,
 }
 
@@ -77,7 +79,8 @@ impl DnsServer for HostDns {
         let name = &entry.owner.network;
         let directory = Directory::lock()?;
         let mut file = directory.read(name)?.map(|network| network.file).unwrap_or_default();
-        // Take over the names from podman's dnsmasq, which is stopped below.
+        // podman's own `dnsname` plugin may have started a dnsmasq for this network. That dnsmasq is stopped below, so
+        // copy its containers' DNS names into cnm's file first.
         dnsmasq::read_hosts_lines(name).iter().for_each(|line| file.import_hosts_line(line));
         file.set(entry);
         directory.write_domain(name, entry.domain.as_deref())?;
@@ -96,7 +99,8 @@ impl DnsServer for HostDns {
                 Some(saved) if saved.cookie.is_some() && saved.has_same_netns(&sandbox) => saved,
                 _ => sandbox,
             };
-            // `gateway_only` means that the runtime has its own DNS server at 127.0.0.11, as Docker does.
+            // A runtime sets `gateway_only` if it runs its own DNS server at 127.0.0.11 in the container, as Docker
+            // does. Record this, so that cnm's resolver leaves that address to the runtime.
             directory.write_sandbox(&tag, &SandboxFile { has_own_resolver: entry.gateway_only, ..sandbox })?;
         }
         resolver::update(&directory, &tag)
@@ -104,7 +108,8 @@ impl DnsServer for HostDns {
 
     fn compare(&mut self, entry: &DnsEntry) -> Result<Option<String>, KernelError> {
         let DnsEntry { owner, names, .. } = entry;
-        // A container that podman's dnsmasq still serves needs no entry in cnm's files.
+        // The container may have been connected by podman's own `dnsname` plugin, which uses dnsmasq. As long as that
+        // dnsmasq serves the container's names, cnm's DNS files need not list them.
         if dnsmasq::serves(&owner.network, &entry.addresses) {
             return Ok(None);
         }
@@ -232,9 +237,9 @@ fn remove_entries(
         let before = network.file.clone();
         remove(&mut network.file);
         if network.file == before && !before.is_unused() {
-            // Do not rewrite an unchanged file, because the resolver would then read all networks again. But a stale
-            // second file may have to be deleted: the file's name depends on the option `internal`, so changing that
-            // option can leave a file with the previous name behind.
+            // Do not rewrite an unchanged file, because the resolver would then read all networks again. Only delete
+            // the network's outdated file, if there is one: a change of the option `internal` switches the file name
+            // between `NAME` and `NAME%int`, and can leave the old file behind.
             directory.remove_stale_network_file(name, network)?;
         } else {
             directory.write(name, network)?;
@@ -266,7 +271,8 @@ fn remove_entries(
     for request in &requests {
         is_running |= request::ask(&directory, request)?.is_some();
     }
-    // A running resolver deletes its DNS redirection rules for the gateways itself. A killed resolver cannot, so delete
-    // the rules here when the last container is gone.
+    // nftables rules redirect DNS queries from port 53 of the gateway addresses to the resolver's port. A running
+    // resolver deletes these rules itself. A killed resolver cannot, so delete the rules here when the last container
+    // is gone.
     if was_last_container && !is_running { GatewayRedirection::delete() } else { Ok(()) }
 }

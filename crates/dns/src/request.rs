@@ -14,9 +14,8 @@
 //! - `check`: checks only the sockets at the networks' gateway addresses, where the resolver can listen as well.
 //! - `ready`: responds when the DNS sockets in all sandboxes are open.
 //!
-//! COMPAT(0.1.0): `add TAG` is a synonym of `update TAG`, and `version` is a synonym of `ready`. The resolver of 0.1.0
-//! responds to these synonyms with `unknown request`. This is how a caller detects that old resolver, which it then
-//! replaces.
+//! COMPAT(0.1.0): two more requests exist so that a caller can detect a resolver of 0.1.0 and replace it. That resolver
+//! rejects both with `unknown request`. Later resolvers treat `add TAG` like `update TAG`, and `version` like `ready`.
 
 use std::io;
 use std::os::unix::net::UnixStream;

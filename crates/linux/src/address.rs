@@ -33,7 +33,8 @@ fn message(batch: &mut Batch, kind: u16, flags: u16, index: u32, net: IpNet) {
 /// Adds an address to the link `index`. The kernel refuses it with `EEXIST` if the link has it already.
 pub(crate) fn add(batch: &mut Batch, index: u32, address: &Address) {
     message(batch, RTM_NEWADDR, flags::CREATE | flags::EXCL, index, address.net);
-    // The kernel sets no broadcast address by itself. Subnets of one or two addresses have none.
+    // Set the broadcast address, because the kernel does not set it by itself. A /31 or /32 subnet has no broadcast
+    // address.
     if let IpNet::V4(v4) = address.net
         && v4.prefix_len() < 31
     {

@@ -34,7 +34,7 @@ pub mod flags {
     pub const CREATE: u16 = 0x400;
     /// `NLM_F_APPEND`: add to the end of a list.
     pub const APPEND: u16 = 0x800;
-    /// `NLM_F_DUMP_INTR` on replies: the table has changed during the dump.
+    /// `NLM_F_DUMP_INTR` on replies: the listed objects have changed during the dump, so the list may be inconsistent.
     pub(crate) const DUMP_INTR: u16 = 0x10;
     /// `NLM_F_CAPPED` on errors: only the header of the request is sent back.
     pub(crate) const CAPPED: u16 = 0x100;

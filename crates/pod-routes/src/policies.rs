@@ -3,6 +3,8 @@
 //!
 //! The daemon `cnm-kubernetes` writes the list, and the CNI plugin reads it during ADD. A pod in a listed namespace
 //! must not start before the daemon has written the pod's firewall rules.
+//!
+//! The directory also contains a marker file while the list is up to date.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -39,8 +41,10 @@ pub fn write_namespaces(namespaces: &BTreeSet<&str>) -> std::io::Result<()> {
     obsolete.iter().try_for_each(|name| file::remove(&directory.join(name)))
 }
 
-/// Marks the list of namespaces with NetworkPolicies as outdated, until `write_namespaces` runs again. The CNI plugin
-/// still uses the list meanwhile.
+/// Marks the list of namespaces with NetworkPolicies as outdated, until [`write_namespaces`] runs again. The daemon
+/// calls this when it starts, because the policies may have changed while it was not running.
+///
+/// The mark affects only [`is_list_current`]. The CNI plugin keeps using the outdated list.
 pub fn mark_outdated() -> std::io::Result<()> {
     file::remove(&Path::new(NAMESPACES).join(COMPLETE))
 }

@@ -58,7 +58,7 @@ pub(crate) struct PoolRequest {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct AddressRequest {
-    /// The id of the address pool. The driver's response to `RequestPool` uses the subnet as this id.
+    /// The subnet of the address. Docker sends a pool id here, and the pool ids of cnm's driver are subnets.
     #[serde(rename = "PoolID")]
     pub(crate) subnet: IpNet,
     pub(crate) address: Option<IpAddr>,

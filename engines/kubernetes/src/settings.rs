@@ -1,8 +1,9 @@
 //! Parses the pod network's settings: the environment variables in the DaemonSet's manifest.
 //!
-//! Each node also publishes the settings that it uses in its Node annotation `cnm.dev/pod-network` (the field
-//! `advertisement` in the code). If the manifest omits a variable, these annotations can supply the value, so that the
-//! cluster keeps its behaviour.
+//! Each node also publishes the settings that it uses, in its Node annotation `cnm.dev/pod-network`. The code calls
+//! this annotation the node's *advertisement*. If the manifest omits `MODE` or `NETWORK_POLICY`, the advertisements
+//! show what the cluster has used so far. That way, an omitted variable does not turn off encryption or
+//! NetworkPolicies.
 
 use std::net::SocketAddr;
 
@@ -111,6 +112,7 @@ impl Settings {
     /// Returns the settings for the routed modes: `vxlan`, `direct` and `wireguard`.
     #[must_use]
     pub fn routed(&self) -> pod_routes::Settings {
+        // COMPAT(0.2.0): that release's manifest requests WireGuard with `ENCRYPTED` instead of `MODE`.
         let default = if self.encrypted == Some(true) { Mode::Wireguard } else { Mode::Vxlan };
         pod_routes::Settings {
             node: self.node.clone(),
@@ -125,9 +127,12 @@ impl Settings {
 
     /// Chooses this node's mode. `MODE` decides if it is set.
     ///
-    /// Otherwise, an encrypted cluster must stay encrypted. Each node publishes its mode in a Node annotation, and this
-    /// node keeps `wireguard` if its own annotation has that mode. If it has no annotation yet, it selects `wireguard`
-    /// if any other node uses that mode.
+    /// Without `MODE`, the default is `vxlan`, except that an encrypted cluster must stay encrypted. Each node
+    /// publishes its mode in a Node annotation. The result is `wireguard` in these cases:
+    ///
+    /// - This node's annotation has that mode.
+    /// - This node has no annotation yet, and another node uses that mode.
+    /// - `ENCRYPTED` is true.
     #[must_use]
     pub fn mode_among(&self, nodes: &Nodes) -> Mode {
         // `advertisement` is the parsed annotation `cnm.dev/pod-network`, in which a node publishes its settings.
@@ -157,12 +162,13 @@ impl Settings {
         self.network_policy.or(if self.pod_name.is_empty() { Some(false) } else { advertised })
     }
 
-    /// Returns the settings for the mode `overlay`. Starts from `current`, the settings with which the overlay is
-    /// running, and overrides them with the variables that the manifest sets. Returns `None` if the subnets are
-    /// unknown, because there is neither `current` nor `POD_SUBNETS`.
+    /// Returns the settings for the mode `overlay`. If the overlay is already running, `current` has its settings, and
+    /// the variables in the manifest override them.
     ///
-    /// One value is not always inherited from `current`: if `POD_SUBNETS` is set and `MTU` is not, `mtu` is `None`.
-    /// That selects the largest MTU that fits into the tunnel, as in cnm 0.2.0.
+    /// Returns `None` if the subnets are unknown: `current` is `None`, and `POD_SUBNETS` is not set.
+    ///
+    /// If the manifest sets `POD_SUBNETS` but not `MTU`, the MTU in `current` is ignored. The overlay then gets the
+    /// largest MTU that fits into the tunnel, as in cnm 0.2.0.
     #[must_use]
     pub fn overlay(&self, current: Option<OverlaySettings>) -> Option<OverlaySettings> {
         let was_encrypted = current.as_ref().is_some_and(|current| current.encrypted);

@@ -1,8 +1,11 @@
 //! Checks sysctls against `/etc/cni/tuning/allowlist.conf`, like the reference plugin.
 //!
-//! Each line is a regular expression. It matches if it occurs anywhere in the sysctl's name, as the configuration
-//! spells it. `regex_lite` does not support all of Go's syntax (`\Q…\E`, Unicode classes). A line with unsupported
-//! syntax is an error, because a misread line could allow more than the administrator wants.
+//! Each line of that file is a regular expression. A sysctl is allowed if an expression matches any part of its name,
+//! as spelled in the network's configuration.
+//!
+//! The reference plugin uses Go's regular expressions. cnm uses `regex_lite`, which lacks some of Go's syntax (`\Q…\E`,
+//! Unicode classes). A line with unsupported syntax is an error, because a misread line could allow more than the
+//! administrator wants.
 
 use std::fs;
 use std::io;

@@ -35,7 +35,8 @@ pub enum NetnsState {
     Exists,
     /// The namespace has neither a path nor a process. An open file descriptor may still keep it alive.
     Deleted,
-    /// The saved attachment has no namespace path, or the runtime is about to create the namespace.
+    /// The container may still be starting, so its namespace may not exist yet. Either the saved attachment has no
+    /// namespace path, or the runtime is about to create the namespace.
     Unknown,
 }
 
@@ -174,9 +175,10 @@ impl Locator {
         {
             return Ok(unmarked);
         }
-        // `attachment.netns` may not lead to the link, for example because the container has moved it. So look for a
-        // link with the saved MAC address in the namespaces of all processes. A veth needs no such search: wherever the
-        // container's end is, `find_veth` would have found the host's end.
+        // The link was not found at the saved namespace path. The container may have moved the link to another
+        // namespace, or the path may be unusable. So look for a link with the saved MAC address in the namespaces of
+        // all processes. A veth needs no such search: wherever the container's end is, `find_veth` would have found the
+        // host's end.
         if !expected_link.had_veth
             && let Some(relocated) = self.search(|namespace| expected_link.find_relocated(namespace))
         {
@@ -207,10 +209,11 @@ impl Locator {
                 endpoint.netns_state = NetnsState::Exists;
                 endpoint.netns = path.to_owned();
             } else if !kernel.has_sandbox() || is_path_of_process(&attachment.netns) {
-                // Treat the container's namespace as deleted: no process runs in it, and its saved path is gone or
-                // belongs to a reused PID. An open file descriptor or another bind mount may still keep the namespace
-                // alive, though. In that case, its addresses are still in use.
+                // No process runs in the container's namespace, and its saved path is gone or belongs to a reused PID.
+                // So treat the namespace as deleted.
                 endpoint.forget_netns();
+                // The container's addresses may still be in use, though, because an open file descriptor or another
+                // bind mount can keep the namespace alive.
                 endpoint.is_in_use = nsid.is_none_or(|nsid| self.is_live(kernel, nsid));
             } else if endpoint.link_state == LinkState::Marked {
                 // The named namespace at `attachment.netns` still exists, but the veth's peer has left it.
@@ -285,8 +288,8 @@ impl Endpoint {
         link.filter(|link| link.parent == veth.index)
     }
 
-    /// Records that the container's namespace is deleted. If `self.netns` still leads to a namespace, that must be a
-    /// different namespace, so the path is cleared.
+    /// Records that the container's namespace is deleted. If the path `self.netns` still leads to a namespace, that
+    /// namespace cannot be the container's, so this function clears the path.
     fn forget_netns(&mut self) {
         self.netns_state = NetnsState::Deleted;
         self.is_in_use = false;
@@ -317,19 +320,20 @@ pub fn recorded_veths(attachment: &Attachment) -> impl Iterator<Item = &str> {
     on_host.map(|interface| interface.name).filter(|name| name.starts_with("veth"))
 }
 
-/// Classifies the host's end of an attachment's veth pair:
+/// Returns the state of `veth`, the host's end of an attachment's veth pair:
+///
 /// - `Foreign` if neither its name nor its alias identifies the attachment, as with another project's plugin.
-/// - `Leaving` if DEL has begun to delete it, or if a later ADD has recreated it.
-/// - `Marked` otherwise.
+/// - `Leaving` if DEL has begun to delete the veth, or if a newer ADD than the saved one has recreated it.
+/// - `Marked` in all other cases: the veth is the one that cnm has created for this attachment.
 fn state_of_veth(veth: &Link, attachment: &Attachment) -> LinkState {
     let owner = attachment.owner();
     if veth.name != owner.host_link() && OwnerTag::read(&veth.alias) != Some(owner.tag()) {
         return LinkState::Foreign;
     }
 
-    // A MAC address that differs from the saved result suggests that a later ADD has recreated the veth. But an
-    // administrator may also change a MAC address. So also compare the container's IP addresses, which ADD records in
-    // the veth's alias.
+    // The container may have been connected again since `attachment` was saved. The new veth then has a different MAC
+    // address than the saved result. That alone is no proof, because an administrator can change a MAC address. So the
+    // veth counts as new only if the container's IP addresses differ as well. ADD records them in the veth's alias.
     let has_other_mac = attachment.interfaces().any(|saved| saved.name == veth.name && saved.mac() != veth.mac);
     let has_same_addresses = OwnerTag::addresses(&veth.alias).iter().map(|address| address.addr()).eq(attachment.ips());
     let is_from_later_add = has_other_mac && !has_same_addresses;
@@ -348,8 +352,11 @@ pub fn is_path_of_process(path: &str) -> bool {
 
 /// Whether a container may still be starting, so that its network namespace may not exist yet.
 ///
-/// This is the case if the attachment has no namespace path. It is also the case until the deadline that cnm's Docker
-/// driver saves in the attachment (`STARTING_UNTIL`) while Docker starts the container.
+/// A container counts as starting in two cases:
+///
+/// - Its attachment has no namespace path.
+/// - Its attachment has a deadline (`STARTING_UNTIL`) that has not passed yet. cnm's Docker driver saves this deadline
+///   while Docker starts the container.
 fn is_starting(attachment: &Attachment) -> bool {
     // The Docker driver sets the deadline for a container's start at most `START_TIMEOUT` ahead. Ignore a more distant
     // deadline: it means that the clock has jumped back, as it can after a reboot.

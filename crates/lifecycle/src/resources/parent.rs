@@ -1,4 +1,8 @@
-//! Finds, creates and deletes parent interfaces: the links on which macvlan and ipvlan links are stacked.
+//! Finds, creates and deletes parent interfaces: the links on which containers' macvlan, ipvlan and VLAN links are
+//! stacked.
+//!
+//! cnm creates a parent only if it is a missing VLAN interface, like `eth0.10`. The underlying interface, here `eth0`,
+//! is called the *trunk*.
 //!
 //! Error messages call the parent "master", after its configuration key. The field `Link::master` is unrelated: it is
 //! the device, such as a bridge, to which a link is enslaved.
@@ -11,8 +15,11 @@ use super::link_errors::check_mtu;
 use crate::errors::missing;
 use crate::session::Session;
 
-/// Looks up the parent interface `name`. If it is missing, creates it from the description `created_as`, or fails if
-/// there is no description.
+/// Makes sure that the parent interface `name` exists, so that a container's link, such as a macvlan, can be stacked on
+/// it.
+///
+/// If the parent is missing, `created_as` specifies the link to create, such as the VLAN interface `eth0.10`. Without
+/// `created_as`, a missing parent is an error.
 pub(super) fn ensure(
     session: &mut Session<'_>,
     network: &str,
@@ -49,7 +56,8 @@ pub(super) fn ensure(
     check_mtu(mtu, link.mtu)
 }
 
-/// Sets the alias and sysctls of a parent that cnm has created, and brings the parent up.
+/// Finishes the setup of a parent interface that cnm has created: sets its alias and, if the parent is still down,
+/// writes its sysctls and brings it up.
 fn complete(session: &mut Session<'_>, network: &str, link: &Link, spec: &LinkSpec) -> Result<(), Error> {
     link::set_alias(session, network, link)?;
     if link.up {
@@ -68,6 +76,7 @@ fn not_found(name: &str) -> Error {
     Error::internal(format!("failed to lookup master {name:?}: Link not found"))
 }
 
+/// Checks that the parent interface `name` exists, and that its MTU is at least `mtu`.
 pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, mtu: Option<u32>) -> Result<(), Error> {
     let link = session.link(netns, name)?.ok_or_else(|| missing(format!("master {name} {netns}")))?;
     check_mtu(mtu, link.mtu)

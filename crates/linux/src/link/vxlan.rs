@@ -58,14 +58,16 @@ pub(super) fn parse(data: Attributes<'_>) -> Vxlan {
     }
 }
 
-/// Whether a VXLAN device cannot share its UDP port with cnm's devices. The kernel lets two devices share a port only
-/// if their receive flags (`VXLAN_F_RCV_FLAGS`) are equal, and cnm's devices set none of the flags tested here.
+/// Whether a VXLAN device has an option that keeps cnm's VXLAN devices from using the same UDP port.
+///
+/// The kernel lets two devices share a port only if they agree on certain options for receiving packets
+/// (`VXLAN_F_RCV_FLAGS`). cnm's devices enable none of the options that this function tests.
 pub(super) fn has_exclusive_port(data: Attributes<'_>) -> bool {
-    /// The receive flags that are on if their attribute has the value 1: `IFLA_VXLAN_UDP_ZERO_CSUM6_RX`,
+    /// VXLAN options that the kernel reports as a byte, where 1 means enabled: `IFLA_VXLAN_UDP_ZERO_CSUM6_RX`,
     /// `IFLA_VXLAN_REMCSUM_RX`, `IFLA_VXLAN_COLLECT_METADATA` and `IFLA_VXLAN_VNIFILTER`.
     const SWITCHES: [u16; 4] = [20, 22, 25, 30];
-    /// The receive flags that are on if their attribute is present: `IFLA_VXLAN_GBP`, `IFLA_VXLAN_REMCSUM_NOPARTIAL`
-    /// and `IFLA_VXLAN_GPE`.
+    /// VXLAN options that the kernel reports only when they are enabled, as an attribute without a value:
+    /// `IFLA_VXLAN_GBP`, `IFLA_VXLAN_REMCSUM_NOPARTIAL` and `IFLA_VXLAN_GPE`.
     const FLAGS: [u16; 3] = [23, 24, 27];
     SWITCHES.into_iter().any(|kind| data.find(kind).is_some_and(|value| value == [1]))
         || FLAGS.into_iter().any(|kind| data.find(kind).is_some())

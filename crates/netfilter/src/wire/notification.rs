@@ -30,7 +30,7 @@ pub(crate) enum Event {
     ElementsDeleted {
         set: String,
     },
-    /// A chain that filters forwarded or outgoing packets was created, or has got another policy.
+    /// A chain on the hook `forward` or `output` was created, or its policy was changed.
     FilterChanged(ListedChain),
     /// The end of a transaction, with the name of the program that has sent it.
     Committed {
@@ -39,7 +39,7 @@ pub(crate) enum Event {
 }
 
 impl Notification {
-    /// Parses a notification. Returns `None` for changes that have no [`Event`].
+    /// Parses a notification. Returns `None` if [`Event`] has no variant for the reported change, such as a new table.
     pub(crate) fn read(message: &Message<'_>) -> Option<Self> {
         use MessageType::*;
         let attributes = message.attributes(HEADER);

@@ -89,7 +89,8 @@ pub(crate) enum Value {
     /// A map with values of these types. Unlike in a verdict map, adding an element does not get slower as the map
     /// grows.
     Data(&'static [DataType]),
-    /// The set is dynamic: rules add up to [`MAX_DYNAMIC_ELEMENTS`] elements, which expire after this many seconds.
+    /// A dynamic set, which rules fill as packets pass. Each element expires after this many seconds. The set holds at
+    /// most [`MAX_DYNAMIC_ELEMENTS`] elements.
     Timeout(u64),
 }
 

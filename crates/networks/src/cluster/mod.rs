@@ -1,4 +1,10 @@
-//! The cluster of hosts that run `overlay-agent`: requests to the agent, membership, and the definitions of overlays.
+//! Manages this host's part in a *cluster*: a group of hosts that share overlay networks. Each of these hosts runs the
+//! daemon `overlay-agent` (the agent).
+//!
+//! - `agent` sends requests to this host's agent.
+//! - `agent_files` writes the agent's configuration, and reads its state files.
+//! - `definitions` exchanges the settings of overlays with the other hosts.
+//! - `membership` creates, joins and leaves a cluster.
 
 pub mod agent;
 mod agent_files;

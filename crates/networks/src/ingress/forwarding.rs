@@ -1,9 +1,10 @@
 //! Enables IP forwarding for an overlay that has no container on this host. The host still forwards connections from
 //! its published ports to containers on other hosts.
 //!
-//! Enabling forwarding can weaken Docker's firewall: when Docker starts, it sets the policy of the `FORWARD` chain to
-//! DROP only if it finds `net.ipv4.ip_forward` off. Docker may start at any time, so cnm leaves that sysctl off.
-//! Instead, cnm sets `net.ipv4.conf.LINK.forwarding` for each link, which is enough for the kernel to forward.
+//! Enabling forwarding can weaken Docker's firewall. Docker protects the host by setting the policy of the `FORWARD`
+//! chain to DROP, but only if it finds `net.ipv4.ip_forward` off when it starts. Docker may start at any time, so cnm
+//! leaves that sysctl off. Instead, cnm sets `net.ipv4.conf.LINK.forwarding` for each link, which is enough for the
+//! kernel to forward.
 //!
 //! IPv6 forwarding can be enabled only host-wide, so cnm delays it while Docker is starting.
 
@@ -21,8 +22,8 @@ use crate::properties::{has_family, is_internal};
 /// Fails if the network has IPv6, IPv6 forwarding is still off, and Docker is starting. `cnm-ingress.service` and
 /// `cnm repair --watch` retry after this error.
 ///
-/// Setting up the network at that moment would enable IPv6 forwarding. Docker would then not set the policy of
-/// `FORWARD` to DROP, because it does that only if it finds forwarding disabled.
+/// Setting up the network at that moment would enable IPv6 forwarding, and so weaken Docker's firewall: Docker sets the
+/// policy of `FORWARD` to DROP only if it finds forwarding disabled.
 pub(super) fn check_docker_has_started(network: &NetworkConfig) -> Result<(), Error> {
     let has_ipv6 = network.ip_subnets().iter().any(|subnet| subnet.addr().is_ipv6());
     if has_ipv6 && must_delay_ipv6_forwarding() {

@@ -58,8 +58,9 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
 
 /// Returns the overlays to set up even without a local container: those with the option `ingress` or `podNetwork`.
 ///
-/// A podman overlay is included only if cnm has saved a copy of its configuration. podman does not report the removal
-/// of a network, so without the copy, cnm would miss the removal, and the overlay's links would stay forever.
+/// An overlay that was created with podman is included only if cnm has saved a copy of its configuration. podman does
+/// not report the removal of a network. cnm detects it by comparing the saved copies with podman's networks. Without a
+/// copy, cnm would never delete the overlay's links.
 pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::networks(runtime)?;
     let is_removal_detectable =
@@ -68,17 +69,19 @@ pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     Ok(networks)
 }
 
-/// Sets up an overlay on this host, even if the host has no container in it. This is for overlays with the option
-/// `ingress` or `podNetwork`.
+/// Sets up an overlay's links and firewall rules on this host, even if the host has no container in the overlay. This
+/// is for overlays with the option `ingress` or `podNetwork`.
 ///
-/// - If the overlay's configuration file is gone, does nothing.
-/// - If the overlay has a local container, creates nothing. With `ingress`, passes the overlay's settings to
-///   `overlay-agent`.
-/// - Otherwise creates the missing links and rules, by connecting an empty sandbox and disconnecting it again.
+/// The links and rules are created by calling ADD and then DEL for a temporary, empty network namespace (a sandbox).
+/// That step is skipped in two cases:
+///
+/// - The overlay's configuration file is gone.
+/// - The overlay is already set up, because it has a container on this host. If it has the option `ingress`, this
+///   function still passes its settings to `overlay-agent`.
 ///
 /// # Errors
-/// If the sandbox cannot be connected; it is then deleted. [`Code::TryAgain`] if the network needs IPv6 forwarding
-/// while Docker is still starting.
+/// If the sandbox cannot be connected; the sandbox is deleted in that case, too. The error is [`Code::TryAgain`] if the
+/// network needs IPv6 forwarding while Docker is still starting.
 pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;
     if !network.file.exists() {
@@ -91,24 +94,27 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
         return Ok(());
     }
 
-    // Docker sets the policy of `FORWARD` to DROP only if host-wide forwarding is off when Docker starts. IPv6
-    // forwarding can be enabled only host-wide, so an overlay with IPv6 must wait while Docker is starting.
+    // Docker protects the host by setting the policy of `FORWARD` to DROP, but only if host-wide forwarding is off when
+    // Docker starts. An overlay with IPv6 would prevent that, because IPv6 forwarding can be enabled only host-wide. So
+    // such an overlay must wait while Docker is starting.
     forwarding::check_docker_has_started(network)?;
-    // Leave `net.ipv4.ip_forward` unchanged, and enable IPv4 forwarding on each link instead. Docker may start later,
-    // and it sets the policy of `FORWARD` to DROP only if that sysctl is still off.
+    // Enable IPv4 forwarding on each link, and leave `net.ipv4.ip_forward` unchanged. If Docker starts later and finds
+    // that sysctl on, it does not protect the host with the `FORWARD` policy DROP.
     connect_empty_sandbox(runtime, &forwarding::without_ip_forward(runtime, network)?)?;
     forwarding::enable_ipv4_on_links(network)
 }
 
-/// Connects an empty sandbox to a network, and removes the sandbox again.
+/// Creates an overlay's links and rules on this host, by calling ADD and then DEL for a temporary, empty network
+/// namespace. DEL keeps the links and rules if the overlay has the option `ingress` or `podNetwork`.
 fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let attachment = empty_sandbox(network);
     let name = attachment.container_id.clone();
     named_netns::create(&name).map_err(|error| sandbox_error("create", &error))?;
     let joined = attach(runtime, network, &attachment, IfnameState::Free).and_then(|result| {
         let attachment = Attachment { result: Some(result), ..attachment };
-        // cnm's accept rules may be missing from another firewall, such as ufw. ADD does not always restore them: if
-        // cnm's own nftables table is complete, ADD does not look at other firewalls. So run a repair, too.
+        // Run a repair after ADD. cnm adds accept rules to other firewalls, such as ufw, and these rules may have been
+        // deleted. ADD alone does not always restore them: if cnm's own nftables table is complete, ADD does not look
+        // at other firewalls.
         let errors = repair(runtime, &Locator::default(), &attachment, RepairMode::HostOnly)
             .map_or_else(|error| vec![error], |report| report.errors);
         detach(runtime, &attachment).and(if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) })
@@ -129,7 +135,8 @@ fn inform_agent(runtime: &Runtime, network: &NetworkConfig) {
     // STATUS exists only since CNI 1.1.0.
     request["cniVersion"] = Version::V1_1_0.as_str().into();
     let runtime = &runtime.for_network(network);
-    // Ignore the result of STATUS: it only says whether the network is ready for a new container.
+    // STATUS is called only because it makes the plugin send the network's settings to the agent. Ignore the result,
+    // which says whether the network is ready for a new container.
     let _ = runtime.call(Command::Status.as_str(), driver, &request, &ContainerVariables::default());
 }
 
@@ -144,7 +151,8 @@ pub(crate) fn remove_stale_sandbox(runtime: &Runtime, network: &NetworkConfig) -
     named_netns::remove(&attachment.container_id).map_err(|error| sandbox_error("delete", &error))
 }
 
-/// Describes the temporary, empty sandbox whose ADD creates an overlay's links and rules on a host without containers.
+/// Returns the attachment of the temporary, empty network namespace that [`join`] connects to an overlay in place of a
+/// container.
 fn empty_sandbox(network: &NetworkConfig) -> Attachment {
     // The sandbox's name needs a short hash of the network's name. The network's link group number is such a hash.
     let name = format!("cnm-ingress-{:08x}", network_group(&network.name));

@@ -1,7 +1,8 @@
-//! Gives new bridge networks the uplink's MTU, as podman does for its own networks.
+//! Gives new bridge networks the MTU of the host's uplink (its interface to the internet), as podman does for its own
+//! networks.
 //!
-//! A fixed MTU of 1500 would be too large if the uplink is a VPN. It would be too small for rootless podman, whose
-//! uplink has an MTU of 65520: transfers would take ten times as long.
+//! A fixed MTU of 1500 would be too large if the uplink is a VPN. In rootless podman's network namespace, the uplink
+//! has an MTU of 65520, and an MTU of 1500 would make transfers take ten times as long.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -37,8 +38,8 @@ impl Conflist {
     }
 }
 
-/// Sets `mtu` in the configuration of the plugin `bridge`. The value is the MTU of the containers that are already
-/// connected, or else the uplink's MTU. The key is omitted for the default of 1500.
+/// Sets `mtu` in the configuration of the plugin `bridge`. If containers are already connected to the bridge, the value
+/// is their MTU. Otherwise it is the uplink's MTU. If the value is the default of 1500, the key is omitted.
 fn choose_bridge_mtu(plugin: &mut Value) {
     if kind_of(plugin) != PluginKind::Bridge {
         return;

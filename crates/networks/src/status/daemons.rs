@@ -59,7 +59,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Ve
     daemons
 }
 
-/// Whether containers need a systemd unit.
+/// How important one of cnm's systemd units is: `Required` if containers depend on the unit.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Need {
     Required,

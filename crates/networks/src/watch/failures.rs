@@ -26,9 +26,10 @@ pub(super) enum RepairTarget {
 }
 
 struct Failure {
+    /// The current pause between two attempts. It doubles after each failure, up to [`LONGEST_PAUSE`].
     pause: Duration,
     retry_at: Instant,
-    /// The last message in the log, and its time.
+    /// The message that was last logged for this failure, and the time at which it was logged.
     logged: (String, Instant),
 }
 

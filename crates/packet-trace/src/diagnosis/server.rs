@@ -20,7 +20,8 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error>
     let destination = hop.checkpoint.headers.destination;
     let port = format!("port {}/{protocol}", destination.port());
 
-    // The packet was delivered locally. If its destination is not a local address, policy routing has done that.
+    // The kernel has delivered the packet locally. If the destination is not one of this namespace's addresses, the
+    // cause is policy routing. Transparent proxies use such routing.
     if !namespace.run(|| linux::is_own_address(destination.ip()))?? && namespace.link_with(destination.ip()).is_none() {
         let text = format!("policy routing {place} delivers the packet locally, but no proxy accepts it");
         return Ok(
