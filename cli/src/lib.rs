@@ -96,6 +96,7 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
     }
 }
 
+/// Executes a command that works on networks or on their containers, such as `cnm create` or `cnm connect`.
 fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style) -> Result<Output, Error> {
     // If the command concerns rootless podman's networks, this re-executes `cnm` in podman's namespaces.
     rootless::enter_namespaces(runtime, &command)?;
@@ -112,8 +113,9 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
     } else {
         command.networks()
     };
-    // Right after `docker network create`, for example, cnm knows the new network's id but not yet its name. If the
-    // command line names such a network, fetch the name from Docker's API, so that the command finds the network.
+    // Docker does not pass a network's name to cnm's driver, so cnm may know a Docker network only by its id, for
+    // example right after `docker network create`. The user may refer to such a network by name, so fetch the missing
+    // name from Docker's API.
     if is_root() {
         for network_name in names.into_iter().flatten() {
             docker_driver::learn_names(runtime, |name| name == network_name);
@@ -158,7 +160,8 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         NetworkCommand::Prune(arguments) => {
             require_root()?;
             wait_for_deleted_sandboxes(runtime)?;
-            // Ask the user for confirmation before `prepare_change` blocks signals, so that Ctrl-C works at the prompt.
+            // `choose_unused_networks` may ask the user for confirmation. Call it before `prepare_change` blocks
+            // signals, so that Ctrl-C works at the prompt.
             let unused = prune::choose_unused_networks(runtime, &arguments)?;
             prepare_change()?;
             let is_dry_run = arguments.dry_run;

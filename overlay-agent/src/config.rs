@@ -112,6 +112,7 @@ impl Config {
             }
             text => text.with_context(|| format!("read {}", path.display()))?,
         };
+        // If parsing fails, `parse_typed` tries again with ASCII in place of typographic quotes and no-break spaces.
         let config = system::text::parse_typed(&text, Self::parse)
             .with_context(|| format!("{} is not valid", path.display()))?;
         config.seed_errors.iter().for_each(|error| warn!("{}: {error}", path.display()));
@@ -137,6 +138,7 @@ impl Config {
              `overlay-agent --new-key`, and add it as `key = \"…\"`"
         );
         for (name, value) in &settings {
+            // A misplaced secret key may be parsed as a setting's name. Keep it out of the error messages.
             let name = hide_keys(name);
             ensure!(!value.is_table(), "unknown section [{name}]: write all settings without a section header");
             check_setting_name(&name)?;
@@ -248,6 +250,7 @@ fn parse_seed(seed: &str, port: u16) -> Result<&str, String> {
     if seed.parse::<IpNet>().is_ok() {
         return Ok(seed.split('/').next().unwrap_or(seed));
     }
+    // Split off the port. In an IPv6 address without brackets, the last colon does not introduce a port.
     let host = match seed.rsplit_once(':').filter(|(host, _)| host.ends_with(']') || !host.contains(':')) {
         Some((host, seed_port)) if seed_port.parse() == Ok(port) => host,
         Some((_, seed_port)) if seed_port.parse::<u16>().is_ok() => {

@@ -1,4 +1,5 @@
-//! The arguments of `rm`, `prune`, `repair`, `install` and `uninstall`.
+//! The arguments of the `cnm` commands `rm`, `prune`, `repair`, `install` and `uninstall`. clap shows the doc comments
+//! of the fields as help texts.
 
 use std::convert::Infallible;
 use std::path::PathBuf;

@@ -92,7 +92,8 @@ fn read_token(argument: Option<String>) -> Result<Token, Error> {
     })
 }
 
-/// Joins the cluster of `token`, and reports whether VXLAN packets reach each other host.
+/// Joins the cluster of `token`. Then reports, for each of the other hosts, whether VXLAN packets pass between that
+/// host and this one.
 fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error> {
     if let Started::ByUser(program) = membership::join(runtime, token)? {
         let text = start_advice(&program) + "Then `cnm status` tests the connections to the other hosts.\n";
@@ -101,7 +102,8 @@ fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error>
 
     let mut status = membership::wait_for_contact(token)?;
     for host in &status.hosts {
-        // Report a closed VXLAN port of `host` only if the agent has not already reported a problem with `host`.
+        // `host.ports` has the results of testing the host's VXLAN ports. Report a failed test as a problem, unless the
+        // agent has already reported a problem with this host.
         let is_reported = status.problems.iter().any(|problem| problem.host.as_ref() == Some(&host.name));
         if let Some(closed) = host.ports.iter().find(|port| !port.open && !is_reported) {
             let msg = format!("VXLAN packets do not pass between this host and {}", host.name);
@@ -191,7 +193,8 @@ fn remove(hosts: &[String]) -> Output {
     }
 }
 
-/// Formats the line for a host that is gone from the cluster. `verb_phrase` is, for example, `is removed`.
+/// Returns the output line for a host that has left the cluster or was removed from it. For example, if `verb_phrase`
+/// is `is removed`, the line may be `web2 is removed; free again: 10.7.2.0/24`.
 fn describe_removed_host(Removed { host, subnets }: &Removed, verb_phrase: &str) -> String {
     let free = if subnets.is_empty() { String::new() } else { format!("; free again: {}", list_subnets(subnets)) };
     format!("{} {verb_phrase}{free}\n", cell(host))

@@ -1,4 +1,5 @@
-//! The commands of `cnm`. Each function returns what its command prints.
+//! The implementations of `cnm`'s commands. A command returns its result as an `Output`, in text and in JSON, and the
+//! caller prints one of the two.
 
 pub(crate) mod cluster;
 pub(crate) mod connect;

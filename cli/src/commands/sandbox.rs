@@ -1,4 +1,6 @@
 //! `cnm sandbox`: creates, removes and lists sandboxes, which here are the named network namespaces in `/run/netns`.
+//!
+//! An *attachment* or *endpoint* is a sandbox's connection to one network.
 
 use std::io;
 
@@ -15,7 +17,7 @@ use libcni::cache::Attachment;
 use libcni::runtime::Runtime;
 use libcni::sandbox::Sandbox;
 
-/// `cnm sandbox create NAME`.
+/// Creates a named network namespace, for `cnm sandbox create NAME`.
 ///
 /// # Errors
 /// If the name exists or is not valid, or the kernel cannot create a network namespace.
@@ -34,7 +36,7 @@ pub(crate) fn create(runtime: &Runtime, name: &str, style: Style) -> Result<Outp
     Ok(Output::new(text, json!({"name": name, "path": path})))
 }
 
-/// `cnm sandbox rm NAME`.
+/// Removes a named network namespace, for `cnm sandbox rm NAME`.
 ///
 /// # Errors
 /// If the sandbox does not exist, or is connected to a network and the removal is not forced.
@@ -69,12 +71,13 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: S
     })?;
     // Delete the sandbox's DNS files in `/etc/netns`.
     name_files::update(runtime, &sandbox.path, []);
+    // A forced removal does not disconnect the sandbox. Its endpoints remain as stale state, until `cnm prune` runs.
     let stale = endpoints_json(&connected);
     let text = format!("{}\n", style.green(&format!("removed sandbox {name}")));
     Ok(Output::new(text, json!({"name": name, "stale": stale})))
 }
 
-/// `cnm sandbox ls`.
+/// Lists the named network namespaces, each with its networks, for `cnm sandbox ls`.
 pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
     let names = named_netns::list()
         .map_err(|error| Error::new(Code::InvalidNetns, format!("cannot read {}: {error}", named_netns::DIRECTORY)))?;

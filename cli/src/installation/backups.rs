@@ -26,14 +26,15 @@ pub(super) fn find_foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Err
     for path in paths {
         let Ok(metadata) = path.symlink_metadata() else { continue };
         // COMPAT(0.2.0): releases up to 0.2.0 install all plugins as hard links to one file. If somebody copies another
-        // project's `bridge` over cnm's `bridge`, that shared file is overwritten, and every plugin name runs the
-        // foreign `bridge`. Such files must not be backed up as other projects' plugins. They can be recognised because
-        // they are still hard links of `UNIQUE_PLUGIN`, a plugin that only cnm installs.
+        // project's `bridge` over cnm's `bridge`, that shared file is overwritten, so every plugin name runs the
+        // foreign `bridge`. These names still belong to cnm, and must not be backed up as other projects' plugins. To
+        // recognise them, check whether `path` is a hard link of `UNIQUE_PLUGIN`, a plugin that only cnm installs.
         if metadata.nlink() > 1 && is_link_of(&metadata, &path.with_file_name(UNIQUE_PLUGIN)) {
             continue;
         }
 
-        // Copies of one binary have the same size and modification time. Read only one of the copies.
+        // `is_own_binary` reads the whole file, and many plugins are copies of one binary. So read only the first copy,
+        // and reuse the result for files with the same size and modification time (the same `identity`).
         let identity = copy_identity(&metadata);
         if metadata.is_file() && !is_cnm_by_identity.contains_key(&identity) {
             is_cnm_by_identity.insert(identity, is_own_binary(path).map_err(|error| Error::io("read", path, error))?);
@@ -83,6 +84,7 @@ pub(super) fn restore(plugins: &[PathBuf]) -> Result<Vec<PathBuf>, Error> {
     for path in plugins {
         let backup = backup_path(path);
         if is_backed_up(path) {
+            // The plugin was never replaced, so only its backup must be deleted.
             file::remove(&backup).map_err(|error| Error::io("delete", &backup, error))?;
         } else if backup.symlink_metadata().is_ok() && !foreign.contains(&path) {
             fs::rename(&backup, path).map_err(|error| Error::io("restore", path, error))?;

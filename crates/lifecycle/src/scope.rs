@@ -1,8 +1,9 @@
 //! Selects how much of a container's networking CHECK compares and REPAIR restores. REPAIR is cnm's addition to the CNI
 //! commands, and is called by `cnm repair`.
 //!
-//! The default is everything: the objects on the host, and in the container's network namespace (the *sandbox*).
-//! `cnm repair --watch` examines only the host, and Nomad gets a reduced CHECK.
+//! By default, both commands cover all of the container's kernel objects (*resources*): on the host, and in the
+//! container's network namespace (the *sandbox*). There are two exceptions. `cnm repair --watch` covers only the host.
+//! A CHECK that Nomad calls covers only the container's link, addresses and published ports.
 
 use model::{Intent, Netns, Resource};
 
@@ -11,8 +12,8 @@ use model::{Intent, Netns, Resource};
 pub enum Scope {
     /// The host and the sandbox.
     All,
-    /// Only the objects on the host, for `cnm repair --watch`. A container may have changed its interfaces and routes
-    /// on purpose, for example for a VPN.
+    /// Only the objects on the host. `cnm repair --watch` uses this scope so that it does not undo what a container has
+    /// changed on purpose, such as the interfaces and routes for a VPN.
     Host,
     /// Only the link, its addresses and the published ports.
     ///
@@ -54,8 +55,9 @@ fn is_in_sandbox(resource: &Resource) -> bool {
         | Resource::BridgeEntries(_)
         | Resource::Firewall(_)
         | Resource::Shaping(_) => false,
-        // These resources have nftables tables in the sandbox, but count as host resources so that `Scope::Host`
-        // restores them. A container deletes these tables only by accident, with `nft flush ruleset`.
+        // These resources are nftables tables in the sandbox. `Scope::Host` skips the sandbox to preserve a container's
+        // deliberate changes, but a container deletes these tables only by accident, with `nft flush ruleset`. So count
+        // them as host resources, which `Scope::Host` restores.
         Resource::Dns(_) | Resource::IngressTarget(_) => false,
     }
 }

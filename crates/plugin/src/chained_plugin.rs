@@ -31,7 +31,8 @@ impl<C: Chained> Default for ChainedPlugin<C> {
     }
 }
 
-/// Connects to the kernel, and parses the plugin's configuration. GC and STATUS have no `sandbox`.
+/// Returns the handle through which the plugin accesses the kernel (`Linux`), and the plugin's parsed configuration.
+/// `sandbox` is the container's network namespace. It is `None` if there is no such namespace, as for GC and STATUS.
 fn open<C: Chained>(request: &Request, sandbox: Option<Sandbox>) -> Result<(Linux, C), Error> {
     call::open(C::TYPE, request, sandbox, |context| C::parse(request, context))
 }

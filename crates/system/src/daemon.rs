@@ -1,4 +1,8 @@
-//! Starts a daemon when a plugin needs it, and lets a daemon execute its new binary after an upgrade.
+//! Starts and upgrades cnm's daemons, such as the DNS server `cnm-resolver` and the DHCP client.
+//!
+//! A plugin starts a daemon when it needs one ([`Daemon::start`]). A running daemon watches its own binary
+//! ([`watch_binary`]). When an upgrade has replaced that file, the daemon executes the new binary
+//! ([`NewBinary::execute`]).
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -132,7 +136,8 @@ pub(crate) fn detach() -> io::Result<()> {
     // Ignore errors: only a privileged process may lower its OOM score.
     let _ = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY, Mode::empty())
         .and_then(|score| nix::unistd::write(score, b"0"));
-    // Let exec close all descriptors except 0 to 2. Pass no parent PID, so that the child outlives its parent.
+    // `prepare_child` marks all descriptors above 2 as close-on-exec. Pass `None` instead of the parent's PID: given a
+    // PID, the function would make the kernel kill the child when the parent exits.
     prepare_child(None)
 }
 
@@ -172,8 +177,8 @@ pub fn watch_binary(notify: impl FnOnce(NewBinary) + Send + 'static) {
     let (Some(path), Ok(running)) = (path, fs::metadata("/proc/self/exe")) else { return };
 
     let watch = move || {
-        // The inode, size and ctime of the last new binary that did not work, so that it is tested and logged only
-        // once.
+        // If a new binary is unusable, remember its inode, size and ctime here. That avoids testing the same file and
+        // logging the same warning in every iteration.
         let mut rejected_file = None;
         loop {
             #[expect(clippy::disallowed_methods, reason = "polls, because Linux limits each user's inotify instances")]

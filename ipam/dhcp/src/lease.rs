@@ -1,6 +1,7 @@
 //! A lease: the address that a DHCP server has given to an attachment for some time.
 //!
-//! An *attachment* is one container's interface in one network.
+//! An *attachment* is one container's interface in one network. cnm's DHCP daemon renews the leases, and saves each one
+//! in a *lease file*, so that it can continue after a restart.
 
 use model::{Mac, OwnerTag, Route};
 use serde::{Deserialize, Serialize};
@@ -19,8 +20,8 @@ pub(crate) struct LeaseOwner {
 }
 
 impl LeaseOwner {
-    /// Returns the client identifier (option 61) in the reference plugin's format. The leading 0 is the type for "not a
-    /// hardware address".
+    /// Returns the DHCP client identifier (option 61), in the same format as the CNI project's `dhcp` plugin. The first
+    /// byte is the identifier's type, and 0 means "not a hardware address".
     pub(crate) fn client_id(&self) -> Vec<u8> {
         let mut text = format!("\0{}/{}/{}", self.container, self.network, self.ifname).into_bytes();
         // A DHCP option holds at most 255 bytes.
@@ -28,7 +29,7 @@ impl LeaseOwner {
         text
     }
 
-    /// Returns the name of the attachment's lease file.
+    /// Returns the name of the file in which the daemon saves this interface's lease.
     pub(crate) fn file_name(&self) -> String {
         OwnerTag::short_hash(&format!("{}\n{}\n{}", self.network, self.container, self.ifname))
     }
@@ -52,8 +53,10 @@ pub(crate) enum State {
 pub(crate) struct FormerConfig {
     pub(crate) binding: Binding,
     /// The interface's IPv4 routes. They are saved here because the kernel deletes them when the leased address is
-    /// removed. `None` if the leased address was not on the interface, for example because KubeVirt had moved it to a
-    /// virtual machine.
+    /// removed.
+    ///
+    /// `None` if the interface did not have the leased address. That happens with KubeVirt, for example, which moves a
+    /// pod's address into a virtual machine.
     pub(crate) routes: Option<Vec<Route>>,
 }
 
@@ -78,7 +81,7 @@ pub(crate) struct Lease {
     ///
     /// COMPAT(0.1.0): that release does not save them, so its lease files give `None`.
     pub(crate) link: Option<LinkIdentity>,
-    /// The metric of the routes.
+    /// The metric of the routes that the DHCP server provides, from the configuration key `ipam.priority`.
     pub(crate) priority: u32,
     /// The DHCP options that the client sends in each message.
     pub(crate) sent: Options,
@@ -88,10 +91,10 @@ pub(crate) struct Lease {
     pub(crate) server: Server,
     /// When the server granted or last extended the lease, in seconds since the boot.
     pub(crate) since: i64,
-    /// Whether the address or the routes have changed since ADD.
+    /// Whether a DHCP server has changed the leased address or the routes since ADD. If so, ADD's result is outdated.
     pub(crate) has_changed: bool,
-    /// The interface's previous address and routes, kept until the changed lease is applied to the interface and to the
-    /// container's DNS names.
+    /// The interface's previous address and routes, while a change of the lease is unfinished. The daemon resets this
+    /// field to `None` once it has reconfigured the interface and updated the container's DNS records.
     pub(crate) former: Option<FormerConfig>,
 }
 

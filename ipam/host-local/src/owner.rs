@@ -1,9 +1,10 @@
 //! Formats and parses the content of a reservation file.
 //!
 //! `host-local` reserves an address by creating a file that is named after the address. The file names the address's
-//! *owner*: a container id and an interface name. The format is the same as in the reference plugin.
+//! *owner*: a container id and an interface name. The CNI project's `host-local` plugin uses the same format.
 
-/// The separator between the container id and the interface name in a reservation file, as in the reference plugin.
+/// The separator between the container id and the interface name in a reservation file. The CNI project's `host-local`
+/// plugin uses the same separator.
 const SEPARATOR: &str = "\r\n";
 
 /// The attachment that an address is reserved for.
@@ -54,8 +55,10 @@ impl<'a> Reservation<'a> {
         if is_id { Self::Container { id, ifname } } else { Self::Other }
     }
 
-    /// Whether the reservation names both a container and an interface. A file with a single word may be an
-    /// administrator's note instead of a container id.
+    /// Whether the reservation names both a container and an interface.
+    ///
+    /// Only then is it certain that the reservation belongs to a container. A file with a single word is parsed as a
+    /// container id, too, but the word may be a note that an administrator has written to block the address.
     pub(crate) fn has_interface(&self) -> bool {
         matches!(self, Self::Container { ifname, .. } if !ifname.is_empty())
     }

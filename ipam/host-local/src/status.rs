@@ -41,9 +41,9 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
     };
     for set in sets {
         let free = next_free(set, None, *find_lan_user, |from, to| index.next_free(from, to))?;
-        // A full range is not an error if it may have reservations from before the last boot, because the next ADD
-        // releases those. Assume that such reservations exist if the index file or the oldest reservation file was
-        // written before the boot.
+        // If no address is free, ADD releases the reservations from before the last boot, and may still succeed. So
+        // fail only if there is no sign of such reservations: neither the index file nor any reservation file is older
+        // than the boot.
         if free.is_none() && !index_predates_boot() && index.oldest_mtime >= boot.stale_cutoff() {
             return Err(Error::Exhausted { set: set.to_string() });
         }

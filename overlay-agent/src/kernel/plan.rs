@@ -82,15 +82,16 @@ impl Overlay<'_> {
         macs.collect()
     }
 
-    /// Whether an FDB or neighbour entry was written by a control plane, and leads to another host.
+    /// Whether an FDB or neighbour entry leads to another host, and was written by the agent or by a similar daemon.
     ///
     /// Such entries have the flag `extern_learn`, but the flag is unreliable in two cases:
     ///
     /// - When a container moves to this host, ADD points the container's FDB entry to a local veth, but the entry keeps
-    ///   the flag. So a flagged entry counts only if it is on the VXLAN device or on the bridge itself.
-    /// - The entries that flood broadcasts, one for each host, all have the all-zero MAC address. The kernel lists them
-    ///   all with the flags of the first one. So such an entry counts even without the flag if it leads to a host that
-    ///   was in the network at the previous update (`previous_hosts`).
+    ///   the flag. So a flagged entry counts as remote only if it is on the VXLAN device or on the bridge itself.
+    /// - For each remote host, an FDB entry with the all-zero MAC address floods broadcasts to that host. The kernel
+    ///   reports the flags of the first such entry for all of them. The agent's entries may therefore appear without
+    ///   `extern_learn`. So an all-zero entry also counts as remote if it leads to one of `previous_hosts`, the hosts
+    ///   that were in the network at the previous update.
     fn is_remote(&self, listed: &ListedEntry, previous_hosts: &BTreeSet<IpAddr>) -> bool {
         match listed.entry {
             Entry::Tunnel { mac: BROADCAST, vtep } if previous_hosts.contains(&vtep) => true,
@@ -100,12 +101,13 @@ impl Overlay<'_> {
 
     /// Returns the changes that restore local containers' FDB and neighbour entries, if the agent has damaged them.
     ///
-    /// That happens in a race when a container moves to this host. The agent reads the kernel's tables, and just
-    /// afterwards ADD creates the container's entries. The agent then deletes or replaces these entries as if the
-    /// container were still remote.
+    /// That happens in a race when a container moves to this host. The agent reads the kernel's tables while they still
+    /// have the container's remote entries. Just afterwards, ADD turns these into local entries. The agent acts on what
+    /// it has read, and so deletes or overwrites the new local entries.
     pub(super) fn plan_local_repairs(&self, existing: &EntriesByKey<'_>) -> Vec<Change> {
         let mut changes = Vec::new();
-        // Restore the neighbour entries of local containers, which `static_ports` finds by their static FDB entries.
+        // Restore the missing neighbour entries. `static_ports` returns each local container's MAC address and bridge
+        // port, which it takes from the bridge's static FDB entries.
         for (mac, port) in self.static_ports() {
             let missing = port.addresses.iter().map(IpNet::addr).filter(|ip| local_neighbour(*ip, existing).is_none());
             changes.extend(missing.map(|ip| Change::SetLocal(self.bridge.index, Entry::Neighbour { ip, mac })));
@@ -127,12 +129,14 @@ impl Overlay<'_> {
     }
 }
 
-/// Returns the neighbour entry that ADD has created for an address.
+/// Returns the neighbour entry for `ip` if that entry belongs to a local container. ADD creates such entries as static
+/// entries without the flag `extern_learn`.
 fn local_neighbour<'a>(ip: IpAddr, existing: &EntriesByKey<'a>) -> Option<&'a ListedEntry> {
     existing.get(&Key::Neighbour(ip)).copied().filter(|listed| listed.is_static() && !listed.is_external())
 }
 
-/// Returns the entries for an endpoint of another host, each with its link: the VXLAN device, or the bridge.
+/// Returns the FDB and neighbour entries for a container or gateway on another host. Each entry is paired with the
+/// index of the interface to which it belongs: the VXLAN device for FDB entries, and the bridge for neighbour entries.
 pub(super) fn endpoint_entries(
     Devices { vxlan, bridge }: Devices,
     mac: Mac,
@@ -150,7 +154,7 @@ pub(super) fn endpoint_entries(
 fn needs_write(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
     let Some(current) = existing.get(&entry.into()) else { return true };
     let is_right = current.link == link && current.entry == entry;
-    // `is_external` tests the flag `extern_learn`, which the agent sets on its own entries.
+    // An entry with the flag `extern_learn` counts as the agent's own entry, so rewrite it if it is wrong.
     if current.is_external() {
         return !is_right;
     }

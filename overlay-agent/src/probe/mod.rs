@@ -1,9 +1,10 @@
-//! Probes the paths to the other hosts.
+//! Probes the network paths to the cluster's other hosts.
 //!
 //! There are two kinds of probe, and both report a broken path as a `Fault`:
-//! - Pings run all the time (module `paths`). The other host's kernel answers them, whatever its agent's version.
-//! - A port test sends UDP packets to the other host's VXLAN port. It needs that host's agent, but no ICMP, and runs
-//!   only on request, as for `cnm status` (module `examine`).
+//! - Pings run all the time (module `paths`). The other host's kernel answers them, so they work with any version of
+//!   that host's agent.
+//! - A port test sends UDP packets to the other host's VXLAN port, and that host's agent answers them. It works even if
+//!   ICMP is blocked. It runs only on request, for example for `cnm status` (module `examine`).
 
 pub(crate) mod examine;
 mod fault;

@@ -72,7 +72,7 @@ pub(crate) trait ProbeSocket: Send + Sync {
     fn route_mtu(&self) -> Option<u16>;
 }
 
-/// Opens real sockets in the kernel.
+/// The implementation of [`ProbeSockets`] that opens the kernel's sockets. Tests use a simulated network instead.
 pub(crate) struct KernelSockets;
 
 impl ProbeSockets for KernelSockets {

@@ -1,4 +1,6 @@
-//! The UDP sockets of the agent: one for the host's underlay address, and one for its WireGuard address.
+//! The UDP sockets through which the agent exchanges gossip with the other hosts' agents. One socket is bound to this
+//! host's underlay address. If the host has a WireGuard interface, a second socket is bound to that interface's
+//! address.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -16,7 +18,8 @@ use crate::host::is_wireguard_address;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 
-/// Sends and receives datagrams: UDP sockets, or a network in memory in the tests.
+/// Sends and receives datagrams. [`Sockets`] implements this trait with UDP sockets, and tests implement it with an
+/// in-memory network.
 #[async_trait]
 pub(crate) trait Datagrams: Send + Sync + 'static {
     async fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()>;

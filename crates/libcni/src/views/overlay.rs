@@ -73,7 +73,8 @@ impl OverlayConf<'_> {
         if let Some(ipam) = conf.object("ipam")? {
             let sets = ipam.list("ranges")?;
             let ranges = sets.iter().flat_map(|set| set.as_list().unwrap_or_default());
-            // The `ipam` object is a range itself if it has the key `subnet`.
+            // A subnet can be configured in `ipam.ranges` or directly as `ipam.subnet`. So treat the `ipam` object as
+            // one more range.
             for range in ranges.chain([ipam]) {
                 let Some(subnet) = range.cidr("subnet")? else { continue };
                 subnets.insert(subnet.trunc());
