@@ -50,7 +50,7 @@ pub struct Step {
     pub text: String,
 }
 
-/// What a [`Step`] is about.
+/// The kind of event that a [`Step`] of a trace reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum StepKind {
@@ -112,7 +112,7 @@ impl Cause {
         }
     }
 
-    /// Adds advice.
+    /// Returns this cause with advice on how to let the probe through.
     #[must_use]
     pub fn with_advice(self, advice: impl Into<String>) -> Self {
         Self { advice: Some(advice.into()), ..self }
@@ -170,7 +170,7 @@ pub struct DroppingRule {
     pub callers: Vec<MatchedRule>,
 }
 
-/// A probe that has left the host.
+/// The addresses with which a probe has left the host.
 #[derive(Debug, Clone, Copy)]
 pub struct Departure {
     /// The probe's source address after NAT.

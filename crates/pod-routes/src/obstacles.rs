@@ -30,7 +30,8 @@ pub(crate) fn unreachable_peers(peers: &BTreeMap<String, Peer>) -> Vec<Problem> 
     problems
 }
 
-/// Reports an invalid tunnel address in this node's annotation. All nodes ignore such a value.
+/// Returns a problem if this node's annotation `cnm.dev/tunnel-address` has an invalid value. The annotation chooses
+/// the address at which the node receives tunnel packets, and all nodes ignore an invalid value.
 pub(crate) fn invalid_tunnel_address(local: &Node) -> Option<Problem> {
     let value = local.tunnel_address.as_ref()?;
     if local.annotated_address().is_some() {

@@ -28,10 +28,13 @@ const BRIDGE_VLAN_INFO_RANGE_END: u16 = 1 << 4;
 
 /// Length of `struct br_vlan_msg`.
 const VLAN_HEADER: usize = 8;
+/// The netlink attribute that describes one VLAN of a port, or a range of VLANs with the same flags.
 const BRIDGE_VLANDB_ENTRY: u16 = 1;
-/// `struct bridge_vlan_info`: flags and the first VLAN id.
+/// The attribute inside `BRIDGE_VLANDB_ENTRY` that holds a `struct bridge_vlan_info`: the flags and the VLAN id. For a
+/// range of VLANs, this is the first id.
 const BRIDGE_VLANDB_ENTRY_INFO: u16 = 1;
-/// The last VLAN id of a range with the same flags.
+/// The attribute inside `BRIDGE_VLANDB_ENTRY` that holds the last id of a range of VLANs. It is absent for a single
+/// VLAN.
 const BRIDGE_VLANDB_ENTRY_RANGE: u16 = 2;
 
 /// Sets the flags of the port `index`.

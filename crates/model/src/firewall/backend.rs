@@ -1,6 +1,6 @@
 //! The firewall backends in which cnm can create its rules: nftables and iptables.
 
-/// The firewall that has the rules for masquerading and published ports.
+/// Whether cnm uses nftables or iptables to create rules, such as the rules for masquerading and published ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Backend {
     /// nftables, which cnm configures directly through netlink.

@@ -1,5 +1,5 @@
 //! The settings of the plugin `firewall`, which lets a container's traffic pass on a host that drops forwarded packets
-//! by default. An *attachment* or *endpoint* is a container's interface in one network.
+//! by default. An *attachment* is a container's interface in one network.
 
 use ipnet::IpNet;
 
@@ -15,7 +15,8 @@ pub const ACCEPT_PUBLISHED_PORTS: &str = "acceptPublishedPorts";
 pub struct Forwarding {
     /// The attachment's addresses, each with its subnet's prefix length.
     pub addresses: Vec<IpNet>,
-    /// Name of the host's interface by which the container's packets enter and leave the host: the bridge.
+    /// The name of the host interface that leads to the container, such as the bridge. `None` if there is no such
+    /// interface, as for a macvlan container.
     pub device: Option<String>,
     /// Whether the accept rules cover the network's whole subnets, instead of only this container's addresses.
     ///
@@ -24,8 +25,11 @@ pub struct Forwarding {
     pub shared: bool,
     /// Which packets from other bridges of the host are accepted.
     pub ingress: Ingress,
-    /// Whether the network's published ports are accepted even if another firewall drops forwarded packets by default.
-    /// With `None`, the host-wide setting in `/etc/cni/cnm-firewall.json` applies, or its default.
+    /// Whether cnm accepts connections to the network's published ports in another firewall that drops forwarded
+    /// packets by default.
+    ///
+    /// With `None`, the host-wide setting in `/etc/cni/cnm-firewall.json` applies. If that is not set either, cnm
+    /// accepts these connections unless ufw is active.
     pub accepts_published: Option<bool>,
     /// The firewall backend in which the rules are created.
     pub forwarding_backend: ForwardingBackend,
@@ -42,7 +46,7 @@ pub enum Ingress {
     Open,
     /// Drops packets from other bridges whose own `ingressPolicy` is `same-bridge` or `isolated`.
     SameBridge,
-    /// Like [`Ingress::SameBridge`], and also drops packets from other endpoints on the same bridge.
+    /// Like [`Ingress::SameBridge`], and also drops packets between the containers on the network's own bridge.
     Isolated,
 }
 
@@ -63,11 +67,14 @@ impl Ingress {
 pub enum ForwardingBackend {
     /// cnm chooses nftables or iptables, depending on the host.
     Auto,
-    /// Writes nf_tables rules over netlink. Accept rules also go into the nf_tables chains that iptables has created.
+    /// cnm writes nftables rules through netlink. It also uses netlink to add its accept rules to the chains of
+    /// `iptables-nft`, such as `FORWARD`.
     Nftables,
-    /// iptables and ip6tables, with the chains of the reference plugin.
+    /// cnm uses iptables and ip6tables, with the same chains as the CNI project's `firewall` plugin.
     Iptables,
-    /// Uses nf_tables like [`ForwardingBackend::Nftables`], but fails if firewalld does not run.
+    /// cnm writes the same rules as for [`ForwardingBackend::Nftables`], and always adds the addresses to a firewalld
+    /// zone ([`Forwarding::zone`]). It fails if firewalld is not running. With `Nftables`, cnm uses the zone only if it
+    /// detects firewalld.
     Firewalld,
 }
 

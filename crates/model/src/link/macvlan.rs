@@ -27,7 +27,7 @@ impl MacvlanMode {
         self as u32
     }
 
-    /// Returns the mode for `MACVLAN_MODE_*`.
+    /// Converts one of the kernel's `MACVLAN_MODE_*` values to a mode. Returns `None` for an unknown value.
     #[must_use]
     pub fn of_number(number: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|mode| mode.number() == number)

@@ -5,9 +5,10 @@
 //! address and port at which the resolver really listens. One rule changes a query's destination from `address:53` to
 //! `socket`. Another rule changes the response's source from `socket` back to `address:53`.
 //!
-//! A query is rewritten before it passes any other chain. A response is rewritten after it has passed the output and
-//! postrouting chains. So a firewall in the container sees the same packets as with NAT, and tracks them as one
-//! connection.
+//! The container may have a firewall of its own, which must be able to match a response to its query. So a query is
+//! rewritten at the start of the output hook, and a response only when it arrives on `lo`, after the output and
+//! postrouting hooks. In the output hook, conntrack then sees a query to `socket` and a response from `socket`, and
+//! tracks them as one connection. The firewall's filter rules see the same addresses as they would with NAT.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -22,7 +23,8 @@ pub(super) const QUERIES: &str = "queries";
 /// The chain that rewrites responses.
 const RESPONSES: &str = "responses";
 
-/// Runs before the table `raw` and conntrack. The type `route` makes the kernel route the rewritten packet again.
+/// The hook at which queries are rewritten. It runs before the table `raw` and conntrack. The chain type `route` makes
+/// the kernel route the rewritten packet again.
 const OUTPUT: Hook = Hook::route(HookPoint::Output, -350);
 /// The hook at which responses are rewritten when they arrive on `lo`. It runs before the table `raw` and conntrack.
 const PREROUTING: Hook = Hook::filter(HookPoint::Prerouting, -350);
@@ -30,7 +32,9 @@ const PREROUTING: Hook = Hook::filter(HookPoint::Prerouting, -350);
 const LOOPBACK_INDEX: u32 = 1;
 
 /// Returns the chains that redirect DNS queries, in creation order: a chain comes before the chains that jump to it.
-/// Packets that are neither sent to port 53 nor received on `lo` cost only one comparison in each base chain.
+///
+/// The two base chains see all of the container's traffic, so each has only one cheap rule. The output chain sends
+/// packets for port 53 to [`QUERIES`]. The prerouting chain sends packets that arrive on `lo` to [`RESPONSES`].
 pub(super) fn chains(targets: &DnsTargets) -> Vec<Chain> {
     let mut queries = Vec::new();
     let mut responses = Vec::new();
@@ -52,21 +56,27 @@ pub(super) fn chains(targets: &DnsTargets) -> Vec<Chain> {
     ]
 }
 
+/// Returns the rule that changes a query's destination from `address:53` to the resolver's `socket`.
 fn query_rule(address: IpAddr, socket: SocketAddr, protocol: Protocol) -> Rule {
     let rule = Rule::default().daddr(address.into()).port(protocol, Selector::DPORT, DNS_PORT);
     let rule = rule.set_address(Selector::daddr(Family::of(address)), socket.ip());
     rule.set_port(protocol, Selector::DPORT, socket.port()).comment("to the resolver's socket in this sandbox")
 }
 
+/// Returns the rule that changes a response's source from the resolver's `socket` to `address:53`. A client accepts a
+/// response only from the address to which it has sent the query.
 fn response_rule(address: IpAddr, socket: SocketAddr, protocol: Protocol) -> Rule {
     let rule = Rule::default().saddr(socket.ip().into()).port(protocol, Selector::SPORT, socket.port());
     let rule = rule.set_address(Selector::saddr(Family::of(address)), address);
     rule.set_port(protocol, Selector::SPORT, DNS_PORT).comment("from the address that was asked")
 }
 
-/// Returns the rule that rewrites the ICMP error "port unreachable", which the kernel sends while the resolver is not
-/// running. The error quotes the redirected query, so the rule restores the query's original destination. Otherwise the
-/// client would not get the error, and would wait for its timeout.
+/// Returns the rule that rewrites the ICMP error "port unreachable", so that a query fails at once while the resolver
+/// is not running.
+///
+/// The kernel finds the client's socket by the query's headers, which the error quotes. But the quoted destination is
+/// the resolver's `socket`, whereas the client has sent the query to `address:53`. So the rule restores that original
+/// destination. Otherwise the client would not get the error, and would wait for its timeout.
 fn port_unreachable_rule(address: IpAddr, socket: SocketAddr) -> Rule {
     const ICMP_HEADER: u32 = 8;
     // The offset of the checksum in the ICMP header. The kernel updates the checksum when it rewrites a field.

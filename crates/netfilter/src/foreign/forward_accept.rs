@@ -13,9 +13,10 @@ pub(crate) const FORWARD: &str = "FORWARD";
 /// The iptables chain in which the CNI project's `firewall` plugin accepts the containers' packets. cnm uses the same
 /// chain. `FORWARD` jumps to it.
 pub(crate) const CNI_FORWARD: &str = "CNI-FORWARD";
-/// An iptables chain that exists only while ufw is active. ufw's jumps in `FORWARD` are no such evidence, because
-/// `ufw disable` leaves them in place.
+/// An iptables chain that exists only while ufw is active, so cnm uses it to detect ufw. cnm cannot rely on ufw's jumps
+/// in `FORWARD` for that, because `ufw disable` leaves them in place.
 pub(crate) const UFW_CHAIN: &str = "ufw-user-forward";
+/// The equivalent of [`UFW_CHAIN`] in ip6tables.
 pub(crate) const UFW6_CHAIN: &str = "ufw6-user-forward";
 /// Comment of the rule that jumps from `FORWARD` to [`CNI_FORWARD`].
 pub(crate) const CNI_FORWARD_COMMENT: &str = "CNI firewall plugin rules";
@@ -41,11 +42,13 @@ pub(crate) struct ForwardAccept {
     ///
     /// With `None`, such connections are accepted in every firewall except a `FORWARD` chain that ufw manages.
     pub(crate) accepts_published: Option<bool>,
-    /// The chains to look for in order to read the subnet's `acceptPublishedPorts` from the kernel. cnm stores that
-    /// option by creating an empty chain, whose name depends on the value.
+    /// The possible names of the empty nftables chain that stores the subnet's option `acceptPublishedPorts`. The
+    /// option's value is encoded in the chain's name, so cnm reads the value by asking the kernel which of these chains
+    /// exists.
     pub(crate) setting_chains: Vec<SettingChain>,
-    /// Whether cnm inserts the iptables rules for the subnet's outgoing packets and their responses before the host's
-    /// own rules, as the CNI project's `firewall` plugin does.
+    /// Where cnm puts the iptables rules that accept the subnet's outgoing packets and their responses. If true, they
+    /// come before the host's own rules, as with the CNI project's `firewall` plugin. If false, they come after the
+    /// host's own rules.
     pub(crate) precedes_host_rules: bool,
     /// The comment by which cnm recognises these accept rules, such as `cnm accept-cni0-10.1.2.0/24`.
     pub(crate) comment: String,
@@ -62,11 +65,13 @@ pub(crate) struct SettingChain {
     pub(crate) accepts_published: bool,
 }
 
-/// Which new connections to a subnet cnm lets through another program's firewall, if it lets any through.
+/// The kind of new connections to a subnet that cnm accepts in another program's firewall. Whether cnm accepts new
+/// connections at all depends on [`ForwardAccept::accepts_published`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InboundConnections {
     /// Only connections that the host has redirected (DNAT), for example from a published port.
     Redirected,
+    /// All connections, including direct ones to a container's address, as in Docker's gateway mode `routed`.
     All,
 }
 
@@ -107,7 +112,7 @@ impl ForwardAccept {
     }
 }
 
-/// Whether a plugin requests anything that needs accept rules in other programs' firewalls.
+/// Whether any of a plugin's firewall requests (`intents`) needs accept rules in other programs' firewalls.
 pub(crate) fn has_accept_rules(intents: &[Intent]) -> bool {
     intents.iter().any(|intent| matches!(intent, Intent::Forward(_) | Intent::Inbound { .. } | Intent::Ingress { .. }))
 }

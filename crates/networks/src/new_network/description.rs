@@ -35,9 +35,10 @@ pub struct NewNetwork {
     pub name: String,
     /// The network's driver.
     pub driver: Driver,
-    /// Each container gets an address from each subnet. Without subnets, containers get no addresses.
+    /// The network's subnets. Each container gets one address from each subnet. If the list is empty and `dhcp` is
+    /// false, containers get no addresses.
     pub subnets: Vec<NewSubnet>,
-    /// Containers get their addresses from a DHCP server of the LAN. Then there are no subnets.
+    /// Whether containers get their addresses from a DHCP server on the LAN. If so, `subnets` is empty.
     pub dhcp: bool,
     /// `--internal`: whether the network is cut off from all other networks.
     pub internal: bool,
@@ -55,9 +56,9 @@ pub struct NewNetwork {
 /// disables it. `None` means that the user has made no choice, so the `--subnet` flags decide.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Families {
-    /// `--ipv4`.
+    /// Whether the network has IPv4 (`--ipv4`). `None` if the user has made no choice.
     pub v4: Option<bool>,
-    /// `--ipv6`.
+    /// Whether the network has IPv6 (`--ipv6`). `None` if the user has made no choice.
     pub v6: Option<bool>,
 }
 

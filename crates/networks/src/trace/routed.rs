@@ -1,7 +1,9 @@
 //! Finds the container addresses whose gateway is this host, and the host's links that lead to them.
 //!
-//! `cnm status` checks routes and sends outgoing test packets only for these addresses. Other traffic, like a macvlan
-//! container's, is not routed by the host.
+//! `cnm status` checks the host's routes to these addresses, and tests whether the host forwards packets from them to
+//! the outside. It skips other addresses, such as a macvlan container's, because the host does not route their traffic.
+//!
+//! An *attachment* is one container's connection to one network.
 
 use std::net::IpAddr;
 
@@ -20,8 +22,9 @@ pub(crate) struct RoutedAddress<'a> {
     pub(crate) gateway: IpAddr,
     /// The host's end of the container's veth pair.
     pub(crate) veth: &'a Link,
-    /// The link of the host that has the gateway's address.
+    /// The host interface on which the address `gateway` is configured, such as the bridge.
     pub(crate) gateway_link: &'a Link,
+    /// Whether ADD's result lists a default route for the IP family of `address`.
     pub(crate) has_default_route: bool,
 }
 

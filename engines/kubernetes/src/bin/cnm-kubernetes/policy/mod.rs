@@ -1,5 +1,7 @@
-//! The thread that enforces NetworkPolicies. It is separate from the loop that maintains the routes, because that loop
-//! waits for pings and locks, and a changed policy or a starting pod must not wait for those.
+//! The thread that enforces NetworkPolicies in `cnm-kubernetes`, the daemon on each node.
+//!
+//! The daemon's main loop maintains the routes, and often waits for pings and locks. A changed policy or a starting pod
+//! must not be delayed by that, so policies have a thread of their own.
 //!
 //! The thread passes three inputs to `Enforcer`, which writes the policies' nftables table:
 //! - changes of policies, pods and namespaces, from the Kubernetes API;
@@ -131,8 +133,8 @@ async fn run(
                 enforcer.synchronize();
             }
             Ok((stream, _)) = listener.accept() => {
-                // Ignore errors. If the CNI plugin needs a response and gets none, it repeats its request. Its other
-                // requests are only notifications, for which it expects no response.
+                // Errors can be ignored. If the CNI plugin waits for a response and gets none, it repeats its request.
+                // When the plugin only reports a change, such as a deleted pod, it does not wait for a response at all.
                 let _ = respond(stream, &mut enforcer).await;
             }
             Ok(()) = nodes.changed() => {
