@@ -4,10 +4,12 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-/// How long a restarted agent keeps the kernel entries and DNS names for a host that has sent no heartbeat yet. That
-/// host's containers may still be running, while the two agents have not found each other again.
+/// How long a restarted agent waits for another host's first heartbeat before it removes that host's state, such as
+/// forwarding entries, routes and DNS names. The two agents need time to find each other again, and the other host's
+/// containers may still be running.
 pub(crate) const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(60);
-/// How long an unreachable host stays a member, and an unused address range stays reserved for its host, in seconds.
+/// How long the cluster keeps reservations for a host, in seconds. After this time, a host that sends no heartbeats is
+/// forgotten, and a host subnet (a host's range of an overlay's addresses) that is not in use becomes free.
 pub(crate) const CLAIM_LIFETIME_SECONDS: u64 = 30 * 24 * 3600;
 
 /// Returns the Unix time in seconds. In tests, it includes the virtual time by which tokio's clock is ahead.
@@ -16,7 +18,7 @@ pub(crate) fn unix_time() -> u64 {
     (SystemTime::now() + ahead).duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// Returns an interval that does not catch up on missed ticks.
+/// Returns a timer that ticks once per `period`. If ticks were missed, it does not fire them in a burst.
 pub(crate) fn ticks(period: Duration) -> Interval {
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -28,7 +28,7 @@ const ANCOUNT: usize = 6;
 const NSCOUNT: usize = 8;
 const ARCOUNT: usize = 10;
 
-/// Bits of the flags in the header.
+// The bits of the header's 16-bit flags field.
 const RESPONSE: u16 = 0x8000;
 const OPCODE: u16 = 0x7800;
 const AUTHORITATIVE: u16 = 0x0400;
@@ -42,7 +42,7 @@ const RCODE_MASK: u8 = 0x0f;
 /// The DO bit in the high byte of an OPT record's flags.
 const DNSSEC_OK: u8 = 0x80;
 
-/// Record types.
+// The record types.
 pub(crate) const A: u16 = 1;
 pub(crate) const PTR: u16 = 12;
 pub(crate) const AAAA: u16 = 28;
@@ -144,6 +144,7 @@ impl Query {
         }
     }
 
+    /// Parses the question section, and the OPT record if it directly follows the question.
     fn parse_question(message: &[u8], transport: Transport) -> Option<Self> {
         let (name, name_end) = read_name(message)?;
         let kind = read_u16(message, name_end)?;
@@ -185,6 +186,7 @@ impl Query {
         self.edns.map_or(PLAIN_UDP_SIZE, |edns| edns.udp_size.max(PLAIN_UDP_SIZE))
     }
 
+    /// Returns the maximum size of a response that the resolver builds for this query, in bytes.
     fn max_response(&self) -> usize {
         match self.transport {
             Transport::Udp => self.udp_size().min(EDNS_UDP_SIZE).into(),
@@ -241,7 +243,8 @@ impl Query {
         // The question ends with two bytes each for the type and the class.
         let name_end = self.question_end - 4;
         let is_for_question = match read_u16(&message, QDCOUNT)? {
-            // Some servers omit the question section in errors, truncated responses and responses to updates.
+            // Some servers omit the question section in errors, truncated responses and responses to updates. Accept a
+            // response without a question only if it has no answer records.
             0 => message[ANCOUNT..NSCOUNT] == [0; 2],
             1 => {
                 message.get(HEADER_LENGTH..name_end)?.eq_ignore_ascii_case(&self.message[HEADER_LENGTH..name_end])

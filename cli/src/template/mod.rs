@@ -24,10 +24,12 @@ pub(crate) use time::go_time;
 pub(crate) const LABEL: &str = "Label";
 /// The keyword that selects output with headings and aligned columns, as in `--format 'table {{.Name}}'`.
 const TABLE: &str = "table";
-/// The fields that Docker's `table` prints.
+/// The template for `--format table` without a list of columns. These are the columns of `docker network ls`.
 const DEFAULT_COLUMNS: &str = "{{.ID}}\t{{.Name}}\t{{.Driver}}\t{{.Scope}}";
-/// Regular expressions and their replacements, which rewrite uses of Go methods and structs, like `.Created.Unix`, to
-/// function calls. The template engine supports neither methods nor structs.
+/// Regular expressions and their replacements, which are applied to a template's text before it is parsed.
+///
+/// The template engine supports neither Go's methods nor its structs, so templates that use them are rewritten to call
+/// functions. For example, `.Created.Unix` becomes `(timeUnix .Created)`.
 const REPLACEMENTS: [(&str, &str); 4] = [
     (r"((?:\$\w*)?\.Created)\.Unix\b", "(timeUnix $1)"),
     (r"((?:\$\w*)?\.Created)\.Format\b", "timeFormat $1"),
@@ -38,9 +40,9 @@ const REPLACEMENTS: [(&str, &str); 4] = [
 
 /// A parsed `--format`.
 pub(crate) struct Format {
-    /// The template in the mode that fails on a missing field.
+    /// The parsed template, configured to fail if a field is missing.
     strict: Template,
-    /// The template in the mode that prints `<no value>` for a missing field.
+    /// The same template, configured to print `<no value>` if a field is missing.
     lenient: Template,
     /// Whether the output has headings.
     pub(crate) is_table: bool,
@@ -77,9 +79,6 @@ impl Format {
     }
 
     /// Returns one line for each object. A table begins with headings, which are the names of the fields of `example`.
-    ///
-    /// # Errors
-    /// If the template cannot be applied to the objects.
     pub(crate) fn render(&self, objects: &[Value], example: &Value, style: Style) -> Result<String, Error> {
         let lines = objects.iter().map(|object| self.line(object)).collect::<Result<Vec<_>, _>>()?;
         if !self.is_table {
@@ -98,6 +97,7 @@ impl Format {
         // Add the fields that Docker's Go struct has but its JSON lacks, such as `ID` for `Id`.
         fields::add(&mut object);
         let mut data = gotmpl::to_value(&object).map_err(|error| format_error(&error))?;
+        // Replace the field `Label` with a function that looks up one label, for `{{.Label "KEY"}}`.
         if let GoValue::Map(fields) = &mut data
             && let Some(labels) = fields.get(LABEL).cloned()
         {

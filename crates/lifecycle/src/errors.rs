@@ -1,15 +1,16 @@
-//! Error helpers for all CNI commands: reports the differences that CHECK finds, and collects clean-up failures.
+//! Error helpers for all CNI commands. They build the errors with which CHECK reports a difference from the wanted
+//! state (*drift*), and they collect the errors of a clean-up that continues after a failure.
 
 use std::fmt::Display;
 
 use cni::{Code, Error};
 use model::{Change, Kernel, KernelError, Netns};
 
-/// The error code for a difference that CHECK has found. Codes from 100 are free for plugins; runtimes read only the
-/// message.
+/// The error code for a difference that CHECK has found. The CNI spec lets plugins define their own codes from 100
+/// upwards. Runtimes do not interpret such a code, and read only the message.
 pub(crate) const DRIFT: Code = Code::Other(100);
 
-/// The advice for a kernel without VLAN filtering on bridges.
+/// The advice in the error message for a kernel whose bridges cannot filter VLANs.
 pub(crate) const NO_VLAN_FILTERING: &str =
     "the kernel needs CONFIG_BRIDGE_VLAN_FILTERING; remove vlan and vlanTrunk from the network, or boot another kernel";
 
@@ -23,8 +24,8 @@ pub(crate) fn missing(object: impl Display) -> Error {
     drift(object, "is missing")
 }
 
-/// Whether a check has found an object missing or different from its description (error code [`DRIFT`]). Any other
-/// error is passed on.
+/// Converts the result of checking an object to a `bool`: `true` if the object is missing or differs from its wanted
+/// state (error code [`DRIFT`]), and `false` if it is correct. Any other error is passed on.
 pub(crate) fn is_different(checked: Result<(), Error>) -> Result<bool, Error> {
     match checked {
         Ok(()) => Ok(false),
@@ -33,7 +34,8 @@ pub(crate) fn is_different(checked: Result<(), Error>) -> Result<bool, Error> {
     }
 }
 
-/// Returns the error of a failed ADD. If the clean-up failed, too, the details say what could not be removed.
+/// Builds the error to report when ADD has failed with `cause` and has then tried to clean up. If the clean-up has
+/// failed too, its error is appended to the details of `cause`.
 pub(crate) fn after_cleanup(cause: Error, cleanup: Result<(), Error>) -> Error {
     let Err(cleanup_error) = cleanup else { return cause };
     let more = format!("and the clean-up failed: {cleanup_error}");
@@ -58,12 +60,12 @@ pub(crate) fn apply_all(
 pub struct Failures(Vec<Error>);
 
 impl Failures {
-    /// Remembers the error of a step, if it has one.
+    /// Takes the result of a clean-up step, and records it if it is an error.
     pub fn add(&mut self, outcome: Result<(), impl Into<Error>>) {
         self.0.extend(outcome.err().map(Into::into));
     }
 
-    /// Returns the value of a step. If the step has failed, records its error and returns the default value.
+    /// Unwraps the result of a clean-up step. If it is an error, records the error and returns `T::default()`.
     pub fn or_default<T: Default>(&mut self, outcome: Result<T, impl Into<Error>>) -> T {
         outcome.unwrap_or_else(|error| {
             self.0.push(error.into());

@@ -4,10 +4,10 @@
 use cni::Error;
 use model::{Kernel, SharedResource};
 
-/// Keeps CHECK from expecting objects that 0.1.0-alpha and 0.1.0-beta may not have created.
+/// Removes the policy routing rules and `unreachable` routes from `resources`, the list of objects that CHECK expects,
+/// if the network was set up by 0.1.0-alpha or 0.1.0-beta. Those releases may not have created these objects.
 ///
-/// `resources` lists the objects that CHECK expects. If the network's firewall rules are still from one of those
-/// releases, this function removes the routing rules and `unreachable` routes from the list.
+/// Such a network is recognised by its outdated firewall rules.
 pub(crate) fn omit_later_resources(
     kernel: &mut dyn Kernel,
     network: &str,

@@ -37,12 +37,13 @@ pub enum Entry {
         /// The tunnel address (VTEP) of the remote host to which the frames are sent.
         vtep: IpAddr,
     },
-    /// In the forwarding table of a bridge: a MAC address is reached through the bridge port that the entry belongs to.
+    /// An entry in a bridge's forwarding table, which sends the frames for a MAC address to one bridge port. That port
+    /// is the link on which the entry is set.
     Port {
         /// The MAC address.
         mac: Mac,
     },
-    /// In a neighbour table: the MAC address of an IP address.
+    /// An entry in a neighbour table (ARP or NDP), which maps an IP address to a MAC address.
     Neighbour {
         /// The IP address.
         ip: IpAddr,
@@ -98,7 +99,8 @@ impl ListedEntry {
         self.flags & NTF_EXT_LEARNED != 0
     }
 
-    /// Whether the entry is for the MAC address of the bridge or port itself.
+    /// Whether this is a bridge's forwarding entry for a local MAC address: the address of the bridge itself or of one
+    /// of its ports.
     #[must_use]
     pub const fn is_own_address(&self) -> bool {
         matches!(self.entry, Entry::Port { .. }) && self.state & NUD_PERMANENT != 0
@@ -115,8 +117,8 @@ fn header(family: u8, index: u32, state: u16, flags: u8) -> [u8; HEADER] {
     bytes
 }
 
-/// Creates or replaces a static entry of the link `index`. It does not expire, but a bridge changes it if the MAC
-/// address appears on another port.
+/// Creates or replaces a static forwarding or neighbour entry on the link with the ifindex `index`. The entry does not
+/// expire. But a bridge moves a forwarding entry to another port if frames from its MAC address arrive there.
 pub fn set(batch: &mut Batch, index: u32, entry: Entry, origin: Origin) {
     // A VXLAN device has one broadcast entry per remote host, all with the same MAC address. The kernel cannot replace
     // such an entry, so append it. Appending an existing entry is no error.
@@ -219,7 +221,8 @@ pub(crate) fn list_fdb(sockets: &mut Sockets, netns: Netns, port: u32) -> Result
     })
 }
 
-/// Returns a link's permanent IPv4 and IPv6 neighbours, except for entries that a control plane has written.
+/// Returns a link's permanent IPv4 and IPv6 neighbours. Omits entries with the flag `extern_learn`, which belong to a
+/// daemon such as `overlay-agent`.
 pub(crate) fn list(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec<Neighbour>, KernelError> {
     let request = |batch: &mut Batch| {
         batch.list(RTM_GETNEIGH, &header(0, 0, 0, 0));

@@ -22,7 +22,7 @@ pub const EEXIST: i32 = 17;
 pub const ENODEV: i32 = 19;
 /// Invalid argument.
 pub const EINVAL: i32 = 22;
-/// The file system is read-only. Containers usually have such a `/proc/sys`.
+/// The file system is read-only. Inside a container, `/proc/sys` is usually mounted read-only.
 pub const EROFS: i32 = 30;
 /// An attribute of the message is too long.
 pub const ERANGE: i32 = 34;
@@ -36,7 +36,7 @@ pub const ERESTART: i32 = 85;
 pub const EOPNOTSUPP: i32 = 95;
 /// The address family is not supported: the kernel has no IPv6.
 pub const EAFNOSUPPORT: i32 = 97;
-/// The UDP port is in use, or another link on the same parent has the MAC address.
+/// The port is in use. Also: the requested MAC address is taken by another link with the same parent interface.
 pub const EADDRINUSE: i32 = 98;
 /// The address is not available. Also: the MAC address is not valid for an interface.
 pub const EADDRNOTAVAIL: i32 = 99;

@@ -14,12 +14,12 @@ const TAG: &str = "cnm";
 /// The longest file name that Linux allows (`NAME_MAX`), in bytes.
 const LONGEST_NAME: usize = 255;
 
-/// The sysctls to set in a container's network namespace (the *sandbox*), and the settings for the container's link.
+/// The sysctls to set in a container's network namespace, and the settings for the container's link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tuning {
     /// The names of the network, the container and the container's interface. That interface gets the settings.
     pub owner: Owner,
-    /// Sysctls of the sandbox: (path below `/proc/sys`, value).
+    /// The sysctls to set in the container's network namespace, as pairs of a path below `/proc/sys` and a value.
     pub variables: Vec<(String, String)>,
     /// The new settings of the link.
     pub attributes: Attributes,

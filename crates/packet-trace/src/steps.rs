@@ -90,8 +90,8 @@ impl<'a> StepList<'a> {
             if hop.is_delivered() {
                 self.push(StepKind::Delivery, format!("the reply is delivered to {}", hop.namespace.name));
             } else if hop.checkpoint.is_stopped {
-                // The test packet has imitated another machine's packet. That machine expects no reply, so `cnm trace`
-                // has dropped the reply just before it would leave.
+                // The test packet was sent with another machine's source address. That machine expects no reply, so
+                // `cnm trace` has dropped the reply just before it would leave.
                 let link = hop.namespace.link_name(hop.checkpoint.output);
                 self.push(StepKind::Route, format!("the reply would leave by {link}"));
             }
@@ -118,6 +118,7 @@ impl<'a> StepList<'a> {
         Ok(())
     }
 
+    /// With `--verbose`, adds a step for each firewall rule that has matched at `hop`.
     fn add_rules(&mut self, hop: &Hop<'_>) -> Result<(), Error> {
         if !self.lists_rules {
             return Ok(());

@@ -1,7 +1,7 @@
-//! The index of a network's directory: which addresses are reserved, and which of them belong to a container.
+//! The index of a network's reservations: a cache that says which addresses are reserved, and for which containers.
 //!
-//! The directory has one file per reservation. The index is a cache file beside the directory, which saves reading all
-//! these files.
+//! The plugin `host-local` stores a network's reservations in a directory, with one file per reserved address. The
+//! index is a single file beside that directory, and saves the plugin from reading all these files on each call.
 //!
 //! The index is used only while it matches the directory. After each change, the plugin sets the directory's
 //! modification time, and writes the same value into the index. The values differ if another program adds or removes a
@@ -74,7 +74,8 @@ pub(crate) struct Index<'a, F> {
     page_count: u64,
     /// When the index was last rebuilt from the files, in nanoseconds since 1970.
     pub(crate) built_at: i64,
-    /// The oldest modification time among the containers' reservation files, as of the last rebuild of the index.
+    /// The oldest modification time among the containers' reservation files, as of the last rebuild of the index, in
+    /// nanoseconds since 1970. It shows whether any reservation may be older than the last boot.
     pub(crate) oldest_mtime: i64,
     /// Whether the index has changes that are not in its file yet.
     pub(crate) is_changed: bool,
@@ -82,7 +83,10 @@ pub(crate) struct Index<'a, F> {
     pub(crate) is_damaged: bool,
 }
 
-/// An index that was written before the last boot. It helps to identify the stale reservations from that time.
+/// An index that was written before the last boot.
+///
+/// Reservations from before a boot are stale, and their files' timestamps normally show that. But if the clock went
+/// back at boot, old files look new. The plugin then uses this index to recognise the stale reservations.
 pub(crate) struct EarlierIndex<'a, F> {
     pub(crate) index: Index<'a, F>,
     /// Whether the reservation directory is as it was when the index was written.
@@ -168,8 +172,8 @@ impl<'a, F: FileSystem> Index<'a, F> {
             [directory.modified as u128, boot.time as u128],
             [self.oldest_mtime as u128, self.built_at as u128],
             [MAGIC, self.page_count.into()],
-            // The header is stored as pairs of numbers, and the 0 only fills up the last pair. It must be the first
-            // number, because `write_page` omits a pair whose second number is 0.
+            // A page stores pairs of numbers, so the boot id is padded with a 0. The padding comes first, because
+            // `write_page` would omit the pair `[boot.id, 0]` as unused.
             [0, boot.id],
         ];
         write_page(self.files, file, 0, &header)

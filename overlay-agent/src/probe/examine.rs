@@ -1,8 +1,11 @@
-//! Pings all other hosts for a status request, optionally tests their VXLAN ports, and adds the results to the status.
+//! Probes the other hosts when a client such as `cnm overlay` asks for the agent's status, and adds the results to the
+//! status report.
 //!
-//! A port test sends UDP packets to another host's VXLAN port, and that host's agent answers them. It shows whether the
-//! port is open, and measures the path MTU. A [`Plan`] lists the pings and port tests, and running it produces
-//! [`Results`].
+//! Every host is pinged. The client can also ask for *port tests*. A port test sends packets to the UDP port on which
+//! another host receives VXLAN, and that host's agent answers them. The test shows whether the port is open, and
+//! measures the path MTU.
+//!
+//! A [`Plan`] lists the pings and port tests, and running it produces [`Results`].
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -25,18 +28,19 @@ use crate::upgrade;
 
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The other hosts' VXLAN ports that are to be tested, each with the networks that use the port.
+/// The UDP ports to test, on which other hosts receive VXLAN. Each port is listed with the networks that use it.
 type Targets = BTreeMap<PortTarget, Vec<(Vni, LinkSettings)>>;
 
-/// The hosts and ports to probe for one status request.
+/// The pings and VXLAN port tests to run before the agent answers a client's request for its status.
 pub(crate) struct Plan {
-    /// This agent's gossip socket, through which it asks the other agents to answer a test of their VXLAN ports.
+    /// This agent's gossip socket. Before a port test, a message through this socket asks the other host's agent to
+    /// listen for the test packets.
     gossip: GossipSocket,
     hosts: Vec<IpAddr>,
     targets: Targets,
 }
 
-/// The round-trip times and port test results that were measured for one status request.
+/// The results of running a [`Plan`]: the round-trip times of the pings, and the outcomes of the VXLAN port tests.
 pub(crate) struct Results {
     round_trips: BTreeMap<IpAddr, Duration>,
     targets: Targets,
@@ -55,7 +59,8 @@ impl Plan {
         }
     }
 
-    /// Adds a test of the VXLAN ports of each host whose agent is reachable and has version 0.2.0 or later.
+    /// Plans a test of each UDP port on which another host receives VXLAN for one of the `local` networks. Skips hosts
+    /// whose agent is unreachable or older than 0.2.0.
     pub(crate) fn add_port_tests(&mut self, members: &Members, local: &LocalNetworks) {
         let Self { targets, .. } = self;
         let running = members.others().filter(|host| !members.is_unreachable(host.address));
@@ -95,8 +100,10 @@ impl Plan {
 }
 
 impl Results {
-    /// Adds the round-trip times, the tested ports and any new problems to `status`. Call this right after the probes,
-    /// while the latest heartbeats in `members` still show which agents were running during the probes.
+    /// Adds the round-trip times, the tested ports and any new problems to `status`.
+    ///
+    /// Call this right after [`Plan::run`] has finished. This function uses the latest heartbeats in `members` to
+    /// decide whether another host's agent was running during its port test.
     pub(crate) fn add_to(self, status: &mut Status, members: &Members) {
         for host in &mut status.hosts {
             let measured = self.round_trips.get(&host.address.ip()).map(Duration::as_secs_f64);
@@ -104,8 +111,8 @@ impl Results {
         }
 
         for ((PortTarget { agent, .. }, networks), tested) in self.targets.into_iter().zip(self.ports) {
-            // Trust the result "closed" only if the other agent was running throughout. A stopped or starved agent does
-            // not answer on an open port either.
+            // A port also looks closed if the other agent is stopped or gets no CPU time. So trust the result "closed"
+            // only if that agent has recently sent heartbeats without a break.
             let Some(tested) = tested.filter(|tested| tested.open || members.is_steady(agent)) else { continue };
             let Some(host) = status.hosts.iter_mut().find(|host| host.alive && host.address == agent) else { continue };
             for (vni, definition) in &networks {

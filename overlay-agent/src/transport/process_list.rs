@@ -16,12 +16,13 @@ const MAX_LIST_BYTES: usize = 60_000;
 /// The number of bytes that follow each agent process's id in a gossip message: a heartbeat counter and two version
 /// numbers, 8 bytes each.
 const COUNTERS_BYTES: usize = 3 * 8;
-/// The bytes before a gossip message's type: the magic number and the protocol version.
+/// The offset of the byte that gives a gossip message's type. The magic number and the protocol version precede it.
 const TYPE_OFFSET: usize = 3;
-/// The types of the chitchat messages that contain a process list: SYN and SYN-ACK.
+/// The types of the gossip messages in which the sender lists all agent processes that it knows: SYN and SYN-ACK.
 const TYPES_WITH_LIST: [u8; 2] = [0, 1];
 
-/// The agent processes that one instance of the gossip library chitchat knows, and so lists in its messages.
+/// A copy of the member list that one instance of the gossip library chitchat includes in its messages. The members are
+/// processes rather than hosts, because chitchat treats each start of an agent as a new member.
 #[derive(Default)]
 pub(super) struct ProcessList {
     processes: HashSet<ChitchatId>,
@@ -39,8 +40,8 @@ impl ProcessList {
         }
     }
 
-    /// Adds the agent processes that the sender of a gossip message knows. Returns `false`, and adds nothing, if the
-    /// list would become too long.
+    /// Adds the agent processes that an incoming gossip message lists. If this list would then exceed
+    /// [`MAX_LIST_BYTES`], adds nothing and returns `false`. The caller must then drop the message.
     #[must_use]
     pub(super) fn add(&mut self, message: &[u8]) -> bool {
         let mut new = parse(message).unwrap_or_default();

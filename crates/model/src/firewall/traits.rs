@@ -1,9 +1,11 @@
 //! The trait [`Firewall`], which turns *intents* (goals such as "masquerade this subnet") into rules.
 //! `netfilter::HostFirewall` implements the trait.
 //!
-//! An `owner` is the attachment (network, container and interface name) for which a plugin was called. Docker calls an
-//! attachment an *endpoint*. A rule belongs either to one endpoint, or is *shared* by all endpoints of a network. The
-//! *host lock* is a file lock that protects shared rules and links from concurrent plugin calls.
+//! A parameter `owner` names the attachment (network, container and interface name) for which a plugin was called.
+//! Docker calls an attachment an *endpoint*. A rule belongs either to one endpoint, or is *shared* by all endpoints of
+//! a network. A [`RuleOwner`] is more general than an `owner`: it can also be a network, a container or a subnet.
+//!
+//! The *host lock* is a file lock that protects shared rules and links from concurrent plugin calls.
 
 use crate::{Backend, ForwardingBackend, Intent, KernelError, Owner, RuleConflict, RuleOwner, RuleOwnerId};
 
@@ -41,6 +43,7 @@ pub trait Firewall {
             (ForwardingBackend::Nftables, _) => self.usable(Backend::Nftables),
             (ForwardingBackend::Iptables, _) => self.usable(Backend::Iptables),
             (ForwardingBackend::Auto, preferred) => self.usable(preferred),
+            // An implementation that can talk to firewalld must override this method.
             (ForwardingBackend::Firewalld, _) => Err(KernelError::other(
                 "use firewalld",
                 "it is not running; start it (systemctl start firewalld), or choose another backend",
@@ -58,14 +61,17 @@ pub trait Firewall {
     /// the requested rules (`intents`). Changes nothing.
     ///
     /// # Errors
-    /// When the existing rules cannot be read, or when `intents` need accept rules and the settings file for those
-    /// rules is invalid ([`Firewall::check_settings`]).
+    /// When the existing rules cannot be read. Also when `intents` require accept rules in other programs' firewalls,
+    /// and `/etc/cni/cnm-firewall.json`, which configures those rules, is invalid ([`Firewall::check_settings`]).
     fn find_conflicts(&mut self, _owner: &Owner, _intents: &[Intent]) -> Result<Vec<RuleConflict>, KernelError> {
         Ok(Vec::new())
     }
 
-    /// Returns whether [`Firewall::install`] needs the host lock exclusively for `intents`. That is the case if the
-    /// rules are read and written by separate commands: a concurrent change between the two would be lost.
+    /// Returns whether the caller must hold the [host lock](crate::HostLock) exclusively while [`Firewall::install`]
+    /// installs `intents`.
+    ///
+    /// That is the case if `install` may run the iptables binaries. It then reads the rules with one command and writes
+    /// them with another, so a change that another plugin makes in between would be lost.
     fn needs_exclusive_lock(&mut self, _intents: &[Intent]) -> bool {
         false
     }
@@ -102,14 +108,14 @@ pub trait Firewall {
     /// ([`Firewall::has_outdated_rules`]).
     fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError>;
 
-    /// Deletes `plugin`'s rules for the attachment `owner` from every backend, whether cnm or the corresponding
-    /// reference plugin has created them.
+    /// Deletes `plugin`'s rules for the attachment `owner` from all firewall backends, such as nftables and iptables.
+    /// This includes rules that the corresponding reference plugin has created.
     ///
     /// The caller does not hold the [host lock](crate::HostLock). The network's shared rules stay. Missing rules are
     /// not an error.
     ///
-    /// `known` lists what ADD has requested for `owner`, if the caller can reconstruct that. These requests contain the
-    /// container's addresses, and some rules of the reference plugins can be found only by address.
+    /// In `known`, the caller passes the intents that ADD has installed for `owner`, if it can reconstruct them. They
+    /// contain the container's addresses, without which some rules of the reference plugins cannot be found.
     ///
     /// # Errors
     /// Continues after a failure, then reports everything that could not be deleted.
@@ -148,8 +154,7 @@ pub trait Firewall {
         false
     }
 
-    /// Lists the networks, endpoints, containers and subnets for which rules exist (the rules' *owners*). An owner may
-    /// be listed several times.
+    /// Lists the networks, endpoints, containers and subnets that have firewall rules. The list may contain duplicates.
     fn rule_owners(&mut self) -> Result<Vec<RuleOwner>, KernelError> {
         Ok(Vec::new())
     }

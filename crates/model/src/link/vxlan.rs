@@ -1,4 +1,4 @@
-//! VXLAN devices.
+//! The settings of a VXLAN device, and the overhead that VXLAN adds to each packet.
 
 use std::net::IpAddr;
 
@@ -27,8 +27,10 @@ pub struct Vxlan {
 }
 
 impl Vxlan {
-    /// Returns the bytes that VXLAN adds to each packet: inner Ethernet, VXLAN, UDP, and IPv4 or IPv6 header. `local`
-    /// is the source address of the outer packets.
+    /// Returns how many bytes VXLAN adds to each IP packet. This is the total length of four headers: the inner
+    /// Ethernet header, and the VXLAN, UDP and outer IP headers.
+    ///
+    /// `local` is the source address of the outer packets. Its family determines the length of the outer IP header.
     #[must_use]
     pub const fn overhead(local: IpAddr) -> u32 {
         let ip_header = if local.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER };

@@ -1,9 +1,9 @@
-//! Finds out who needs the objects in cnm's nftables tables, and which chains are left from an earlier configuration.
+//! Lists the networks and endpoints that use cnm's nftables tables, and finds the stale chains of a network.
 //!
-//! An *owner* is a network or an endpoint that needs a chain or a set element. Several owners can share the chain for a
-//! bridge or subnet. The verdict map `chain_users` ([`CHAIN_OWNERS`]) has one element for each pair of an owner and a
-//! chain: the element's comment names the owner, and its value refers to the chain. A chain is deleted together with
-//! its last owner.
+//! Several networks or endpoints can need the same chain, such as the chain for a bridge or subnet. They are the
+//! chain's *owners*, and the chain is deleted when its last owner is removed. The owners are recorded in the verdict
+//! map `chain_users` ([`CHAIN_OWNERS`]), in which a chain has one element per owner. The element's comment names the
+//! owner, and its value refers to the chain. A variable `chain_owner` holds one such element.
 //!
 //! Some hosts load a saved ruleset at boot with `nft -f`. This can bring back stale chains, such as the chain for
 //! `"internal": true` after the option was removed. Such a chain *contradicts* the plugin's current requests to the
@@ -26,12 +26,12 @@ use crate::nftables::required::{ENDPOINT_SETS, KINDS, RequiredObjects};
 use crate::nftables::vxlan::OVERLAYS;
 use crate::wire::{Element, Nft};
 
-/// Lists the networks and endpoints that have something in cnm's tables: a chain for a bridge or subnet, VXLAN rules,
-/// or set elements for the option `macspoofchk`.
+/// Lists the networks and endpoints that own any of these objects in cnm's nftables tables: a chain for a bridge or
+/// subnet, an overlay's VXLAN rules, or set elements for the option `macspoofchk`.
 pub(crate) fn list(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
     let parse_chain_owner = |chain_owner: &Element| {
-        // The interface and the subnet come from the chain's name. They stay empty if the name has the format of an
-        // older release, which cannot be parsed.
+        // The interface and the subnet come from the chain's name. They stay empty for an element of `OVERLAYS`, which
+        // refers to no chain, and for a chain name in an older release's format, which cannot be parsed.
         let (device, subnet) =
             chain_of(chain_owner).map_or_else(Default::default, |chain| (chain.device, chain.subnet));
         RuleOwner::of_comment(&chain_owner.comment, &device, subnet.map(|subnet| subnet.addr()))
@@ -50,24 +50,28 @@ fn chain_of(chain_owner: &Element) -> Option<SharedChain> {
     SharedChain::parse(chain_owner.target()?, &KINDS)
 }
 
-/// Whether an element of the map `chain_users` seems to come from a saved ruleset that `nft -f` has loaded.
+/// Whether `chain_owner` seems to come from a saved ruleset that `nft -f` has loaded. Always false unless it is an
+/// element of `chain_users`, the map that records who needs each chain.
 ///
-/// cnm marks the elements that it writes, and the mark is lost when a ruleset is saved. Releases before 0.3.0 set no
-/// mark, so their elements also count as loaded.
+/// cnm attaches private user data, the [writer mark](Element::has_writer_mark), to the elements that it writes. nft(8)
+/// does not save that data, so a loaded element lacks the mark. Releases before 0.3.0 set no mark, so their elements
+/// also count as loaded.
 pub(crate) fn is_loaded(chain_owner: &Element) -> bool {
     chain_owner.set.name == CHAIN_OWNERS.name && !chain_owner.has_writer_mark
 }
 
-/// Finds the stale chains of an endpoint or its network: chains that contradict the current configuration. Returns
-/// their elements in `chain_users`, the map that records who needs each chain.
+/// Finds the stale chains of the endpoint `owner` and of its network. A chain is stale if it contradicts `intents`, the
+/// rules that the current configuration requests.
 ///
-/// `chain_owners` is the content of that map. `intents` describes the rules that the current configuration needs.
+/// `chain_owners` holds all elements of the map that records who needs each chain ([`CHAIN_OWNERS`]). The function
+/// returns the elements that refer to stale chains.
 ///
 /// A chain becomes stale in two ways:
 ///
 /// - `nft -f` has [loaded](is_loaded) a ruleset that was saved before the network's options or subnet changed.
 /// - The option `acceptPublishedPorts` has changed.
 pub(crate) fn find_contradicting(chain_owners: &[Element], owner: &Owner, intents: &[Intent]) -> Vec<Element> {
+    // Start with the elements of this endpoint and of its network, and drop those that `intents` still require.
     let tags = [OwnerTag::shared(&owner.network), owner.tag()];
     let required_elements = RequiredObjects::for_intents(owner, intents).elements;
     let mut contradicting = Vec::from_iter(
@@ -81,16 +85,18 @@ pub(crate) fn find_contradicting(chain_owners: &[Element], owner: &Owner, intent
     contradicting
 }
 
-/// Whether the chain to which `chain_owner` refers is left from the network's earlier configuration. `intent` is one of
-/// the running plugin's requests to the firewall.
+/// Whether `intent`, one of the running plugin's requests to the firewall, shows that a chain is stale. `chain_owner`
+/// is the map element that refers to the chain.
 ///
-/// The caller has checked that this plugin does not need the chain. That alone does not make the chain stale, because
-/// another plugin or subnet of the network may need it. The chain must also implement one of this plugin's own options:
+/// The caller has checked that the running plugin does not need the chain. But another plugin or another subnet of the
+/// network may still need it. So the chain is stale only if it implements an option that the running plugin is
+/// responsible for:
 ///
-/// - For the plugin `firewall`: `acceptPublishedPorts` or `ingressPolicy`.
-/// - For a main plugin, such as `bridge`: masquerading, isolation or the gateway mode.
+/// - The plugin `firewall` is responsible for `acceptPublishedPorts` and `ingressPolicy`.
+/// - The main plugin, such as `bridge`, is responsible for masquerading, isolation and the gateway mode.
 ///
-/// Except for `acceptPublishedPorts`, a chain counts as stale only if `nft -f` has loaded it from a saved ruleset.
+/// A chain for `acceptPublishedPorts` is stale whenever it records a different value than `intent` has. A chain for any
+/// other option is stale only if `nft -f` has loaded it from a saved ruleset.
 fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
     let Some(chain) = &chain_of(chain_owner) else { return false };
     let overlaps = |address: &IpNet| chain.subnet.is_some_and(|net| net.contains(address) || address.contains(&net));
@@ -98,12 +104,13 @@ fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
     // that apply to an interface, rather than to a subnet, belong to the main plugin.
     let is_policy = ptr::eq(chain.kind.base, &ingress_policy::POLICY_BASE);
     let is_main_option = chain.kind.scope == Scope::Interface && !is_policy;
-    // An empty chain like `accept-cni0-10.1.2.0/24` records that cnm has added accept rules to other programs'
-    // firewalls. For such a chain, `inbound` says which new connections those rules accept: all, or only the
-    // connections that the host has redirected by DNAT.
+    // When cnm adds accept rules to other programs' firewalls, it notes this in an empty *marker chain* with a name
+    // like `accept-cni0-10.1.2.0/24`. For a marker chain, `inbound` says which new connections those rules accept: all,
+    // or only the connections that the host has redirected by DNAT. For other chains, it is `None`.
     let inbound = records::accept_of(chain).map(|accept| accept.inbound);
     match intent {
         Intent::Forward(forwarding) => {
+            // A marker chain's name can also record the value of `acceptPublishedPorts`.
             let recorded = records::accept_of(chain).and_then(|accept| accept.accepts_published);
             let has_other_accept_setting = recorded.is_some() && recorded != forwarding.accepts_published;
             has_other_accept_setting
@@ -111,8 +118,8 @@ fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
         }
         _ if !is_loaded(chain_owner) => false,
         Intent::Masquerade { device, address, .. } | Intent::Inbound { device, address, .. } => {
-            // Two kinds of per-subnet chains belong to the main plugin: masquerading chains, and the chains that record
-            // that all inbound connections are accepted, as in the gateway mode `routed`.
+            // The main plugin is responsible for two kinds of per-subnet chains. One kind masquerades. The other kind
+            // is the marker chain of a subnet that accepts all inbound connections, as in the gateway mode `routed`.
             let is_subnet_option = masquerade::is_masquerading_chain(chain) || inbound == Some(InboundConnections::All);
             *device == chain.device && (is_main_option || (is_subnet_option && overlaps(address)))
         }

@@ -5,7 +5,7 @@ use netlink::Batch;
 use crate::wire::attributes::*;
 use crate::wire::object::Table;
 
-/// `NFNL_SUBSYS_NFTABLES`.
+/// The subsystem id of nf_tables in netfilter's netlink protocol (`NFNL_SUBSYS_NFTABLES`).
 pub(super) const SUBSYSTEM: u16 = 10;
 
 /// The type of an nf_tables netlink message (`NFT_MSG_*`).
@@ -37,6 +37,7 @@ pub(super) enum MessageType {
 }
 
 impl MessageType {
+    /// Returns the value for `nlmsg_type`, whose high byte is the netfilter subsystem.
     pub(super) const fn number(self) -> u16 {
         SUBSYSTEM << 8 | self as u16
     }

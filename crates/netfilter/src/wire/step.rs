@@ -11,8 +11,9 @@ use crate::wire::object::{Hook, Table, comment_data};
 use crate::wire::rule::Rule;
 use crate::wire::set::{Element, ElementPart, Set};
 
-/// The usual number of steps per transaction when a long list of changes is split. The list must be split because a
-/// whole transaction must fit into the netlink socket's buffer (about 200 KiB).
+/// How many steps go into one transaction when a long list of changes is split. Splitting is necessary because a whole
+/// transaction must fit into the netlink socket's buffer (about 200 KiB). This is not a hard limit: a caller may add
+/// further steps that belong in the same transaction.
 pub(crate) const MAX_STEPS: usize = 128;
 
 /// A single change to the nftables ruleset. It is sent as one netlink message of a transaction.
@@ -55,6 +56,7 @@ pub(crate) enum Step {
 }
 
 impl Step {
+    /// Appends the step's netlink message to `batch`.
     pub(super) fn write(&self, batch: &mut Batch) {
         const NEW: u16 = flags::CREATE | flags::EXCL;
         let (kind, flags, table) = match self {

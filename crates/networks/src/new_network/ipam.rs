@@ -1,8 +1,8 @@
 //! Builds the `ipam` object of a new network from flags such as `--subnet`, `--ip-range` and `--ipam-opt`.
 //!
-//! An overlay has no common gateway. Its subnet is divided into *host subnets*, one for each host, and the option
-//! `hostPrefix` sets their prefix length. Each host assigns addresses from its own host subnet, and uses the first of
-//! these addresses as its containers' gateway.
+//! Overlay networks are a special case, because each host has its own gateway address. An overlay's subnet is divided
+//! into *host subnets*, one for each host, and the option `hostPrefix` sets their prefix length. Each host assigns
+//! addresses from its own host subnet, and uses the first of these addresses as its containers' gateway.
 
 use std::net::IpAddr;
 
@@ -35,8 +35,9 @@ impl NewNetwork {
     pub fn ipam(&self, options: &ParsedOptions) -> Result<Value, NetworkError> {
         let ranges = self.subnets.iter().map(|subnet| Ok(json!([self.range_json(subnet, options.host_prefix)?])));
         let ranges = ranges.collect::<Result<Vec<Value>, Error>>()?;
-        // The option `hostPrefix` need not suit every subnet: 26 can divide an IPv4 /16, but not an IPv6 /64. Fail only
-        // if `range_json` has applied it to no subnet.
+        // The option `hostPrefix` may fit only some of the subnets. For example, `hostPrefix=26` splits an IPv4 /16
+        // into one /26 per host, but cannot split an IPv6 /64. `range_json` omits the option where it does not fit.
+        // Fail only if it fits no subnet.
         if let Some(prefix) = options.host_prefix
             && ranges.iter().all(|set| set[0]["hostPrefix"].is_null())
         {
@@ -147,10 +148,10 @@ fn static_addresses(ipam: &Value) -> Vec<StaticAddress> {
     IpamConf::new(Node::root(&ipam)).static_addresses()
 }
 
-/// Returns the default routes in an IPAM configuration's list `routes`.
+/// Adds missing default routes to the IPAM configuration `ipam`, and returns all default routes in its list `routes`.
 ///
-/// For the plugin `static`, first adds the missing default route of each family that has a gateway. Other plugins get
-/// no new routes, because cnm does not know their address families.
+/// Routes are added only for the IPAM plugin `static`: an address family gets a default route if one of its addresses
+/// has a gateway. With other plugins, cnm does not know which address families the containers will get.
 pub(crate) fn complete_default_routes(driver: Driver, ipam: &mut Value) -> Vec<&mut Value> {
     for StaticAddress { address, gateway } in static_addresses(ipam) {
         let destination = DEFAULT_ROUTES[Family::of(address.addr()) as usize];
@@ -164,8 +165,8 @@ pub(crate) fn complete_default_routes(driver: Driver, ipam: &mut Value) -> Vec<&
     routes.filter(|route| DEFAULT_ROUTES.iter().any(|destination| route["dst"] == *destination)).collect()
 }
 
-/// Completes the default routes in `ipam`, the configuration that `--ipam-opt` has set for an IPAM plugin. cnm
-/// generates the configurations of `host-local` and `dhcp` itself, so they do not need this function.
+/// Sets up the default routes in `ipam`, an IPAM configuration that the user has written with `--ipam-opt`. This
+/// function is not used for the `host-local` and `dhcp` configurations that cnm generates.
 ///
 /// - If the plugin is `static`, its missing default routes are added.
 /// - If there is a `metric`, it is set on all default routes. The function fails if there is no default route.
@@ -232,7 +233,7 @@ impl NewSubnet {
     /// The option divides an overlay's subnet into one host subnet per host. It does not apply if the subnet cannot be
     /// divided with this prefix length, or if the subnet has an `--ip-range`.
     fn host_prefix(&self, requested: Option<u8>) -> Option<u8> {
-        // A host subnet must be smaller than the whole subnet, and have at least four addresses.
+        // Each host's range must be smaller than the whole subnet, and have at least four addresses.
         let is_valid = |prefix: &u8| *prefix > self.subnet.prefix_len() && *prefix <= self.subnet.max_prefix_len() - 2;
         requested.filter(|prefix| self.range.is_none() && is_valid(prefix))
     }
@@ -240,12 +241,14 @@ impl NewSubnet {
     /// Returns the gateway that an overlay container with `address` would have.
     ///
     /// Each host of an overlay assigns addresses from its own range, the host subnet, whose first address is the
-    /// gateway. `--ip-range` sets the host subnet explicitly. Without that flag, the host subnet is the prefix around
-    /// `address`, with the length `host_prefix` or the default length.
+    /// gateway. `--ip-range` sets the host subnet explicitly. Without that flag, the host subnet is
+    /// `address/host_prefix`. For example, 10.1.2.7 with `host_prefix` 24 has the gateway 10.1.2.1. If `host_prefix` is
+    /// `None` or does not fit the subnet, the default prefix length is used.
     fn overlay_gateway(&self, address: IpAddr, host_prefix: Option<u8>) -> Option<IpAddr> {
         match self.range {
             Some((first, _)) if first != self.subnet.network() => Some(first),
-            // `--ip-range` begins with the subnet's network address, which cannot be a gateway. Use the next address.
+            // `--ip-range` begins with the subnet's network address, such as 10.1.0.0, which cannot be a gateway. The
+            // gateway is then the subnet's first usable address, 10.1.0.1.
             Some((_, last)) if last != self.subnet.broadcast() => first_address(self.subnet),
             // There is no `--ip-range`, or it covers the whole subnet, which has the same effect.
             _ => {

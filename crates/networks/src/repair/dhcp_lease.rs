@@ -1,5 +1,5 @@
-//! Detects that a DHCP server has changed a container's address or routes since ADD, so that the saved result is
-//! outdated.
+//! Detects that a DHCP server has changed a container's address or routes since ADD. The CNI result that was saved
+//! after ADD is then outdated, so this module builds an updated result for `cnm repair`.
 
 use cni::{AddResult, Code, Error, Ip};
 use libcni::cache::Attachment;

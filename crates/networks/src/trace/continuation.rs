@@ -1,7 +1,7 @@
 //! Builds the `cnm trace` command that the user should run next, on another host of the cluster.
 //!
-//! A trace sees its test packet (the probe) only on this host. If the probe leaves for another host and fails there,
-//! only a trace on that host can show why.
+//! A trace can follow its test packet only on this host. If the packet leaves for another host and fails there, only a
+//! trace on that host can show why.
 
 use model::{Family, ingress_addresses};
 use packet_trace::{CauseKind, Departure, Namespace, Protocol, Report, Request};
@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::cluster::agent;
 
-/// Where and how a trace continues.
+/// A suggestion to the user: run `cnm trace` on another host, to follow a test packet that has left this host.
 #[derive(Debug, Clone, Serialize)]
 pub struct Continuation {
     /// The name or address of the host on which the trace should continue.
@@ -28,10 +28,11 @@ pub(super) fn find(host: &Namespace, request: &Request<'_>, report: &Report) -> 
     let departure = report.departure?;
     let Departure { mut source, mut destination, .. } = departure;
 
-    // If a published port's container is on another host, DNAT sends the packet to a stand-in address (in 240.0.0.0/4
-    // for IPv4). Only this host knows the stand-in, so the command needs other addresses:
-    // - The destination is the container's real address, which is the next hop of the route to the stand-in.
-    // - The source is this host's address in the overlay.
+    // The routing mesh forwards a published port to a container on another host by DNAT to an *ingress address* (in
+    // 240.0.0.0/4 for IPv4). That address stands for the container only on this host, so it would be useless in a
+    // command for the other host. Use these addresses instead:
+    // - As the destination, the container's real address, which is the next hop of the route to the ingress address.
+    // - As the source, this host's address in the overlay.
     if ingress_addresses(Family::of(destination.ip())).contains(&destination.ip()) {
         destination.set_ip(host.route_to(destination.ip()).ok()??.gateway?);
         source = host.source_towards(destination.ip())?;
@@ -47,7 +48,7 @@ pub(super) fn find(host: &Namespace, request: &Request<'_>, report: &Report) -> 
     Some(Continuation { host: name_other_host(departure)?, command })
 }
 
-/// Names the host of the cluster to which a probe was sent. `None` for any other machine.
+/// Returns a name for the host to which the test packet was sent. `None` if that machine is not part of the cluster.
 fn name_other_host(Departure { destination, tunnel_peer, .. }: Departure) -> Option<String> {
     let peer = tunnel_peer.unwrap_or(destination.ip());
     let members = agent::status().map(|status| status.hosts).unwrap_or_default();
@@ -56,10 +57,11 @@ fn name_other_host(Departure { destination, tunnel_peer, .. }: Departure) -> Opt
             return Some(member.name);
         }
     }
+    // The overlay agent does not know the tunnel's remote end, so name that host by its address.
     if tunnel_peer.is_some() {
         return Some(peer.to_string());
     }
-    // In Kubernetes, the probe may be routed to another node without a tunnel. `peer` is then a pod's address.
+    // In Kubernetes, the test packet may be routed to another node without a tunnel. `peer` is then a pod's address.
     let is_pod = matches!(pod_routes::accepted_subnet(peer.into()), Ok(Some(_)));
     is_pod.then(|| format!("the node of the pod {peer}"))
 }

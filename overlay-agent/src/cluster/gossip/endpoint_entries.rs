@@ -13,11 +13,14 @@ use model::Mac;
 use crate::cluster::records::{EndpointRecord, Endpoints, decode, encode};
 use crate::networks::Endpoint;
 
-/// The maximum size of an endpoint that is sent as one entry, in bytes. A chitchat message holds 65,507 bytes.
+/// The maximum size of an endpoint's JSON, in bytes. A larger endpoint is split into several gossip entries, because an
+/// entry must fit into one gossip message of 65,507 bytes.
 const MAX_BYTES: usize = 60_000;
-/// The maximum number of DNS names in each entry of a split endpoint. This many names take up to 16 kB.
+/// When a large endpoint is split into several gossip entries, each entry gets at most this many DNS names. They take
+/// up to 16 kB.
 const NAMES_PER_ENTRY: usize = 64;
-/// The maximum number of published ports in each entry of a split endpoint. This many ports take up to 16 kB.
+/// When a large endpoint is split into several gossip entries, each entry gets at most this many published ports. They
+/// take up to 16 kB.
 const PORTS_PER_ENTRY: usize = 128;
 
 /// Returns the gossip key for one part of an endpoint. Parts are numbered from 0, and only a very large endpoint has
@@ -34,6 +37,7 @@ pub(in crate::cluster) fn mac_of_key(key: &str) -> Option<Mac> {
 /// Encodes a host's endpoints in one network as key-value pairs for gossip.
 pub(in crate::cluster) fn encode_endpoints(endpoints: &Endpoints) -> BTreeMap<String, String> {
     let mut entries = BTreeMap::new();
+    // `encode` serializes each record as JSON. Its first argument is a prefix for the keys, and none is needed here.
     for ((mac, record), (whole_key, whole)) in endpoints.iter().zip(encode("", endpoints)) {
         if whole.len() <= MAX_BYTES {
             entries.insert(whole_key, whole);

@@ -26,7 +26,7 @@ pub(super) const KERNEL_TABLES: [u32; 3] = [253, TABLE_MAIN, 255];
 /// Adds a rule `from ADDRESS lookup TABLE` for each address of the link, and moves the link's routes from `main` to
 /// each rule's `TABLE`.
 ///
-/// Each step is idempotent. A route is deleted from `main` only after it has been copied to the new tables.
+/// Each step is idempotent. No route is deleted from `main` until the new tables have been filled.
 pub(crate) fn create(session: &mut Session<'_>, routing: &SourceRouting) -> Result<(), Error> {
     let rules = session.kernel.source_rules()?;
     // If the configuration specifies a table, only add the rules: cnm does not change that table's routes.
@@ -63,7 +63,7 @@ pub(crate) fn create(session: &mut Session<'_>, routing: &SourceRouting) -> Resu
     apply_all(session.kernel, Netns::Sandbox, &moved.map(Change::DeleteRoute).collect::<Vec<_>>(), &[ESRCH])
 }
 
-/// Queues the rule for packets from an address, unless it is among the existing `rules`.
+/// Queues the routing rule `from SOURCE lookup TABLE`, unless it is among the existing `rules`.
 fn add_rule(session: &mut Session<'_>, rules: &[SourceRule], source: &Source, table: u32) {
     let rule = SourceRule { source: source.address.addr(), table };
     if !rules.contains(&rule) {
@@ -93,7 +93,8 @@ fn find_assigned_table(
         .find(|table| rules.iter().all(|rule| rule.table != *table))
 }
 
-/// Returns the tables that have rules or routes.
+/// Returns the numbers of the routing tables that are in use: the tables that one of `rules` selects, the tables that
+/// contain a route, and the kernel's own tables.
 fn used_tables(kernel: &mut dyn Kernel, rules: &[SourceRule]) -> Result<BTreeSet<u32>, Error> {
     let mut used: BTreeSet<u32> = rules.iter().map(|rule| rule.table).chain(KERNEL_TABLES).collect();
     for link in kernel.links(Netns::Sandbox, ALL_LINKS)? {
@@ -157,7 +158,7 @@ fn routes_to_copy(routing: &SourceRouting, source: &Source, routes: &[Route]) ->
         copies.push(copy);
     }
 
-    // On-link routes first: the kernel refuses a gateway that the table has no route to.
+    // Put the on-link routes first. The kernel accepts a route via a gateway only if the gateway is reachable.
     copies.sort_by_key(|route| route.gateway.is_some());
     copies
 }
