@@ -36,12 +36,13 @@ const MIN_BUFFER: u16 = 4096;
 #[derive(Debug)]
 pub(crate) enum Origin {
     Host,
-    /// A container's network namespace, identified by the resolver's listening socket in it.
+    /// A container's network namespace. The field is the socket on which the resolver listens in that namespace. It
+    /// serves as a handle for entering the namespace.
     Sandbox(Weak<UdpSocket>),
     /// The host's namespace, as a fallback for a container that cannot reach the server itself.
     ///
-    /// The field is the server's health as seen from the container. Once the server has answered any query from the
-    /// container's namespace, the fallback is not needed and fails without sending anything.
+    /// The field records whether the server has ever answered a query from the container's namespace. If it has, the
+    /// fallback is unnecessary, so [`Origin::connect`] returns an error and nothing is sent.
     HostFallback(Rc<Health>),
 }
 

@@ -37,6 +37,7 @@ use crate::output::{Length, Output, Style};
 pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style) -> Result<Output, Error> {
     let mut configurations = store::networks(runtime)?;
     let attachments = runtime.readable_attachments()?.unwrap_or_default();
+    // Also include the networks that containers use, but that have no configuration file.
     store::results::add_networks(runtime, &mut configurations, &attachments);
     let mut kernel = if is_root() { Some(Linux::open(None)?) } else { None };
 
@@ -138,9 +139,9 @@ fn describe_network(
 
     network.driver = driver(configuration).to_owned();
     network.subnets = configuration.subnets();
-    // `is_from_cached_result` means that cnm has found no file, and has taken the configuration from a saved
-    // attachment. Report the file as deleted, unless another program has created the network: that program may keep the
-    // file in a directory that cnm does not read.
+    // `is_from_cached_result` means that cnm has found no configuration file for the network, and uses the copy that
+    // the runtime saved with a container's ADD result. Report the file as deleted, unless an unknown program has
+    // created the network (`Origin::Other`): that program may keep the file in a directory that cnm does not read.
     if configuration.is_from_cached_result && configuration.metadata.origin != Origin::Other {
         network.problems = problems_without_file(kernel, name)?;
     }
@@ -177,11 +178,11 @@ fn problems_without_file(kernel: Option<&mut Linux>, name: &str) -> Result<Vec<S
 }
 
 fn describe_container(runtime: &Runtime, locator: &Locator, attachment: &Attachment) -> Container {
-    let address = |address: &str| address.split('/').next().unwrap_or_default().to_owned();
+    let without_prefix_length = |address: &str| address.split('/').next().unwrap_or_default().to_owned();
     Container {
         name: container::name_or_sandbox(attachment),
         ifname: attachment.ifname.clone(),
-        addresses: attachment.addresses().into_iter().map(address).collect(),
+        addresses: attachment.addresses().into_iter().map(without_prefix_length).collect(),
         ports: published_ports(attachment),
         problems: find_container_problems(runtime, locator, attachment),
     }

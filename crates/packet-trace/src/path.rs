@@ -8,13 +8,13 @@ use netfilter::tracer::{Action, Checkpoint, Event, HookPoint, Layer, MatchedRule
 
 use crate::namespace::Namespace;
 
-/// A checkpoint (the beginning or end of a netfilter hook) that a packet has reached, and the rules that have matched
-/// before the next checkpoint.
+/// One step of a packet's path. It starts at a checkpoint, which is the beginning or the end of a netfilter hook. It
+/// includes the firewall rules that the packet has matched on its way to the next checkpoint.
 #[derive(Debug, Clone)]
 pub(crate) struct Hop<'a> {
     pub(crate) namespace: &'a Namespace,
     pub(crate) checkpoint: Checkpoint,
-    /// Whether the checkpoint describes the VXLAN packet around the traced packet.
+    /// Whether the packet is encapsulated in VXLAN at this hop. If so, `checkpoint` has the outer packet's headers.
     pub(crate) is_tunnelled: bool,
     pub(crate) rules: Vec<MatchedRule>,
 }

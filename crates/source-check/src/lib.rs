@@ -63,7 +63,9 @@ pub fn check(root: &Path) -> io::Result<Vec<String>> {
     Ok(problems)
 }
 
+/// Runs the checks of the modules `words` and `comments`, and returns a message for each problem.
 fn check_prose(files: &[SourceFile]) -> Vec<String> {
+    // This script lists the commit hash of each release. `find_commits` reports these hashes in comments and documents.
     let script = files.iter().find(|file| file.path == Path::new(words::RELEASES_SCRIPT));
     let commits = script.map(|script| words::released_commits(&script.text)).unwrap_or_default();
 
@@ -81,7 +83,10 @@ fn check_prose(files: &[SourceFile]) -> Vec<String> {
     problems
 }
 
+/// Runs the checks of the module `statements`, and returns a message for each problem.
 fn check_statements(files: &[SourceFile]) -> io::Result<Vec<String>> {
+    // First collect the `bool` parameters of all functions, because a call may be in a different file than its
+    // function.
     let mut parsed_files = Vec::new();
     let mut bool_parameters = BoolParameters::default();
     for file in files.iter().filter(|file| file.is_product_code()) {

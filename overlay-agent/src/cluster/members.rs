@@ -1,19 +1,23 @@
-//! Tracks the hosts of the cluster: what each advertises about itself by gossip, and whether it is alive.
+//! Tracks the hosts of the cluster: what each host advertises about itself by gossip, and whether it is alive.
 //!
-//! The agent stores another host in two places. `replicas` has a copy of the host's latest gossip state (a [`Member`]),
-//! which is dropped when the host goes down. `known` has a summary (a [`KnownHost`]), which is kept for 30 days after
-//! the host's last heartbeat.
+//! The agent on each host sends heartbeats. Another host counts as *alive* if its last heartbeat is less than 1.3
+//! seconds old, and as *absent* otherwise. An absent host can also be one or both of these:
 //!
-//! - A seed is a host in the configuration that the agent contacts first, to learn the other hosts.
-//! - The catalog is the replicated list of the cluster's networks.
-//! - A claim reserves host subnets: ranges of an overlay's subnet from which only one host assigns addresses.
-//! - A removed host has left the cluster, or was taken out with `cnm cluster rm`.
+//! - *unreachable*: it has sent no heartbeat for five seconds, which is long enough to report it to the user.
+//! - *down*: it ignores pings or has no valid cluster key. Only then are its containers disconnected.
 //!
-//! A host is "alive" for 1.3 seconds after each heartbeat, and "absent" otherwise. An absent host can also be one or
-//! both of these:
+//! [`Members`] stores the other hosts in two fields:
 //!
-//! - "unreachable": it has sent no heartbeat for five seconds, which is long enough to report it to the user.
-//! - "down": it ignores pings or has no valid cluster key. Only then are its containers disconnected.
+//! - `replicas` has a copy of each host's latest gossip state (a [`Member`]). The copy is dropped when the host goes
+//!   down.
+//! - `known` has a summary of each host (a [`KnownHost`]), which is kept for 30 days after the host's last heartbeat.
+//!
+//! Other terms:
+//!
+//! - A *seed* is a host that the agent contacts first, to learn the other hosts. The configuration lists the seeds.
+//! - The *catalog* is the replicated list of the cluster's networks.
+//! - A *host subnet* is a range of an overlay's subnet that one host has reserved for its containers.
+//! - A *removed* host has left the cluster, or was taken out with `cnm cluster rm`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -65,10 +69,10 @@ pub struct Members {
     pub(crate) known: KnownHosts,
     /// The list of all networks in the cluster.
     pub(super) catalog: Catalog,
-    /// The settings that each network had on this host when the user removed it here, by network name.
+    /// For each network that the user has removed on this host: its name, and its settings at the time of the removal.
     ///
-    /// They decide whether this host may recreate the network with new settings for the whole cluster. It may if its
-    /// old settings are compatible with the cluster's current settings.
+    /// The user may then create the network again with different settings. These replace the cluster's settings only if
+    /// the old settings, which are kept here, do not conflict with the cluster's current settings.
     pub(super) removed_here: BTreeMap<String, OverlayDefinition>,
     /// This host's settings for each network that `cnm network rm` is in the middle of removing, by network name.
     ///
@@ -151,6 +155,7 @@ impl Members {
     /// Makes this process's epoch (its restart counter) higher than the previous agent process's epoch, so that other
     /// hosts prefer this process's state. Returns whether the epoch has changed.
     pub(super) fn raise_epoch(&mut self) -> bool {
+        // The previous process's state comes back by gossip, stored under this host's own address.
         let previous = self.replicas.get(self.this.address).map_or(0, |host| host.record.epoch);
         let is_behind = previous >= self.this.record.epoch;
         if is_behind {
@@ -166,23 +171,26 @@ impl Members {
         (before != self.alive).then(|| self.alive.difference(&before).copied().collect())
     }
 
-    /// Updates `known`, the list that remembers each host for 30 days, from the records of the live hosts.
+    /// Updates `known`, the list that remembers each host for 30 days, with what the live hosts advertise. Also updates
+    /// `this.absent`, the list of stopped and removed hosts that this host advertises. Returns whether `this.absent`
+    /// has changed.
     ///
-    /// Gossip soon forgets a host that sends no heartbeats, so a new member would never learn of that host. Therefore
-    /// the live host with the lowest id advertises a list of such hosts, and of the hosts that were removed from the
-    /// cluster. This method also updates the list that this host advertises (`this.absent`), and returns whether it has
-    /// changed.
+    /// `this.absent` is needed because gossip soon forgets a host that sends no heartbeats, so a new member would never
+    /// learn of that host. Normally, only the live host with the lowest id advertises such a list.
     pub(super) fn update_known_hosts(&mut self) -> bool {
         let Self { id, this, replicas, known, socket, .. } = self;
         let alive: Vec<&Member> = replicas.live_hosts(this).collect();
 
         alive.iter().for_each(|host| known.add_live(host));
         for absent in alive.iter().flat_map(|host| &host.absent) {
-            // Ignore records about this host, including those with the id that it had before a reinstallation.
+            // Another host may list this host as absent. Ignore that record. After a reinstallation, the record has
+            // this host's old id, so compare the address and the name as well.
             let is_own = absent.id == Some(*id) || absent.is_replaced_by(this.address, &this.record.name);
-            // A host that was removed from the cluster may join again. The record of its removal is then ignored. But
-            // the removal stays in force while the host advertises subnet reservations from before the removal
-            // (`still_excludes`), because other hosts may have reserved those subnets since.
+            // A removed host may join the cluster again. Once it is back, ignore the record of its removal.
+            //
+            // A host does not count as back while its subnet reservations are dated before its removal
+            // (`still_excludes`). Other hosts may have reserved the same subnets since, and would lose them to the
+            // older reservations.
             let is_back = |host: &&Member| {
                 let is_same = absent.id == host.record.id || absent.is_replaced_by(host.address, &host.record.name);
                 host.address == absent.address && is_same && !absent.still_excludes(host)
@@ -205,8 +213,8 @@ impl Members {
         let absent: Vec<KnownHost> = if has_lowest_id {
             known.absent().chain(removals).cloned().collect()
         } else {
-            // Advertising removed hosts is the job of the host with the lowest id, but that host may not have learned
-            // of a removal yet. So advertise each removal until another live host advertises it.
+            // Normally, the host with the lowest id advertises the removed hosts. But that host may not have learned of
+            // a removal yet, so this host advertises the removals that no other live host advertises.
             let advertised = alive.iter().flat_map(|host| &host.absent).filter(|host| host.is_removed);
             let advertised: BTreeSet<_> = advertised.map(|host| (host.address, host.id)).collect();
             removals.filter(|host| !advertised.contains(&(host.address, host.id))).cloned().collect()
@@ -218,8 +226,8 @@ impl Members {
         has_changed
     }
 
-    /// Adds a seed to `proven_seeds` if it is this host itself, a reachable host, or a remembered member of the
-    /// cluster.
+    /// Records in `proven_seeds` which seeds (the hosts to contact first) have turned out to be members of the cluster.
+    /// A seed qualifies if it is this host itself, if its heartbeats arrive, or if it is in the list of known hosts.
     pub(super) fn note_proven_seeds(&mut self) {
         for seed in self.seeds.addresses() {
             if self.is_own_address(seed) || self.answers_at(seed) || self.known.iter().any(|host| host.address == seed)
@@ -242,12 +250,16 @@ impl Members {
         has_changed
     }
 
-    /// Drops the gossip state of hosts that were removed from the cluster, and the state that a host has left behind at
-    /// its old IP address after an address change. Returns whether anything was dropped.
+    /// Drops two kinds of stale gossip state, and returns whether anything was dropped:
     ///
-    /// The state at an old address is kept until the host has sent all of its endpoints from the new address
-    /// (`is_complete`), so that its containers stay connected. The usual clean-up after an unanswered ping is not
-    /// enough here, because the old address may still answer pings.
+    /// - the state of a host that was removed from the cluster;
+    /// - the state that is stored under a host's old IP address, after the host has moved to a new address.
+    ///
+    /// A host's state is normally dropped when the host ignores pings. That is not enough here, because the old address
+    /// may still answer pings.
+    ///
+    /// `is_complete` says whether the list of a host's containers has fully arrived from its new address. Until then,
+    /// the old state is kept, so that these containers stay connected.
     pub(super) fn forget_previous_addresses(&mut self, is_complete: impl Fn(&Member) -> bool) -> bool {
         let complete = self.replicas.live_hosts(&self.this).filter(|host| is_complete(host));
         let ids: BTreeSet<HostId> = complete.filter_map(|host| host.record.id).chain([self.id]).collect();
@@ -297,8 +309,8 @@ impl Members {
 
     /// Like [`Members::others`], but omits the stale entry that this host leaves behind when its IP address changes.
     ///
-    /// That entry is recognized by having this host's id. A running clone of this machine has the same id, but stays in
-    /// the list: unlike the stale entry, it keeps sending heartbeats (`outlives_relay_delay`).
+    /// The stale entry has this host's id. A running clone of this machine has that id too, but is not omitted.
+    /// `outlives_relay_delay` tells the two apart: only the clone keeps sending heartbeats.
     pub(super) fn other_machines(&self) -> impl Iterator<Item = &Member> + Clone {
         self.others().filter(|host| host.record.id != Some(self.id) || self.replicas.outlives_relay_delay(host.address))
     }
@@ -309,7 +321,8 @@ impl Members {
         self.replicas.is_alive(host.address)
     }
 
-    /// Whether a remembered host is alive. Heartbeats of another host that has taken over its address do not count.
+    /// Whether `host`, an entry in the list of known hosts, is sending heartbeats. If a different host has taken over
+    /// the address of `host`, its heartbeats do not count.
     pub(super) fn sends_heartbeats(&self, host: &KnownHost) -> bool {
         self.replicas.get(host.address).is_some_and(|member| member.record.id == host.id && self.is_alive(member))
     }
@@ -337,7 +350,8 @@ impl Members {
         Some(wireguard_address(host.record.id?).into())
     }
 
-    /// Returns the hosts that are down, if they went down within the last day or still have host subnets.
+    /// Returns the hosts that are down. Omits a host that has been down for more than a day, unless it still has host
+    /// subnets reserved.
     pub(crate) fn hosts_down(&self) -> impl Iterator<Item = &KnownHost> {
         self.known.iter().filter(|host| {
             let is_recent = unix_time().saturating_sub(host.last_heartbeat) < RECENTLY_DOWN_SECONDS;
@@ -349,9 +363,9 @@ impl Members {
     /// Chooses this host's VXLAN tunnel address (VTEP) for a network whose configuration sets none. Normally, this is
     /// the agent's own address.
     ///
-    /// Returns `None` if another host uses different addresses for its VTEP and its agent. In such a cluster, the
-    /// agents' addresses may be in the wrong underlay for tunnels. With `None`, the plugin takes an address of the link
-    /// that has the default route.
+    /// Returns `None` if another host's VTEP differs from its agent's address. The cluster may then use one network for
+    /// gossip and another for VXLAN, so the agent's address could be the wrong choice. The plugin `vxlan-overlay` then
+    /// takes an address of the link that has the default route.
     pub(crate) fn default_tunnel_address(&self, vni: Vni) -> Option<IpAddr> {
         let may_use_other_underlay = |host: &KnownHost| {
             let is_recent = unix_time().saturating_sub(host.last_heartbeat) < RECENTLY_DOWN_SECONDS;

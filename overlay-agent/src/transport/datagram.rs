@@ -14,6 +14,7 @@ use super::statistics::Rejection;
 /// The largest datagram, in bytes. With its headers, it fits in IPv6's minimum MTU (1280), so it is never fragmented.
 /// Some firewalls drop fragments.
 pub(super) const MAX_DATAGRAM_BYTES: usize = 1232;
+/// The largest payload of one datagram, in bytes. The 1 is the size of the version byte.
 pub(super) const MAX_PAYLOAD_BYTES: usize = MAX_DATAGRAM_BYTES - 1 - NONCE_SIZE - Header::SIZE - TAG_SIZE;
 /// The oldest datagram version that this agent can read and write. The first datagram to a host uses this version.
 pub(super) const OLDEST_VERSION: u8 = 1;
@@ -52,6 +53,7 @@ impl Keys {
     pub(super) fn seal(&self, version: u8, header: &Header, payload: &[u8]) -> Vec<u8> {
         let nonce: [u8; NONCE_SIZE] = rand::random();
         let text = [&header.encode(), payload].concat();
+        // The version byte is not encrypted, but it is authenticated as the cipher's associated data.
         [&[version], &nonce[..], &encrypt(&self.0[0], &nonce, &[version], &text)].concat()
     }
 
@@ -76,6 +78,7 @@ impl Keys {
     }
 }
 
+/// The header of a datagram. It is encrypted together with the payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     /// The sender's session id, which each agent process chooses randomly at its start.
@@ -85,7 +88,8 @@ pub(super) struct Header {
     pub(super) to: u64,
     /// The datagram's sequence number. The sender never uses a number twice.
     pub(super) counter: u64,
-    /// The gossip instance that gets the message: 0 for the cluster's membership, or a VNI for a network's endpoints.
+    /// The number of the gossip instance (replicated key-value store) that receives the message. Instance 0 stores the
+    /// cluster's hosts. Each overlay's containers are stored in a separate instance, numbered with the overlay's VNI.
     pub(super) instance: u32,
     /// The index of this datagram among the parts of its message.
     pub(super) part: u8,

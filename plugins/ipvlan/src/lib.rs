@@ -58,7 +58,8 @@ Other keys: mtu, ipam, dns";
         let netns = if conf.flag("linkInContainer")? { Netns::Sandbox } else { Netns::Host };
         let previous = if command == Command::Add { request.prev_result()? } else { None };
         // The parent is the configured interface, else the interface in prevResult, else the interface with the default
-        // route. STATUS has no container, so it can look up only the host's default route.
+        // route. With `linkInContainer`, that route is in the container. STATUS has no container, so it skips the
+        // lookup in that case.
         let looks_up_default_route = command == Command::Add || (command == Command::Status && netns == Netns::Host);
         let parent = match (ignore_error_on_delete(command, Parent::of_conf(&conf, netns))?, &previous) {
             (Some(parent), _) => Some(parent),

@@ -1,4 +1,4 @@
-//! Deletes the tables and chains that remain after the last container is gone, when cnm is uninstalled.
+//! Cleans up the host's firewall when cnm is uninstalled: deletes the tables and chains that outlive all containers.
 
 use model::KernelError;
 

@@ -88,8 +88,10 @@ pub enum Stop {
 }
 
 impl Stop {
-    /// Whether the tracer drops the packet at the end of this hook. A bridged frame is dropped only with
-    /// `BeforeDelivery`, in the bridge's postrouting hook.
+    /// Whether the tracer drops the packet at the end of `hook`, in a table of `family`.
+    ///
+    /// `BeforeLeaving` drops only in the IP postrouting hook. `BeforeDelivery` also drops in the IP input hook and in
+    /// the bridge's postrouting hook.
     fn applies_to(self, family: TableFamily, hook: HookPoint) -> bool {
         match (family, hook) {
             (TableFamily::Inet, HookPoint::Postrouting) => self != Self::Never,
@@ -114,7 +116,7 @@ pub struct Tracer {
     /// For each traced packet, the index in `patterns` of the pattern that it has matched. The key is the trace id that
     /// the kernel has given to the packet.
     pattern_by_id: HashMap<u32, usize>,
-    /// The devices that have a chain of [`Tracer::stop_at_egress`].
+    /// The devices to which [`Tracer::stop_at_egress`] has already attached a chain.
     egress_devices: Vec<String>,
 }
 
@@ -151,8 +153,8 @@ impl Tracer {
     pub fn watch_ingress(&mut self, devices: &[String]) -> Result<(), KernelError> {
         let chains = self.nft.chains(None)?;
         let foreign_chains = chains.iter().filter(|chain| !chain.table.starts_with(TABLE_PREFIX));
-        // A chain can be attached to a wildcard like `veth*`, which is listed as `veth`. So treat each listed device
-        // name as a prefix.
+        // A chain can be attached to a wildcard like `veth*`. In `chain.devices`, that wildcard appears as `veth`, so
+        // treat every name there as a prefix.
         let prefixes = Vec::from_iter(foreign_chains.flat_map(|chain| &chain.devices));
         let mut devices = devices.to_vec();
         devices.retain(|device| prefixes.iter().any(|prefix| device.starts_with(*prefix)));
@@ -239,10 +241,11 @@ impl Tracer {
         self.nft.commit(&steps)
     }
 
-    /// Plans the tracer's table, with the chains `pass-N` and `stop-N` for the packet pattern with the index N.
+    /// Returns the tracer's table of `family`, and the transaction steps that create it.
     ///
-    /// A matching packet goes to one of these chains. The kernel's trace event names that chain, and so shows which
-    /// pattern has matched.
+    /// The table gets two chains for each pattern, where N is the pattern's index: `pass-N` is empty, and `stop-N`
+    /// drops the packet. The base chains send a matching packet to one of the two. The kernel's trace event names the
+    /// target chain, which reveals the pattern that has matched.
     fn plan_table(&self, family: TableFamily) -> (Table, Vec<Step>) {
         let table = Table::with_name(family, self.table_name.clone());
         let mut steps = vec![Step::AddOwnedTable(table)];
@@ -262,6 +265,7 @@ impl Tracer {
             let Some(mut rule) = pattern.to_rule(table.family) else { continue };
             let is_stopped = position == Position::Last && pattern.stop.applies_to(table.family, hook);
             let target = if is_stopped { format!("stop-{index}") } else { format!("pass-{index}") };
+            // In nft's syntax: `meta nftrace set 1 goto TARGET`.
             rule = rule.then([Expression::Immediate(vec![1]), Expression::SetTrace]).verdict(Verdict::Goto(target));
             steps.push(Step::AddRule(table, chain.to_owned(), rule));
         }

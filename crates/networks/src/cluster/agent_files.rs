@@ -39,8 +39,9 @@ pub(super) fn write_configuration(token: &Token) -> Result<(), Error> {
 
 /// Writes the agent's configuration for `cnm cluster init`.
 ///
-/// The file begins with a "Written by" comment, which `cnm cluster join` does not write (see [`seeds_if_unedited`]).
-/// Without this comment, a later `join` could mistake the file for the result of a failed join, and overwrite it.
+/// The file begins with a "Written by" comment, to distinguish it from a file that `cnm cluster join` has written. That
+/// matters because `join` overwrites the file of an earlier `join` that no host has answered (see
+/// [`seeds_if_unedited`]). It must not overwrite the file of `init`.
 pub(super) fn write_first_configuration(token: &Token) -> Result<(), Error> {
     write_config_file(&format!("# Written by `cnm cluster init`.\n\n{}", format_configuration(token)))
 }
@@ -53,8 +54,8 @@ pub(super) fn add_seeds(seeds: &[IpAddr]) -> Result<(), Error> {
     if new == text { Ok(()) } else { write_config_file(&new) }
 }
 
-/// Returns `seeds`, the hosts to contact first, from the agent's configuration file. Returns `None` if the rest of the
-/// file differs from what `cnm cluster join` would write for `token`.
+/// Checks that the agent's configuration file is exactly what `cnm cluster join` writes for the port and the keys in
+/// `token`. If so, returns the file's `seeds` (the hosts to contact first), which may differ from the token's.
 pub(super) fn seeds_if_unedited(token: &Token) -> Option<Vec<IpAddr>> {
     let text = fs::read_to_string(CONFIG_FILE).ok()?;
     let seeds = toml::from_str::<SeedsInFile>(&text).ok()?.seeds?;
@@ -77,8 +78,8 @@ pub(super) fn has_claim_with_options(network: &str) -> bool {
     claims().any(|(_, claimed)| claimed.name == network && claimed.options.is_some())
 }
 
-/// Deletes the agent's state file that records the host subnets that this host has reserved in the overlay `network`.
-/// The agent notices the deletion, and releases the host subnets.
+/// Releases the host subnets that this host has reserved in the overlay `network`, by deleting the agent's state file
+/// for that overlay. The agent notices the deletion and ends the reservation.
 pub(super) fn delete_claim(network: &str) {
     // Ignore errors. If the state file cannot be deleted, the host subnets stay reserved until the reservation expires.
     for (path, _) in claims().filter(|(_, claimed)| claimed.name == network) {
@@ -127,6 +128,7 @@ fn with_seeds(text: &str, seeds: &[IpAddr]) -> Option<String> {
     let Some(old_seeds) = toml::from_str::<SeedsInFile>(text).ok()?.seeds else {
         return Some(format!("seeds = {}\n{text}", json!(seeds)));
     };
+    // `seeds` may be a single string instead of a list.
     let mut all_seeds = old_seeds.get_ref().as_array().cloned().unwrap_or_else(|| vec![old_seeds.get_ref().clone()]);
     let missing: Vec<Value> = seeds.iter().map(|seed| json!(seed)).filter(|seed| !all_seeds.contains(seed)).collect();
 

@@ -1,5 +1,6 @@
-//! Keeps running containers working when cnm's plugins are uninstalled. It hands the containers over to the
-//! *successors*: the plugins that replace cnm's, usually the CNI reference plugins.
+//! Prepares the running containers for the uninstallation of cnm's plugins, so that the containers keep working. They
+//! are handed over to the *successors*: the plugins that take the place of cnm's plugins, usually the CNI reference
+//! plugins.
 //!
 //! A successor's DEL cannot delete rules from cnm's nftables tables. So each container's firewall rules are converted
 //! to the form that the successors expect:
@@ -42,7 +43,7 @@ use crate::store;
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RevertReport {
-    /// The containers that work without cnm: the plugins that replace cnm's can disconnect and reconnect them.
+    /// The containers that work without cnm. The plugins that take over from cnm can disconnect and reconnect them.
     pub handed_over: Vec<Container>,
     /// The containers that still depend on cnm, and must be restarted.
     pub to_restart: Vec<Container>,
@@ -229,8 +230,9 @@ impl Successors<'_> {
         attachment: &Attachment,
         port_rules: PortRules,
     ) -> Vec<String> {
-        // Prefer the CNI version of the saved result: the runtime may have chosen a different entry of `cniVersions`
-        // than cnm would.
+        // Find the CNI version in which the runtime calls the plugins for this container. The saved result of ADD shows
+        // it. `network.version` is only a fallback, because cnm and the runtime may choose different versions from the
+        // list `cniVersions`.
         let version = attachment.result.as_ref().and_then(|result| result.get("cniVersion")?.as_str());
         let version = version.unwrap_or(&network.version);
         let mut reasons = Vec::new();
@@ -312,11 +314,14 @@ impl Successors<'_> {
     }
 }
 
-/// Finds the binary that runtimes will execute for the plugin `name`. Searches the directories of `path` as if cnm's
-/// package had already been removed from `removed_directory`.
+/// Finds the binary that runtimes will execute for the plugin `name` after cnm is uninstalled. `path` is the plugin
+/// search path, like `CNI_PATH`.
+///
+/// If cnm's package is about to be removed, `removed_directory` is the package's plugin directory. cnm's binaries in
+/// that directory count as already deleted.
 fn find_successor(path: &str, removed_directory: Option<&Path>, name: &str) -> Successor {
-    // If the plugin is removed with cnm's package, accept a replacement only in the package's plugin directory. The
-    // runtime might not search the other directories of `path`.
+    // `is_packaged` means that the plugin exists in the package's directory. In that case, ignore other projects'
+    // binaries in the other directories of `path`, because the runtime might not search there.
     let is_packaged = removed_directory.is_some_and(|removed_directory| removed_directory.join(name).exists());
     for directory in path.split(':').map(Path::new) {
         let binary = directory.join(name);

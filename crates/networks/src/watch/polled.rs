@@ -82,8 +82,8 @@ fn modification_times(directory: &Path) -> Vec<SystemTime> {
     entries.filter_map(|entry| entry.path().metadata().and_then(|file| file.modified()).ok()).collect()
 }
 
-/// The names of the networks that set `acceptPublishedPorts`, each with its value. This is the only key of a network's
-/// file whose changes apply to running containers.
+/// Returns each network's name and its value of `acceptPublishedPorts`, omitting networks without that key. Other keys
+/// need no polling, because changing them does not affect running containers.
 fn read_network_settings(directory: &Path) -> Vec<(String, Json)> {
     let networks = read_directory(directory).unwrap_or_default().networks;
     networks.iter().filter_map(|network| Some((network.name.clone(), accept_published_ports_of(network)?))).collect()

@@ -77,8 +77,9 @@ pub(crate) fn delete(
 /// a container's namespace was deleted before DEL.
 pub(crate) fn delete_stale(kernel: &mut dyn Kernel, bridge: &str) -> Result<(), Error> {
     let Some(bridge_link) = kernel.link(Netns::Host, &LinkName::Name(bridge.to_owned()))? else { return Ok(()) };
-    // List the neighbours before the ports. ADD writes the addresses into its port's alias before it adds the
-    // neighbours, so in this order a concurrent ADD's entries never look stale.
+    // List the neighbours before the ports, so that the entries of a concurrent ADD never look stale. ADD writes the
+    // container's addresses into the port's alias first, and adds the neighbour entries afterwards. So if `neighbours`
+    // has a new entry, `ports` already has the alias with that entry's address.
     let neighbours = kernel.neighbours(Netns::Host, bridge_link.index)?;
     let ports = kernel.links(Netns::Host, bridge_link.index)?;
     let mut used = HashSet::new();

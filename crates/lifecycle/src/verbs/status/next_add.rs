@@ -22,8 +22,9 @@ const MAX_BRIDGE_PORTS: usize = 1023;
 
 /// Fails if the state of the host would make the next ADD fail.
 ///
-/// `sample` describes the network and an imaginary container's interface. `join` lists the objects that depend on that
-/// container's IP addresses, such as the bridge's gateway address.
+/// `sample` and `join` describe what ADD would create for an imaginary container. `sample` has the network's links and
+/// the container's interface. `join` has what ADD creates once IPAM has assigned addresses, such as the container's
+/// routes and the bridge's gateway address.
 pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Join) -> Result<(), Error> {
     let SampleAdd { owner, network, endpoint, .. } = *sample;
     for resource in network.resources.iter().chain(&join.network) {
@@ -116,8 +117,8 @@ fn refuse_disabled_ipv6(session: &mut Session<'_>, name: &str, address: IpNet) -
     let place = match (session.link(Netns::Host, name)?, disabled_by_default) {
         (Some(link), _) if link.ipv6_off => name,
         (None, Some(disabled)) if disabled != "0" => "a new interface",
-        // The IPv6 sysctl is missing. If an IPv4 sysctl exists, the cause is not a hidden `/proc/sys`, but a kernel
-        // without IPv6.
+        // The IPv6 sysctl is missing: either the kernel has no IPv6, or `/proc/sys` is hidden from this process. If an
+        // IPv4 sysctl is visible, the kernel is the cause.
         (_, None) if session.kernel.sysctl(Netns::Host, "net/ipv4/ip_forward")?.is_some() => {
             return Err(not_available("the running kernel lacks IPv6")
                 .with_details("boot without ipv6.disable=1, or leave the IPv6 subnet out of ipam"));

@@ -17,6 +17,7 @@
 //! - With `may_wait`, ADD accepts a host port that another container already uses. The new holder then *waits*: it gets
 //!   the port's traffic once the other container is deleted.
 //! - A *redirection* is a host port together with its target, such as TCP port 8080 to 10.1.2.3:80.
+//! - A [`Registry`] is a partial copy of the maps: one attachment's port ranges, and the holders of some host ports.
 
 pub(crate) mod conditions;
 mod entry;
@@ -90,9 +91,8 @@ pub(crate) fn install(
         let mut new_range_count = 0;
         let mut is_retry = false;
         nft.transact(|nft| {
-            // For the first chunk of ports, read the attachment's whole list of port ranges from the map `publishers`.
-            // For later chunks, read only the list's last range. DEL deletes the list from its end, so if the last
-            // range is missing, a DEL is running concurrently.
+            // For the first chunk of ports, read all of the attachment's port ranges from the map `publishers`. For
+            // later chunks, read only the last range, to detect a concurrent DEL: DEL deletes that range first.
             let first_range_index = usize::saturating_sub(range_count, 1);
             let mut registry = Registry::read(nft, &base, &tag, first_range_index, chunk)?;
             if range_count == 0 {
@@ -104,6 +104,7 @@ pub(crate) fn install(
                 }
                 recorded_ports = registry.recorded_ports().collect();
             } else if registry.ranges.is_empty() {
+                // The last range is gone, so a DEL has deleted ports of the earlier chunks.
                 return Err(KernelError::other(
                     "publish ports",
                     "the container was disconnected while its ports were being published; connect it again if it \
@@ -111,6 +112,7 @@ pub(crate) fn install(
                 ));
             }
 
+            // `before` and `after` are the map elements that these host ports need before and after this ADD.
             let before = derive_elements(&registry.entries);
             entries = registry.entries;
             for (port, holders) in &mut entries {
@@ -125,9 +127,9 @@ pub(crate) fn install(
             after.extend(range_elements(&tag, &new_ranges, next_range_index));
 
             let mut steps = registry.snapshot.create_chains(nft)?;
-            // `before` is computed from the entries of `published4` and `published6`, so it only says what the NAT maps
-            // should contain. Another program may have changed these maps. So `plan_replacement` must look up the real
-            // elements if a port is already published, or if the previous attempt has failed.
+            // The elements in `before` were computed, not read from the kernel, and another program may have changed
+            // the real ones. With `is_uncertain`, `plan_replacement` looks up the real elements. Do that if one of the
+            // host ports is already published, or if the previous attempt has failed.
             let is_uncertain = is_retry || !before.is_empty();
             is_retry = true;
             steps.extend(plan_replacement(nft, before, after, is_uncertain)?);
@@ -139,10 +141,11 @@ pub(crate) fn install(
     Ok(published)
 }
 
-/// Updates `holders`, the list of all entries for one host port: replaces the entries of the attachment `tag` with
-/// `wanted`. The list is in order of precedence.
+/// Updates `holders`, the entries of all attachments that publish one host port, in order of precedence. The entries of
+/// the attachment `tag` are replaced with `wanted`.
 ///
-/// Fails if another container uses the port, unless the attachment may wait until that container is deleted.
+/// Fails if another container already uses the port. With `may_wait`, the attachment is queued instead, and gets the
+/// port's traffic once the other container is deleted.
 fn replace_holder(
     holders: &mut Vec<Entry>,
     tag: &OwnerTag,
@@ -152,9 +155,11 @@ fn replace_holder(
     if holders.iter().filter(|entry| entry.is_of(tag)).eq(wanted) {
         return Ok(());
     }
-    // If several containers compete for the host port, the first one in `holders` gets the traffic, and the others
-    // wait. Replacing a container's entries must not change this order. So count the entries after this container's
-    // last entry, and insert the new entries before them. A container without entries goes to the end.
+    // `holders` is a queue: if several containers compete for the host port, the first gets the traffic, and the others
+    // wait. This container must keep its place in the queue, or go to the end if it is new.
+    //
+    // `waiting_count` is the number of entries that wait behind this container. The `wanted` entries are inserted in
+    // front of them.
     let is_of_container = |holder: &Entry| wanted.iter().any(|entry| entry.has_same_container(holder));
     let waiting_count = holders.iter().rev().position(is_of_container).unwrap_or(0);
     holders.retain(|entry| !entry.is_of(tag));
@@ -190,8 +195,7 @@ fn port_in_use_error(entry: &Entry, holder: &Entry) -> KernelError {
 pub(crate) fn check_ports_free(nft: &mut Nft, owner: &Owner, publication: &Publication) -> Result<(), KernelError> {
     let wanted = wanted_entries(owner, &[publication]);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
-    // Read which attachments publish these host ports. The other results of `Registry::read` are not needed, so ask for
-    // no chains, and leave the index of the first port range at 0.
+    // Read which attachments publish these host ports. Only the arguments `nft` and `ports` matter for that.
     for (port, holders) in Registry::read(nft, &RequiredObjects::default(), &owner.tag(), 0, &ports)?.entries {
         for entry in &wanted[&port] {
             if let Some(holder) = holders.iter().find(|holder| holder.conflicts(entry)) {
@@ -249,6 +253,7 @@ fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> 
                 return Ok((None, Vec::new()));
             }
 
+            // Compute the map elements with and without the attachment's entries, and apply the difference.
             let mut before = derive_elements(&registry.entries);
             before.extend(range_elements(tag, &chunk, first));
             let lists = registry.entries.values_mut();
@@ -263,13 +268,15 @@ fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> 
         }
         deleted.extend(removed_entries.iter().map(Entry::redirection));
     }
+    // With portmap's `conditionsV4` or `conditionsV6`, the attachment has its own chain of DNAT rules.
     if has_conditions {
         conditions::delete(nft, tag)?;
     }
     Ok(true)
 }
 
-/// Deletes the published ports of `network`'s attachments that are not `valid`, and returns their redirections.
+/// For GC: deletes the published ports of all attachments of `network`, except the attachments in `valid`. Returns each
+/// deleted host port together with the container address and port to which it led.
 pub(crate) fn remove_invalid(
     nft: &mut Nft,
     network: &str,
@@ -351,8 +358,12 @@ pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication
     Ok(differences)
 }
 
-/// Returns a message for each difference between the `wanted` entries and the kernel. Checks the entries themselves,
-/// the map `publishers`, the shared chains and the NAT maps.
+/// Compares the `wanted` published ports with nftables, and returns a message for each difference. Checks that:
+///
+/// - each port has its entry in the map `published4` or `published6`;
+/// - the map `publishers`, where DEL looks up an attachment's ports, lists each port;
+/// - the chains that all published ports share are intact;
+/// - the maps that redirect the packets have the right elements.
 fn compare_entries(nft: &mut Nft, wanted: &Entries, registry: &Registry) -> Result<Vec<String>, KernelError> {
     let exists = |entry: &&Entry| {
         registry.entries.get(&entry.host_port).is_some_and(|list| list.iter().any(|existing| existing.is_same(entry)))

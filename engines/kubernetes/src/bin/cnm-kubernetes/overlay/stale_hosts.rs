@@ -19,18 +19,19 @@ use tokio::time::{Instant, timeout};
 
 use super::objects::Objects;
 
-/// The shortened pause between two searches for deleted nodes in `overlay-agent`'s list of hosts. It applies as long as
-/// a deleted node is still in that list. It also applies for `SETTLING_TIME` after this process has started or the
-/// nodes have changed.
+/// The short pause between two searches for deleted nodes in `overlay-agent`'s list of hosts. It is used in two cases:
+///
+/// - A deleted node is still in the list.
+/// - This process has started, or the nodes have changed, within the last `SETTLING_TIME`.
 const SHORT_PAUSE: Duration = Duration::from_secs(1);
 /// The normal pause between two searches for deleted nodes in `overlay-agent`'s list of hosts. It is long, because each
 /// search requests the agent's status, and that makes the agent ping all hosts.
 const LONG_PAUSE: Duration = Duration::from_secs(60);
-/// How long to keep searching for deleted nodes at short intervals after this process has started or the nodes have
-/// changed.
+/// How long the search for deleted nodes is repeated at short intervals. The period begins when this process starts,
+/// and again whenever the nodes change.
 ///
-/// One search would not be enough. A newly started `overlay-agent` learns from the other agents about hosts that have
-/// stopped, so a deleted node can appear in its list with a delay.
+/// One search would not be enough, because a deleted node can appear in `overlay-agent`'s list of hosts with a delay. A
+/// newly started agent must first learn from the other agents which stopped hosts exist.
 const SETTLING_TIME: Duration = Duration::from_secs(15);
 
 /// Removes deleted Kubernetes nodes from `overlay-agent`'s list of hosts. Does so periodically, and whenever the nodes
@@ -42,6 +43,7 @@ pub(crate) async fn forget_continually(mut objects: watch::Receiver<Objects>) {
         let all_removed = match nodes {
             // An error means that the agent is not running, so try again soon.
             Some(nodes) => remove_stale_hosts(&nodes).await.unwrap_or(false),
+            // The Kubernetes API has not delivered the list of nodes yet.
             None => true,
         };
 
