@@ -1,7 +1,7 @@
 //! The resolver's sockets on the gateway addresses, which are the host's own addresses in the container networks.
 //!
-//! Most containers use the resolver's sockets inside their own network namespace. The gateways' sockets serve the
-//! remaining clients:
+//! Most containers query sockets that the resolver opens inside each container's network namespace. The sockets on the
+//! gateway addresses serve the remaining clients:
 //! - the host itself;
 //! - Kata Containers' virtual machines;
 //! - containers that an earlier release of cnm has connected;

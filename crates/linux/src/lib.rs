@@ -1,9 +1,10 @@
 //! Reads and changes the running kernel's network configuration. [`Linux`] implements [`model::Kernel`], the trait
 //! through which the crate `lifecycle` executes the CNI commands.
 //!
-//! Each kind of object has one module, with its netlink messages and the functions that send them: `link`, `address`,
-//! `route`, `rule`, `neighbour` (also forwarding tables), `tc` (queueing disciplines), `sysctl`, `state_files`.
-//! `change` sends several changes together. `sockets` has the netlink sockets.
+//! Each kind of kernel object has a module that reads and changes it: `link`, `address`, `route`, `rule`, `neighbour`
+//! (which also handles FDB entries), `tc` (queueing disciplines) and `sysctl`. The module `change` sends several
+//! changes in one batch, and `sockets` has the netlink sockets. `state_files` saves the state that cannot be stored in
+//! the kernel.
 
 mod address;
 mod change;

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-/// Who can read a new file, and the directories that are created for it.
+/// Who may read a new file. The same access applies to any parent directories that are created with the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
     /// Only the file's owner can read it.
@@ -30,8 +30,8 @@ pub enum Durability {
 /// path at the same time.
 ///
 /// # Errors
-/// If the file cannot be written. An existing file is then unchanged, unless only the last step of
-/// [`Durability::Synced`] has failed, which syncs the directory.
+/// If the file cannot be written. An existing file is then unchanged, with one exception: [`Durability::Synced`] syncs
+/// the directory after the file has been replaced, and that step can fail, too.
 pub fn replace(
     path: &Path,
     temporary: &Path,

@@ -1,4 +1,5 @@
-//! The Unix sockets of daemons. A connection carries one request and its response.
+//! Helpers for the Unix sockets through which cnm's daemons receive requests. A daemon creates its socket with
+//! [`listen`], and a client sends a request with [`ask`]. A connection carries one request and its response.
 
 use std::fs::{self, Permissions};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};

@@ -31,7 +31,8 @@ use crate::{api, requester};
 /// The IPv6 subnet that an error message suggests if the user has given none.
 const IPV6_EXAMPLE: &str = "fd00:94::/64";
 
-/// `RequestPool`: accepts the subnet of a new network. The subnet is validated later, in `CreateNetwork`.
+/// `RequestPool`: accepts the `--subnet` of a new network as its address pool. This call only requires that the user
+/// has given a subnet; `CreateNetwork` validates the subnet later.
 ///
 /// # Errors
 /// If the user has given no subnet. The error shows a complete `docker network create` command.
@@ -98,8 +99,10 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     let requester = requester::identify(&network, request)?;
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;
     // If a `ReleaseAddress` call was lost, the requested address is still reserved under a placeholder (a made-up
-    // container id). Release that reservation. It could also belong to another container that is just starting, but
-    // releasing it is still safe: `Join` refuses whichever of the two containers comes second.
+    // container id), so release it.
+    //
+    // The placeholder could instead stand for another container that is just starting with the same address. Releasing
+    // it is safe even then: both containers are offered the address, but `Join` refuses the second.
     if let Some(address) = requested {
         release_placeholder(runtime, &network, address)?;
     }
@@ -112,8 +115,8 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
         overlay.ipam_conf().cloned().unwrap_or(add_request.ipam()?.map_or(Json::Null, |ipam| ipam.value().clone()));
     // Reserve an address only in the requested subnet: Docker makes one call for IPv4 and another for IPv6.
     let ipam = IpamConf::new(Node::root(&ipam)).with_only_subnet(subnet)?;
-    // `identify` may have found several containers that could be the requester. Choose one of them while holding the
-    // lock, so that concurrent requests choose different containers.
+    // If Docker has not named the container that needs the address, `requester` may hold several candidates. Choose one
+    // of them while holding the lock, so that concurrent requests choose different containers.
     let (identity, request_kind) = requester.choose(&network.name, subnet)?;
     let result = host_local::add_for(&add_request.with_ipam(ipam), &identity, request_kind)?;
     let address = result.ips.first().map(|ip| ip.address.addr());
@@ -193,8 +196,8 @@ pub(crate) fn reserve_placeholder(runtime: &Runtime, network: &NetworkConfig, ad
     HostLocal.add(&request.with_ipam(Json::parse(ipam.to_string().as_bytes())?)).map(drop)
 }
 
-/// Builds an ADD request for `host-local` to reserve an address that has no endpoint. The request's container id is a
-/// new, random placeholder.
+/// Builds the ADD request with which `host-local` reserves an address that has no endpoint. `host-local` needs a
+/// container id for every reservation, so the request gets a made-up, random id (a placeholder).
 fn placeholder_request(
     runtime: &Runtime,
     network: &NetworkConfig,

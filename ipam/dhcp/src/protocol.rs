@@ -51,12 +51,13 @@ pub(crate) struct LeaseRequest {
     pub(crate) options: Options,
     /// The metric for the routes that the DHCP lease provides.
     ///
-    /// COMPAT(0.1.0): that release's plugin does not send this key.
+    /// COMPAT(0.1.0): the key is optional and defaults to 0, because the `dhcp` plugin of 0.1.0 does not send it.
     #[serde(default)]
     pub(crate) priority: u32,
 }
 
-/// A request to restore the lease for the address and the gateway that ADD has returned.
+/// A request to restore a container's lease. `address` and `gateway` are the values that the container got from ADD.
+/// The daemon rebuilds the lease from them if it has no record of the lease.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RepairRequest {
     #[serde(flatten)]

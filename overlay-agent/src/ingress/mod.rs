@@ -13,6 +13,12 @@
 //! - To forward a connection to a remote container, the host DNATs it to the container's ingress address.
 //! - The container's replies have the ingress address as their source. The container's host looks up whose range
 //!   contains that address, and sends the replies to that host.
+//!
+//! Many functions in this file take the following parameters, which look up their data by an overlay's VNI:
+//!
+//! - `ingress` has the overlays with the option `ingress`, each with this host's range of ingress addresses.
+//! - `local` has this host's containers, and `remote` has the other hosts' containers.
+//! - `kernel` finds an overlay's bridge on this host.
 
 mod addresses;
 mod drained;
@@ -107,8 +113,8 @@ pub(crate) struct Ingress {
     linux: Linux,
     firewall: HostFirewall,
     started: Instant,
-    /// The subscription to nftables changes. It is opened only with the first `ingress` network, because it makes the
-    /// kernel report every change of every rule.
+    /// The subscription to nftables changes. It is `None` until this host has a network with the option `ingress`,
+    /// because subscribing is costly: the kernel then reports every change of every rule.
     notifications: Option<PortChanges>,
     /// The published ports of this host's containers.
     local_ports: Vec<HeldPort>,
@@ -120,6 +126,7 @@ pub(crate) struct Ingress {
     balanced_ports_generation: Option<u32>,
     /// The TCP health checks of the local containers' ports.
     probes: Probes,
+    /// The local containers for which `cnm drain` was run.
     drained: Drained,
     /// The containers of hosts that have just become unreachable. Their open connections are kept for a while.
     outages: Outages,
@@ -128,6 +135,7 @@ pub(crate) struct Ingress {
     balanced_ports: IngressPorts,
     /// Whether all of the routing mesh's nftables entries are known to be deleted, so that the clean-up can be skipped.
     is_cleared: bool,
+    /// The port conflicts that were found when the load-balancing rules were last written.
     problems: Vec<Problem>,
 }
 
@@ -229,13 +237,15 @@ impl RoutingMesh for Ingress {
         }
         self.is_cleared = false;
 
+        // Assign an ingress address (a virtual DNAT target) to each remote container with published ports. The routes
+        // in the kernel show the existing assignments, which are kept if possible.
         let routes = self.read_routes(&networks)?;
         let existing = routes.iter().map(|(target, route)| (*target, route.dst.addr())).collect();
         let targets: BTreeSet<ContainerAddress> = networks.iter().flat_map(IngressNetwork::remote_targets).collect();
         let addresses = assign(&existing, &targets, ingress);
 
-        // The load-balancing rules depend on the routes. So first add the new routes, then write the rules, and delete
-        // the stale routes last.
+        // The load-balancing rules DNAT connections to ingress addresses, and each of these addresses needs its route.
+        // So first add the new routes, then write the rules, and delete the stale routes last.
         let new = addresses.iter().filter(|(target, address)| existing.get(*target) != Some(*address));
         let new = new.filter_map(|((vni, gateway), address)| {
             let link = kernel.bridge(*vni)?;
@@ -245,8 +255,9 @@ impl RoutingMesh for Ingress {
 
         self.write_rules(&networks, &addresses)?;
 
-        // A route is stale if no host advertises its container. But keep such routes for a while after the agent's
-        // start, because the gossip from the container's host may not have arrived yet.
+        // The route to a container's ingress address is stale if the container has got another ingress address, or if
+        // no host advertises the container. In the second case, keep the route if the agent has only just started,
+        // because the gossip from the container's host may not have arrived yet.
         let is_starting = self.started.elapsed() < RESTART_GRACE_PERIOD;
         let stale = routes.into_iter().filter(|(target, route)| match addresses.get(target) {
             Some(address) => *address != route.dst.addr(),
@@ -281,7 +292,8 @@ impl Ingress {
         })
     }
 
-    /// Sets `closed` on each port that refuses connections, and `drained` on each container for which `cnm drain` ran.
+    /// Marks the ports and containers that the load balancing should avoid. Sets `closed` on each published TCP port
+    /// that fails its health check, and `drained` on each container for which `cnm drain` was run.
     fn add_readiness(&mut self, networks: &mut LocalNetworks, kernel: &OverlayTables) -> Result<(), KernelError> {
         let drained = self.drained.addresses(&mut self.linux)?;
         for (vni, network) in networks {
@@ -337,8 +349,10 @@ impl Ingress {
         Ok(self.linux.link(Netns::Host, &LinkName::Index(link))?.map(|link| link.name))
     }
 
-    /// Reads the routing mesh's routes from the kernel. Each route's destination is a remote container's virtual
-    /// (ingress) address, and its gateway is the container's real address, which is also the key in the result.
+    /// Reads the routing mesh's routes from the kernel. Each has the form `<ingress address> via <real address>`, where
+    /// the ingress address is the virtual IP address that this host has assigned to a remote container.
+    ///
+    /// The result's keys are the containers' VNIs and real addresses.
     fn read_routes(
         &mut self,
         networks: &[IngressNetwork<'_>],
@@ -356,7 +370,8 @@ impl Ingress {
         Ok(routes)
     }
 
-    /// Writes the rules that choose a container for each connection.
+    /// Writes the nftables rules that choose a container for each connection. `addresses` maps each remote container to
+    /// its ingress address, the virtual IP address that the rules use as the DNAT target.
     fn write_rules(
         &mut self,
         networks: &[IngressNetwork<'_>],
@@ -366,7 +381,8 @@ impl Ingress {
         self.firewall.set_ingress_hosts(&plan::hosts(networks))?;
 
         let generation = self.firewall.generation().ok();
-        // Forget the saved generation first, so that the next call writes the ports again if this write fails.
+        // The write is skipped if the ports and the nftables generation are the same as in the last call. `take` clears
+        // the saved generation until the write has succeeded, so that the next call retries a failed write.
         let previous_generation = self.balanced_ports_generation.take();
         if ports != self.balanced_ports || previous_generation != generation {
             let previous = std::mem::take(&mut self.balanced_ports);

@@ -1,9 +1,11 @@
-//! Health checks for *ingress* ports, which all hosts of an overlay publish and load-balance over the containers. The
-//! checks find the TCP ports on which a local container does not listen, so that it gets no connections for them.
+//! Health checks for *ingress* ports: published ports that every host of an overlay opens and load-balances over the
+//! containers. The checks find the TCP ports on which a local container is not listening, so that the load balancing
+//! can avoid that container for those ports.
 //!
-//! A probe is a SYN from this host's address in the overlay. If the container replies with SYN-ACK, the host's kernel
-//! resets the connection, so the application never sees it. A port counts as closed only if the container replies with
-//! RST, and not if the container's firewall drops the probe or rejects it by ICMP.
+//! A *probe* is a SYN to a *target*, which is a container's address and port. It is sent from the *gateway*, this
+//! host's address in the overlay. If the container replies with SYN-ACK, the host's kernel resets the connection, so
+//! the application never sees it. A port counts as closed only if the container replies with RST, and not if the
+//! container's firewall drops the probe or rejects it by ICMP.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,13 +18,15 @@ use tracing::debug;
 
 use crate::problem::Problem;
 
-/// A closed port counts as open again after this many unanswered probes, because only an RST shows that it is closed.
+/// How many probes in a row a closed port may leave unanswered before it counts as open again. A port is known to be
+/// closed only while it replies with RST; silence may just mean that a firewall drops the probes.
 const MAX_UNANSWERED: u8 = 4;
 /// How many probes are sent before the replies are read. The replies must fit into the socket's buffer.
 const MAX_UNREAD: usize = 64;
 
-/// The bits of the TCP flags SYN and RST.
+/// The SYN bit in the flags of a TCP header.
 const SYN: u8 = 2;
+/// The RST bit in the flags of a TCP header.
 const RST: u8 = 4;
 /// The offset of the flags in a TCP header.
 const FLAGS_OFFSET: usize = 13;
@@ -52,7 +56,8 @@ struct Prober {
     /// tentative.
     socket: Option<SynSocket>,
     targets: BTreeSet<SocketAddr>,
-    /// The closed ports, each with the number of unanswered probes since the port last replied with RST.
+    /// The ports that count as closed, because they have replied to a probe with RST. The value counts the unanswered
+    /// probes since the last RST (see [`MAX_UNANSWERED`]).
     closed: BTreeMap<SocketAddr, u8>,
     /// The ports that cannot be probed: this host's firewall has refused the last probe.
     blocked: BTreeSet<SocketAddr>,
@@ -66,16 +71,17 @@ impl Probes {
         for (gateway, targets) in targets {
             let mut prober = previous.remove(&gateway).unwrap_or_default();
             let new = &targets - &prober.targets;
-            let count = prober.closed.len();
+            let closed_before = prober.closed.len();
             prober.closed.retain(|target, _| targets.contains(target));
             prober.blocked.retain(|target| targets.contains(target));
             prober.targets = targets;
 
-            self.has_changed |= prober.closed.len() < count;
+            self.has_changed |= prober.closed.len() < closed_before;
             self.has_changed |= !new.is_empty() && prober.probe(&gateway, &new);
             self.gateways.insert(gateway, prober);
         }
-        // The gateways that remain in `previous` have no targets any more, so their ports stop counting as closed.
+        // The gateways that are still in `previous` are not probed any more. If one of them had closed ports, these
+        // ports stop counting as closed, so report a change.
         self.has_changed |= previous.values().any(|prober| !prober.closed.is_empty());
     }
 
@@ -101,7 +107,8 @@ impl Probes {
         })
     }
 
-    /// Whether a container on the bridge with this index refuses connections to a port.
+    /// Whether the probes have found that `target`, a container's address and TCP port, refuses connections. `link` is
+    /// the ifindex of the container's bridge.
     pub(super) fn is_closed(&self, link: u32, target: SocketAddr) -> bool {
         self.gateways.iter().any(|(gateway, prober)| gateway.link == link && prober.closed.contains_key(&target))
     }
@@ -149,7 +156,8 @@ impl Prober {
 
 /// Sends SYN segments, and receives the replies.
 struct SynSocket {
-    /// A raw socket. The standard library has no type for it, but its UDP socket makes the same system calls.
+    /// A raw TCP socket. It is stored as a `UdpSocket` because the standard library has no type for raw sockets, and
+    /// `UdpSocket`'s `send_to` and `recv_from` make the right system calls.
     raw: UdpSocket,
     source: SocketAddr,
     /// A bound TCP socket that keeps other programs from using the source port.
@@ -196,6 +204,7 @@ fn destination_port_filter(address: SocketAddr) -> [SockFilter; 5] {
     let load_offset = if address.is_ipv4() { BPF_LDX | BPF_B | BPF_MSH } else { BPF_LDX | BPF_IMM };
     [
         SockFilter::new(load_offset as u16, 0, 0, 0),
+        // Load the destination port. Accept the whole packet if that is `address`'s port, and drop it otherwise.
         SockFilter::new((BPF_LD | BPF_H | BPF_IND) as u16, 0, 0, DESTINATION_PORT_OFFSET),
         SockFilter::new((BPF_JMP | BPF_JEQ) as u16, 0, 1, address.port().into()),
         SockFilter::new(BPF_RET as u16, 0, 0, u32::MAX),

@@ -25,9 +25,11 @@ pub(crate) struct AllowedSenders {
     pub(crate) network: String,
     pub(crate) vxlan: Vxlan,
     pub(crate) hosts: Vec<IpAddr>,
-    /// Whether it is certain that this agent manages the network, rather than an EVPN daemon. If the firewall rules
-    /// that check the senders of VXLAN packets were deleted, the agent restores them only for a network that it
-    /// manages.
+    /// `true` if this agent is known to be the network's control plane. If `false`, the control plane may be another
+    /// daemon, such as FRR with EVPN.
+    ///
+    /// This matters if another program deletes the firewall rules that check the senders of VXLAN packets. The agent
+    /// restores the rules only if it knows that it manages the network, because they would be wrong for EVPN.
     pub(crate) uses_agent: bool,
 }
 

@@ -51,6 +51,7 @@ impl Session {
     /// Only one message is reassembled at a time: a part of a newer message discards the incomplete one. That is safe,
     /// because the gossip library (chitchat) on the sending host repeats lost updates later.
     pub(super) fn add(&mut self, header: &Header, payload: Vec<u8>) -> Result<Option<Vec<u8>>, Rejection> {
+        // A message is identified by the sequence number of its first part.
         let first = header.counter.checked_sub(u64::from(header.part)).ok_or(Rejection::Malformed)?;
         if header.part >= header.parts {
             return Err(Rejection::Malformed);
@@ -58,6 +59,7 @@ impl Session {
 
         let message = match &mut self.message {
             Some(message) if message.first == first => message,
+            // Ignore this part if it belongs to an older message than the one being reassembled.
             Some(message) if message.first > first => return Ok(None),
             slot => slot.insert(PartialMessage { first, parts: vec![None; usize::from(header.parts)] }),
         };

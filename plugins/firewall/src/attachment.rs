@@ -21,6 +21,8 @@ impl AttachedContainer {
     /// Parses `result`, which is `prevResult`. `ingress` is the key `ingressPolicy`; every policy except `open`
     /// requires an interface on the host.
     pub(crate) fn parse(result: &AddResult, owner: &Owner, ingress: Ingress, host: &dyn Host) -> Result<Self, Error> {
+        // An address refers to its interface by an index into `prevResult.interfaces`. Check that the index is in
+        // range.
         for (position, ip) in result.ips.iter().enumerate() {
             let Some(index) = ip.interface else { continue };
             let count = result.interfaces.len();

@@ -28,13 +28,15 @@ const NERDCTL_PORTS: RangeInclusive<u16> = 49_153..=60_999;
 pub struct Portmap {
     /// The firewall backend that publishes the ports. `None` if no rules have to be created.
     pub(crate) backend: Option<Backend>,
-    /// Whether the ports are also published in iptables, where nerdctl looks for used ports.
+    /// Whether the ports are published in iptables as well as in nftables. nerdctl before 2.1.6 needs this copy,
+    /// because it reads only the iptables rules to find out which host ports are in use.
     pub(crate) copies_to_iptables: bool,
-    /// Which packets to the published ports are masqueraded (`snat`, `masqAll`).
+    /// Which packets to the published ports are masqueraded. The configuration keys `snat` and `masqAll` select this.
     pub(crate) masquerade: Hairpin,
     /// How the iptables rules mark the packets to masquerade (`markMasqBit`, `externalSetMarkChain`).
     pub(crate) mark: SetMark,
-    /// The keys `conditionsV4` and `conditionsV6`, indexed by address family.
+    /// Additional firewall matches that a packet must satisfy to reach a published port. Index 0 has the key
+    /// `conditionsV4`, and index 1 has `conditionsV6`.
     pub(crate) conditions: [Vec<String>; 2],
     pub(crate) mappings: Vec<Mapping>,
     /// Whether the ports are published on all hosts of the overlay (routing mesh).
@@ -151,13 +153,13 @@ impl Portmap {
     }
 }
 
-/// Returns whether ADD must fail if another container uses a requested host port. Normally ADD succeeds, and the
-/// container takes the port over when the other container is deleted.
+/// Returns whether ADD must fail if another container already uses a requested host port. Normally ADD succeeds, and
+/// the new container takes the port over when the other container is deleted.
 ///
-/// The port is refused in two cases:
+/// ADD must fail in two cases:
 /// - The key `cnm.dev/strict-ports` is set. `cnm connect` and cnm's Docker and podman drivers set it.
-/// - nerdctl calls ADD. nerdctl tries to refuse such a port itself, but it searches only the iptables rules, and so can
-///   miss ports that cnm publishes with nftables.
+/// - The caller is nerdctl, which intends to refuse used ports. Its own check reads only the iptables rules, so it can
+///   miss the ports that cnm publishes with nftables.
 fn refuses_used_ports(request: &Request) -> Result<bool, Error> {
     Ok(request.conf().flag(STRICT_PORTS)? || (is_nerdctl(request) && request.command == Command::Add))
 }
@@ -173,7 +175,8 @@ fn default_backend(context: &Context<'_>) -> Result<Backend, Error> {
     Ok(if by_iptables { Backend::Iptables } else { (context.preferred_backend)() })
 }
 
-/// Checks that a container has at most [`MAX_INGRESS_PORTS`] ingress ports. CHECK is exempt: it publishes no ports.
+/// Checks that a container publishes at most [`MAX_INGRESS_PORTS`] ports on all hosts of its overlay (`ingress`). The
+/// limit does not apply to CHECK, which publishes no ports.
 fn check_ingress_limit(request: &Request, mappings: &[Mapping]) -> Result<(), Error> {
     // A port with a specific `hostIP` is published only on this host, so it does not count.
     let count = mappings.iter().filter(|mapping| mapping.port.address().is_none()).count();
@@ -213,8 +216,8 @@ fn check_ingress(conf: &Node<'_>) -> Result<(), Error> {
     }
 }
 
-/// Returns the backend in whose syntax the conditions are written. `first` is the first word: options of iptables begin
-/// with `-` or `!`.
+/// Returns whether `conditionsV4` or `conditionsV6` is written in the syntax of iptables or of nftables. `first` is the
+/// list's first word. In iptables syntax, that word begins with `-` or `!`, as in `["-s", "10.0.0.0/8"]`.
 fn condition_syntax(first: &str) -> Backend {
     if first.starts_with(['-', '!']) { Backend::Iptables } else { Backend::Nftables }
 }

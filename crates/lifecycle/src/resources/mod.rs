@@ -38,8 +38,8 @@ use address::OnConflict;
 use bridge::{fdb, neighbours, port, vlans};
 use routing::{ip_forwarding, route, rule, source_routing, unreachable, vrf};
 
-/// Creates the resources of an endpoint, in order. The firewall rules are installed by [`firewall::install`], all at
-/// once.
+/// Creates the resources of an endpoint, in order. Skips the firewall rules, which [`firewall::install`] installs all
+/// at once.
 pub(crate) fn create_all(session: &mut Session<'_>, resources: &[Resource]) -> Result<(), Error> {
     for resource in resources {
         match resource {
@@ -61,7 +61,8 @@ pub(crate) fn create_all(session: &mut Session<'_>, resources: &[Resource]) -> R
             Resource::Dns(entry) => dns::add(session, entry)?,
             Resource::BridgeEntries(entries) => bridge::entries::create(session, entries)?,
             Resource::OnlyLoopbackAddresses => loopback::refuse_other_addresses(session)?,
-            // `OnlyLoopbackLink` creates nothing: it is a condition that CHECK tests.
+            // Firewall rules are installed by `firewall::install`. `OnlyLoopbackLink` is only a condition that CHECK
+            // tests, so there is nothing to create.
             Resource::Firewall(_) | Resource::OnlyLoopbackLink => {}
         }
     }
@@ -108,8 +109,8 @@ pub(crate) fn ensure_all(
     session.flush()
 }
 
-/// Compares the resources of an endpoint with the kernel. The firewall rules are compared by [`firewall::check`], all
-/// at once.
+/// Checks that an endpoint's resources exist in the kernel with the wanted settings. Skips the firewall rules, which
+/// [`firewall::check`] checks all at once.
 pub(crate) fn check_all(session: &mut Session<'_>, resources: &[Resource]) -> Result<(), Error> {
     for resource in resources {
         match resource {
@@ -130,6 +131,7 @@ pub(crate) fn check_all(session: &mut Session<'_>, resources: &[Resource]) -> Re
             Resource::OnlyLoopbackLink => loopback::check_only_loopback(session)?,
             // Do not check sysctls: the container is allowed to change its own.
             Resource::Sysctl(_) | Resource::ArpNotify { .. } | Resource::Ipv6 { .. } => {}
+            // Firewall rules are checked by `firewall::check`. `OnlyLoopbackAddresses` is a condition only for ADD.
             Resource::Firewall(_) | Resource::OnlyLoopbackAddresses => {}
         }
     }

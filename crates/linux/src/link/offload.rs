@@ -1,6 +1,6 @@
 //! Copies the GSO and GRO sizes of the host's uplink to a new veth pair and its bridge. The uplink is the link with the
-//! default route. The sizes limit the packets that a link handles with segmentation offload (GSO) and receive offload
-//! (GRO).
+//! default route. The sizes are the maximum packet lengths for a link's segmentation offload (GSO) and receive offload
+//! (GRO), which `ip -d link` shows as `gso_max_size` and `gro_max_size`.
 //!
 //! If a packet is larger than the GSO size of a link on its way, the kernel splits it into MTU-sized packets, which
 //! costs three quarters of the throughput. So the veth needs the same sizes as the uplink. If the veth's sizes are
@@ -83,6 +83,7 @@ fn has_vxlan_port(sockets: &mut Sockets, bridge: u32) -> Result<bool, KernelErro
         batch.nest(IFLA_LINKINFO, |info| info.text(IFLA_INFO_KIND, "vxlan"));
     };
     let ports = sockets.dump(Netns::Host, "list VXLAN devices", request, parse)?;
-    // Check the result, because the kernel ignores the filter for the kind if the module `vxlan` is not loaded.
+    // The request asks only for the bridge's VXLAN ports. But if the module `vxlan` is not loaded, the kernel returns
+    // ports of every kind, so filter the result again.
     Ok(ports.iter().any(|port| port.master == bridge && port.kind.name() == "vxlan"))
 }

@@ -1,4 +1,5 @@
-//! The interface to the kernel: the traits, the changes that they apply, and their errors.
+//! The interface through which cnm reads and changes the kernel's network configuration: the trait `Kernel`, and the
+//! types that its methods use, such as `Change` and `KernelError`. The crate `linux` implements the trait.
 
 pub(crate) mod change;
 pub(crate) mod error;

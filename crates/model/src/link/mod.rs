@@ -1,4 +1,5 @@
-//! Links (network interfaces): the description of one that should exist, and a link as the kernel shows it.
+//! Types that describe links (network interfaces). A [`LinkSpec`] describes a link that cnm wants to exist. A [`Link`]
+//! describes an existing link, as the kernel reports it.
 
 mod bridge_port;
 mod ipvlan;
@@ -31,7 +32,7 @@ pub struct LinkSpec {
     pub netns: Netns,
     /// The parent interface of a macvlan, ipvlan or VLAN link.
     pub parent: Option<Parent>,
-    /// The other end of a veth pair. One message creates both ends.
+    /// The other end of a veth pair. The kernel creates it together with this link.
     pub peer: Option<Peer>,
     /// A name under which the link is created before it is renamed. Kernels before 6.15 refuse to create a macvlan
     /// `eth0` in a container, for example, if the parent's namespace also has an `eth0`.
@@ -70,7 +71,7 @@ impl LinkSpec {
         Self { peer: Some(peer), ..Self::new(name, LinkKind::Veth) }
     }
 
-    /// Returns whether the link, its parent or its peer is in the sandbox.
+    /// Returns whether the link, its parent or its peer is in the container's network namespace (the sandbox).
     #[must_use]
     pub fn needs_sandbox(&self) -> bool {
         let parent = self.parent.as_ref().map(|parent| parent.netns);
@@ -78,15 +79,16 @@ impl LinkSpec {
         [Some(self.netns), parent, peer].contains(&Some(Netns::Sandbox))
     }
 
-    /// Returns the network namespace in which the request to create the link is sent: the parent's namespace, or the
-    /// link's own if it has no parent.
+    /// Returns the network namespace whose netlink socket is used to create this link. If the link has a parent, that
+    /// is the parent's namespace: a container's macvlan is usually created from the host. Otherwise it is the link's
+    /// own namespace.
     #[must_use]
     pub fn requested_in(&self) -> Netns {
         self.parent.as_ref().map_or(self.netns, |parent| parent.netns)
     }
 
-    /// Returns the name of the link's parent, or else of its bridge. That link is in the network namespace that
-    /// [`LinkSpec::requested_in`] returns.
+    /// Returns the name of the link's parent. If the link has no parent, returns the name of its master (bridge or
+    /// VRF). The name must be looked up in the network namespace [`LinkSpec::requested_in`].
     #[must_use]
     pub fn attached_to(&self) -> Option<&str> {
         self.parent.as_ref().map(|parent| &parent.name).or(self.master.as_ref()).map(String::as_str)
@@ -152,8 +154,8 @@ pub struct Link {
     /// Whether a program has switched promiscuous mode on (`IFF_PROMISC`). A bridge makes its ports promiscuous
     /// without this flag.
     pub promisc: bool,
-    /// Whether the frames that this bridge forwards pass the firewall rules of IPv4 and IPv6, whatever the sysctls of
-    /// `br_netfilter` say (`IFLA_BR_NF_CALL_IPTABLES` and `IFLA_BR_NF_CALL_IP6TABLES`).
+    /// Whether this bridge sends the frames that it forwards through the host's IPv4 and IPv6 firewall, even if the
+    /// `bridge-nf-call-*` sysctls are off (`IFLA_BR_NF_CALL_IPTABLES` and `IFLA_BR_NF_CALL_IP6TABLES`).
     pub nf_call_iptables: bool,
     /// Whether a program has switched all-multicast mode on (`IFF_ALLMULTI`).
     pub allmulti: bool,
@@ -173,11 +175,11 @@ pub struct Link {
 }
 
 impl Link {
-    /// Returns the ifindex that the kernel records as the parent when a macvlan or ipvlan (`kind`) is created on this
-    /// link.
+    /// Returns the ifindex of the parent that a new macvlan or ipvlan gets if it is created on this link. `kind` is the
+    /// new link's kind.
     ///
-    /// That is usually this link. But a macvlan on top of a macvlan gets the lower macvlan's parent, and ipvlans behave
-    /// alike.
+    /// The parent is usually this link itself. But the kernel does not stack a macvlan on a macvlan, or an ipvlan on an
+    /// ipvlan. It attaches the new link to this link's parent instead.
     #[must_use]
     pub fn parent_for(&self, kind: &LinkKind) -> u32 {
         if self.is_a(kind) { self.parent } else { self.index }
@@ -197,7 +199,8 @@ impl Link {
         }
     }
 
-    /// Returns whether the link is of this kind. The settings of the kind are not compared.
+    /// Returns whether the link has the given kind, such as macvlan. Ignores the settings inside `kind`, such as the
+    /// macvlan mode.
     #[must_use]
     pub fn is_a(&self, kind: &LinkKind) -> bool {
         self.kind.name() == kind.name()

@@ -1,9 +1,10 @@
-//! The link names, aliases and comments by which DEL and GC find an attachment's objects in the kernel.
+//! Computes the names and labels that cnm gives to an attachment's kernel objects: link names, link aliases, firewall
+//! comments and route metrics. DEL and GC use them to find the objects again.
 //!
-//! All are computed from the network name, container id and interface name, so no state file is needed.
+//! An *attachment*, also called an *endpoint*, is one interface of a container on one network. It is the *owner* of its
+//! kernel objects. An [`Owner`] consists of the network name, container id and interface name. The names and labels are
+//! derived from these three values, so no state file is needed.
 //!
-//! - An object's *owner* is the attachment that the object belongs to.
-//! - An *endpoint* is the link of one attachment, such as a container's veth.
 //! - An *alias* is a link's free-form description (`ip link set eth0 alias TEXT`).
 //! - A *tag* is a pair of hashes that identifies the owner in aliases and firewall comments.
 
@@ -26,7 +27,7 @@ pub struct Owner {
     pub network: String,
     /// Container id, any length.
     pub container: String,
-    /// Interface name in the sandbox.
+    /// Name of the interface inside the container, such as `eth0`.
     pub ifname: String,
 }
 
@@ -99,7 +100,8 @@ impl Owner {
         u32::from_be_bytes(hash(&format!("{}\n{}", self.container, self.ifname))) >> 2 | ROUTE_METRIC_MARK
     }
 
-    /// Returns whether a metric is in the range that [`Owner::route_metric`] uses.
+    /// Returns whether `metric` could be the [`Owner::route_metric`] of some attachment, that is, whether its two
+    /// highest bits are `01`.
     #[must_use]
     pub const fn is_route_metric(metric: u32) -> bool {
         metric >> 30 == ROUTE_METRIC_MARK >> 30
@@ -125,10 +127,11 @@ impl Owner {
         truncate(text.replace('"', ""), MAX_COMMENT)
     }
 
-    /// Returns the comment for the nftables map element that publishes a port. It is like [`Owner::comment`], but also
-    /// has a 16-digit hash of the container id before the names.
+    /// Returns the comment for the nftables map element that publishes a port, cut to 128 bytes:
+    /// `<tag> <hash>, net: <network>, if: <interface>, id: <container>`. The tag is the pair of hashes from
+    /// [`Owner::tag`], and `<hash>` is a 16-digit hash of the container id alone.
     ///
-    /// If two attachments publish the same port, this hash shows whether they belong to the same container.
+    /// If two attachments publish the same port, `<hash>` shows whether they belong to the same container.
     #[must_use]
     pub fn container_comment(&self) -> String {
         let container = OwnerTag::short_hash(&self.container);
@@ -147,11 +150,12 @@ impl Owner {
         self.full_alias(addresses, None, &[])
     }
 
-    /// Returns [`Owner::alias`] with two optional additions: `foreign:<link>` before the addresses for each link in
-    /// `foreign`, and `, name: <name>` at the end for the container's name.
+    /// Returns the alias of the attachment's link like [`Owner::alias`], but can also record the container's `name` and
+    /// the network's `foreign` links. With the name `web` and the foreign link `br0`, the alias is
+    /// `cnm <hashes> foreign:br0 [<addresses>] net: <network>, if: <interface>, id: <container>, name: web`.
     ///
-    /// `foreign` lists the network's links that cnm has not created, such as an administrator's bridge. If such a link
-    /// is deleted, `cnm repair` must not recreate it. The alias is then the only record that the link was not cnm's.
+    /// A foreign link is one that cnm has not created, such as an administrator's bridge. If such a link is deleted,
+    /// `cnm repair` must not recreate it. The alias is then the only record that the link was not cnm's.
     #[must_use]
     pub fn full_alias(&self, addresses: &[IpNet], name: Option<&str>, foreign: &[String]) -> String {
         let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
@@ -195,7 +199,8 @@ impl Owner {
         (Self::network_alias(network) == alias).then_some(network)
     }
 
-    /// Returns whether [`Owner::network_alias`] has made `alias`, for any network.
+    /// Returns whether `alias` marks a network's shared link, such as its bridge. [`Owner::network_alias`] makes such
+    /// aliases.
     #[must_use]
     pub fn is_network_alias(alias: &str) -> bool {
         alias.starts_with("cnm network ")

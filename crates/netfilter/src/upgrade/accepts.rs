@@ -1,11 +1,12 @@
-//! Upgrades the accept rules of cnm versions before 0.3.0. Accept rules let the containers' packets through other
-//! programs' firewalls.
+//! Upgrades the *accept rules* of cnm versions before 0.3.0. These are the rules that cnm adds to other programs'
+//! firewalls, to let the containers' packets through.
 //!
-//! The old rules open published ports at the top of a forward chain, where they override the host's explicit rules,
-//! such as bans. This module moves the accept rules after the host's rules. The move happens just before the upgrade of
-//! `table inet cnm`.
+//! Those versions put the accept rules for published ports at the top of a forward chain. There the rules accept a
+//! client even if the administrator has banned that client further down in the chain. This module moves the accept
+//! rules, so that they come after the administrator's rules. It runs just before cnm upgrades its own table,
+//! `inet cnm`.
 //!
-//! The rules of a subnet are replaced in one transaction, so no packet that is allowed gets lost.
+//! One transaction both deletes a subnet's old rules and adds the new ones, so the ports stay open throughout.
 
 use std::collections::HashSet;
 
@@ -52,7 +53,8 @@ pub(crate) fn upgrade_accepts(nft: &mut Nft) -> Result<(), KernelError> {
     Ok(())
 }
 
-/// Returns the iptables changes that replace the accept rules which cnm versions before 0.3.0 wrote for these subnets.
+/// Plans the iptables changes that upgrade the accept rules for the subnets in `accepts`. Skips subnets of another IP
+/// family than `family`, and subnets that have no rules from a version before 0.3.0.
 fn plan_subnet_upgrade(
     tables: &mut Tables<'_>,
     family: Family,
@@ -64,13 +66,14 @@ fn plan_subnet_upgrade(
             outdated.push(accept);
         }
     }
-    // The last argument lists additional rules to create, such as the jumps to `CNI-FORWARD` and `CNI-ADMIN`. The
-    // upgrade adds none.
+    // `plan_correction` can also create the jumps to `CNI-FORWARD` and `CNI-ADMIN`, if its last argument lists them.
+    // The upgrade does not create these jumps, so it passes an empty list.
     if outdated.is_empty() { Ok(Vec::new()) } else { iptables_accept::plan_correction(tables, &outdated, Vec::new()) }
 }
 
-/// Returns the iptables changes that replace up to `count` [outdated rules](outdated_address_rules). With each of these
-/// rules, a cnm version before 0.3.0 has opened the published ports of one container address.
+/// Plans the iptables changes that upgrade the accept rules for single container addresses. Versions before 0.3.0 add
+/// one rule per address to `CNI-FORWARD`, to open the container's published ports ([`outdated_address_rules`]). One
+/// call replaces at most `count` of these rules.
 ///
 /// Only the addresses of cnm's own containers are upgraded. cnm lists these addresses in the chain `CNM-FORWARD`.
 fn plan_address_upgrade(tables: &mut Tables<'_>, count: usize) -> Result<Vec<Change>, KernelError> {

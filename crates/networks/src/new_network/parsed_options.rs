@@ -27,6 +27,7 @@ pub struct ParsedOptions {
     pub chained_plugin_keys: BTreeMap<&'static str, Map<String, Value>>,
     /// The option `isolate`: whether other networks reach this network's containers only through published ports.
     pub isolated: bool,
+    /// Whether the network gives its containers a default route.
     pub default_route: bool,
     /// The metric of the default route, if the user has chosen one.
     pub metric: Option<u32>,
@@ -120,9 +121,10 @@ fn add_bursts(limits: &mut Map<String, Value>) {
     }
 }
 
-/// Returns the key and the JSON value that an option adds to a plugin's configuration. `setting` has the key's name and
-/// type, and `value` is the string that the user has given. Returns `None` if `setting` is a variant without a key of
-/// its own, such as `Isolate`.
+/// Converts an option to a key and a JSON value for a plugin's configuration. For example, the `setting`
+/// `Number("mtu")` and the user's `value` `"1400"` give `"mtu": 1400`.
+///
+/// Returns `None` if `setting` does not directly name a key, as with `Isolate`.
 fn to_plugin_key(setting: Setting, value: &str) -> Result<Option<(String, Value)>, Error> {
     let (key, value) = match setting {
         Flag(key) => (key, json!(parse_flag(value)?)),

@@ -33,7 +33,8 @@ pub(super) fn examine(findings: &mut Findings) {
     findings.record_check("Docker's policy of FORWARD", rules.map(drop));
 }
 
-/// Lists the table `filter` with the variant of iptables that Docker runs.
+/// Returns the output of `iptables -S`. It runs plain `iptables`, as Docker does, so it sees Docker's rules whether
+/// that command is `iptables-nft` or `iptables-legacy`.
 fn list_filter_rules() -> Result<String, Error> {
     let iptables = programs::find("iptables", "iptables")?;
     Ok(programs::run(&iptables, &["-w", "-S"], "")?)

@@ -20,7 +20,8 @@ use crate::wire::{DataType, Element, Expression, Hook, HookPoint, Key, Rule, Sel
 const MULTICAST4: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 4);
 const MULTICAST6: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0)), 8);
 
-/// Maps interface and source address to the chain of the subnet.
+/// The verdict map that sends an IPv4 packet to the NAT chain of the subnet that it comes from. The key is the packet's
+/// input interface and source address.
 static SUBNETS4: Set = Set { intervals: true, ..map("ipmasq4", &[DataType::Ifname, DataType::Ipv4]) };
 static SUBNETS6: Set = Set { intervals: true, ..map("ipmasq6", &[DataType::Ifname, DataType::Ipv6]) };
 
@@ -73,8 +74,9 @@ pub(crate) static TO_ADDRESS: ChainKind = ChainKind {
 
 /// An empty chain for a subnet that iptables masquerades instead of nftables.
 ///
-/// The chain exists only because of the set element that is created and deleted with it. That element makes
-/// [`forward_filter`] drop the subnet's invalid packets and clamp its TCP MSS.
+/// Such a subnet still needs an element in a set of [`forward_filter`], so that nftables drops its invalid packets and
+/// clamps its TCP MSS. cnm creates and deletes such elements together with a subnet's chain. So the subnet gets a
+/// chain, although it needs no rules.
 pub(crate) static BESIDE_IPTABLES: ChainKind = ChainKind {
     prefix: "nftmasq",
     base: &forward_filter::BASE,
@@ -96,7 +98,8 @@ pub(crate) fn chain(device: &str, address: IpNet, outbound: Option<IpAddr>) -> S
     SharedChain::of_subnet(kind, device, address).with_arguments(outbound)
 }
 
-/// Returns the rules of a subnet's chain, which apply the rule `source_nat` to packets that leave the subnet.
+/// Returns the two rules of a subnet's chain. The first exempts packets that stay inside the subnet from NAT. The
+/// second is `source_nat`, which rewrites the source address of all other packets.
 fn subnet_rules(chain: &SharedChain, source_nat: Rule) -> Vec<Rule> {
     // Skip NAT for packets that stay inside the subnet, so that a container sees its peer's real address.
     let inside = chain.subnet.map(|subnet| {
@@ -110,7 +113,8 @@ pub(crate) fn is_masquerading_chain(chain: &SharedChain) -> bool {
     std::ptr::eq(chain.kind.base, &BASE)
 }
 
-/// Returns the map element that sends a subnet's packets to its chain, and the subnet's [`filter_element`].
+/// Returns the two elements that are created with a subnet's chain: the verdict map element that sends the subnet's
+/// packets to the chain, and the set element from [`filter_element`].
 fn elements(chain: &SharedChain) -> Vec<Element> {
     let jump = chain.subnet.map(|subnet| {
         let set = if subnet.addr().is_ipv6() { &SUBNETS6 } else { &SUBNETS4 };
@@ -125,9 +129,10 @@ pub(crate) fn filter_element(chain: &SharedChain) -> Option<Element> {
     Some(subnet_element(forward_filter::masqueraded(Family::of(subnet.addr())), &chain.device, subnet))
 }
 
-/// Returns the range element that covers all addresses of a subnet on an interface.
+/// Returns an element for `set` that matches the packets that come from `subnet` through the interface `device`.
 ///
-/// `device` may be a wildcard like `veth*`, so the range also spans the first to the last matching interface name.
+/// Both fields of the element's key are intervals. One covers the subnet's addresses. The other covers all interface
+/// names that match `device`, which may be a wildcard like `veth*`.
 fn subnet_element(set: &'static Set, device: &str, subnet: IpNet) -> Element {
     Element {
         end: Some(Key::default().last_ifname(device).address(subnet.broadcast()).into_bytes()),

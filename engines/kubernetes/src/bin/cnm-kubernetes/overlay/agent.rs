@@ -100,8 +100,9 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
         files::write(files::KEY, &key, Access::Private)?;
         files::write(files::AGENT_CONFIG, &new_config, Access::Private)?;
     }
-    // This process lacks the privileges to install the CNI configuration on the node. It only writes this file, which
-    // another `cnm-kubernetes` process (the module `overlay::network`) polls and installs.
+    // This process lacks the privileges to install the CNI configuration on the node. So it writes the configuration to
+    // `DESIRED_CONFLIST`. A more privileged `cnm-kubernetes` process (the module `overlay::network`) polls that file,
+    // and installs the configuration.
     files::write(files::DESIRED_CONFLIST, &format!("{network:#}\n"), Access::Private)?;
 
     if old_config.lines().next() != new_config.lines().next() {
