@@ -63,8 +63,8 @@ async fn run_process(mut process: Process, state: &Path, fallback: &Path) -> any
             // loop, which then advertises the host's WireGuard address instead.
             Exit::BehindNat => is_behind_nat = true,
             Exit::AddressChanged => {
-                // Remember the outdated `address`, so that `cnm overlay` can warn about the change. But if this change
-                // only undoes the previous one (from A to B, and back to A), no warning is needed.
+                // Remember the host's old address, so that `cnm overlay` can warn about the change. No warning is
+                // needed if the host has only returned to an earlier address: from A to B, and back to A.
                 let has_returned =
                     process.previous_address.is_some_and(|(previous, _)| process.machine.has_address(previous));
                 process.previous_address = if has_returned { None } else { Some((address.ip(), Instant::now())) };
@@ -104,10 +104,13 @@ async fn wait_for_address(process: &mut Process) -> Option<SocketAddr> {
     }
 }
 
-/// Waits for [`ADDRESS_INTERVAL`], or for a signal, while this host has no address. Requests are handled as follows:
+/// Pauses for [`ADDRESS_INTERVAL`] while this host has no address. Returns early with the signal if one arrives.
 ///
-/// - A status request is answered with a single problem, `reason`, which says why the host has no address.
-/// - Any other request gets no response. The plugin's ADD then reads the agent's state files instead.
+/// Requests on the agent's socket are handled during the pause:
+///
+/// - A status request gets a status that lists one problem: the text `reason`, which says why the host has no address.
+/// - Any other request gets no response. If the request came from an ADD of the plugin `vxlan-overlay`, the plugin then
+///   reads the agent's state files instead.
 async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Signal> {
     let end = Instant::now() + ADDRESS_INTERVAL;
     loop {
@@ -118,9 +121,10 @@ async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Si
                 let problem = Problem::error(reason, "the agent waits for the address, and needs no restart");
                 pending.respond(Response::Status(status::without_cluster(vec![problem])));
             } else {
-                // If the request is for a network with a routing mesh (`ingress`), keep it. The mesh works only after
-                // the agent has reserved this host's address range in that network, which it cannot do yet. Later, the
-                // kept request is the only sign that the network has `ingress`: the kernel does not show it.
+                // If the request is for a network with a routing mesh (`ingress`), save it. The mesh needs an address
+                // range that is reserved for this host, but the agent cannot reserve one yet. The main loop will do so
+                // from the saved request. It has no other way to find such networks, because the kernel does not show
+                // which networks have `ingress`.
                 process.remember_ingress_request(&pending.request);
             },
         }

@@ -1,4 +1,7 @@
-//! Converts the status of `overlay-agent` to the hosts that `cnm graph --svg` draws.
+//! Builds the list of hosts that `cnm graph --svg` draws, from the status that the local `overlay-agent` reports.
+//!
+//! Each host is drawn with its containers in each network. If another host is unreachable in an overlay network, the
+//! reason is recorded as a *broken path* to that host.
 
 use agent_protocol::status::{self, Status};
 use model::Protocol;
@@ -22,12 +25,14 @@ pub(crate) fn hosts(networks: &[GraphNetwork], status: &Status, length: Length) 
         .collect()
 }
 
-/// Describes another host, with its containers in the `drawn` networks.
+/// Describes another host of the cluster for the graph. `drawn` lists the networks that the graph shows; the host's
+/// containers in other networks are left out.
 fn describe_other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Status, length: Length) -> GraphHost {
     let details = vec![host.address.ip().to_string(), round_trip(host)];
     let mut graph_host = GraphHost { name: host.name.clone(), details, ..GraphHost::default() };
-    // A problem without a VNI (VXLAN network id) concerns the whole host, so attach it to the host. A problem with a
-    // VNI concerns one overlay, and becomes a broken path in the loop below.
+    // Select the problems that the agent reports about this `host`. A problem without a VNI (VXLAN network id) concerns
+    // the whole host, and is added here. A problem with a VNI concerns one overlay, and is added to `broken_paths` in
+    // the loop below.
     let problems = || status.problems.iter().filter(|problem| problem.host.as_ref() == Some(&host.name));
     graph_host.problems.extend(problems().filter(|problem| problem.vni.is_none()).map(|problem| problem.msg.clone()));
 
@@ -61,8 +66,10 @@ fn describe_other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Sta
             .extend(reasons.into_iter().map(|problem| BrokenPath { network: name.clone(), problem }));
     }
 
-    // `!alive` means only that the agent's heartbeats have stopped; the containers may still be reachable. `down` means
-    // that the host answers no pings either, so the forwarding entries for its containers were deleted.
+    // Report a host that sends no heartbeats (`alive` is false), unless `broken_paths` already shows a problem with it.
+    // There are two cases:
+    // - `down` is true: the host also fails the ping check, so the FDB entries for its containers were deleted.
+    // - `down` is false: probably only the host's agent has stopped, and its containers may still be reachable.
     if !host.alive && graph_host.broken_paths.is_empty() {
         graph_host.problems.push(if host.down { "down" } else { "its agent is unreachable" }.into());
     }

@@ -1,4 +1,5 @@
-//! Installs cnm's files for `cnm install`, and removes them for `cnm uninstall`.
+//! Installs cnm's files for `cnm install`, and removes them for `cnm uninstall`. With the option `--root DIR`, both
+//! commands work on the directory tree below `DIR` instead of `/`.
 //!
 //! The file `installed.json` (the *record*) lists the installed files and the directories that were created for them.
 //! Files are written in a transaction: each is first *staged* in a temporary directory, and then renamed into place.
@@ -50,7 +51,7 @@ pub(crate) enum Item<'a> {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Record {
-    /// The files of [`Item::Plugins`] and [`Item::Drivers`].
+    /// The paths of the installed CNI plugins and podman drivers.
     plugins: BTreeSet<PathBuf>,
     /// The installed files other than plugins and drivers.
     files: BTreeSet<PathBuf>,
@@ -194,8 +195,10 @@ impl Installation {
         Ok(restored)
     }
 
-    /// Returns the backups that [`Self::restore_plugins`] did not restore, because another installer has overwritten
-    /// the plugins.
+    /// Returns the files that are still in the backup directories (`replaced-by-cnm`) after [`Self::restore_plugins`].
+    ///
+    /// These files are other projects' plugins that `cnm install` has replaced. A backup is not restored if another
+    /// installer has since overwritten cnm's plugin of that name.
     pub(crate) fn remaining_backups(&self) -> Vec<PathBuf> {
         let files = |directory: PathBuf| {
             file::file_names(&directory).unwrap_or_default().into_iter().map(move |name| directory.join(name))
@@ -208,9 +211,10 @@ impl Installation {
     pub(crate) fn remove(&self) -> Result<Vec<PathBuf>, Error> {
         let plugins = self.plugins();
         let foreign = find_foreign_files(&plugins)?;
-        // Delete a plugin, except in two cases:
-        // - Another installer has overwritten it (`foreign`), so the file is not cnm's.
-        // - It has a backup. `restore_plugins` replaces it directly, because a runtime may call the plugin at any time.
+        // Delete each installed plugin, except in two cases:
+        // - Another installer has overwritten the plugin (`foreign`), so the file is not cnm's.
+        // - The plugin has a backup, which `restore_plugins` renames over it. Deleting the plugin first would leave a
+        //   moment without any plugin of that name, and a runtime may call the plugin at any time.
         let must_delete = |path: &&PathBuf| !foreign.contains(path) && backup_path(path).symlink_metadata().is_err();
         let plugins_to_delete: Vec<&PathBuf> = plugins.iter().filter(must_delete).collect();
         let restored = self.restore_plugins()?;
@@ -223,8 +227,9 @@ impl Installation {
             delete_staging(directory).map_err(|error| Error::io("clean", directory, error))?;
         }
 
-        // Delete the `cnm` binary and `installed.json` last, so that `cnm uninstall` can be repeated after a failure.
-        // Do not mistake bash's completion script for the binary: it is named `cnm`, too.
+        // Separate the `cnm` binary from the other files. The binary and `installed.json` are deleted last, so that
+        // `cnm uninstall` can be repeated after a failure. bash's completion script is named `cnm`, too, but belongs to
+        // the other files.
         let is_cnm_binary = |path: &&PathBuf| path.ends_with("cnm") && !parent(path).ends_with("completions");
         let (cnm_binaries, other_files): (Vec<_>, Vec<_>) = files.iter().partition(is_cnm_binary);
         other_files.into_iter().try_for_each(|path| remove_file(path))?;
@@ -246,13 +251,13 @@ impl Installation {
 impl Item<'_> {
     fn stage(&self, transaction: &mut Transaction) -> Result<(), Error> {
         match self {
-            // Install a separate copy for each plugin. If they were links to one file, copying another project's plugin
-            // over one of them with `cp` would overwrite that shared file, and so all plugins.
+            // Install a separate copy of the binary for each plugin, not links to one file. A user may copy another
+            // project's `bridge` over cnm's `bridge` with `cp`. With links, that would overwrite all of cnm's plugins.
             Self::Plugins { source, directory, names } => {
                 names.iter().try_for_each(|name| transaction.stage(&directory.join(name), Content::Binary(source)))
             }
-            // COMPAT(0.3.0): use hard links, not symlinks. `cnm install` and `cnm uninstall` of 0.3.0 would mistake a
-            // symlink for a file that another project has installed.
+            // COMPAT(0.3.0): install the drivers as hard links, not as symlinks, because the user may go back to 0.3.0.
+            // That release's `cnm install` and `cnm uninstall` would mistake a symlink for another project's file.
             Self::Drivers { source, directory, names } => names
                 .iter()
                 .try_for_each(|name| transaction.stage(&directory.join(name), Content::SharedBinary(source))),

@@ -60,7 +60,8 @@ impl HostMonitor {
     /// Subscribes to the notifications, in the network namespace of the calling thread.
     pub fn open() -> io::Result<Self> {
         let mut socket = Netlink::open(netlink::ROUTE)?;
-        // `join` also binds the socket, so the other groups need only `add_membership`.
+        // Subscribe to the multicast groups. The first subscription uses `join`, which also binds the socket, because
+        // an unbound socket receives no notifications.
         socket.join(RTNLGRP_LINK)?;
         for group in [
             RTNLGRP_IPV4_IFADDR,
@@ -109,6 +110,7 @@ fn is_subnet_route(message: &Message<'_>) -> bool {
         && message.payload.get(offset::TABLE) != Some(&RT_TABLE_LOCAL)
 }
 
+/// Converts an rtnetlink notification to a [`HostChange`]. Returns `None` if the notification is of no interest.
 fn parse(message: &Message<'_>) -> Option<HostChange> {
     let number_at = |offset: usize| message.payload.get(offset..offset + 4).map(read_u32);
     let has_up_flag = |offset: usize| number_at(offset).is_some_and(|flags| flags & IFF_UP.cast_unsigned() != 0);
@@ -120,7 +122,7 @@ fn parse(message: &Message<'_>) -> Option<HostChange> {
             number_at(IFI_INDEX).map(HostChange::LinkDegraded)
         }
         RTM_DELLINK => {
-            // The parser accepts only `RTM_NEWLINK`, which has the same layout.
+            // `parse_link` accepts only `RTM_NEWLINK`. `RTM_DELLINK` has the same layout, so change the message type.
             parse_link(&Message { kind: RTM_NEWLINK, ..*message }).map(Box::new).map(HostChange::LinkDeleted)
         }
         // Ignore a link notification unless the flag `IFF_UP` has changed. `ifi_change` is the mask of the changed

@@ -116,8 +116,10 @@ impl Batch {
         self.attribute(kind, &bytes);
     }
 
-    /// Adds a nested attribute (`NLA_F_NESTED`). `fill` adds its content: the inner attributes, and before them a fixed
-    /// header if this kind of attribute has one.
+    /// Adds a nested attribute (`NLA_F_NESTED`), and calls `fill` to add the inner attributes.
+    ///
+    /// Some nested attributes, such as `VETH_INFO_PEER`, begin with a C structure. `fill` must then add that structure
+    /// first, with [`Batch::raw`].
     pub fn nest(&mut self, kind: u16, fill: impl FnOnce(&mut Self)) {
         let at = self.bytes.len();
         self.bytes.extend_from_slice(&0u16.to_ne_bytes());
@@ -129,7 +131,8 @@ impl Batch {
         self.pad();
     }
 
-    /// Adds bytes without an attribute header, for a fixed header in a nested attribute.
+    /// Appends bytes to the message without an attribute header, and pads them to a multiple of 4 bytes. An example is
+    /// the `struct ifinfomsg` at the beginning of the nested attribute `VETH_INFO_PEER`.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
         self.pad();

@@ -7,12 +7,14 @@
 //! - The DEL ran just before the repair.
 //! - The runtime sends the DEL to the reference plugin of the same name instead of cnm's plugin.
 //!
-//! The endpoint's *driver* (the main plugin, such as `bridge`) can delete them instead: the driver of a repaired
-//! endpoint is always cnm's, and its DEL runs last. So before REPAIR restores anything, it lists what to delete in the
-//! endpoint's *cleanup file*. The driver's DEL and GC work through that list.
+//! So the main plugin, such as `bridge`, deletes these objects, too. It can be relied on for two reasons: runtimes call
+//! its DEL after the chained plugins' DEL, and cnm repairs only endpoints whose main plugin is cnm's own.
+//!
+//! Before a chained plugin restores anything, it writes into the endpoint's *cleanup file* what must be deleted later.
+//! The main plugin's DEL and GC work through that file.
 //!
 //! The first line of a cleanup file has the container id and the interface name. Each other line is a [`Cleanup`]: a
-//! kind of object to delete, such as `portmap` or `vrf blue`.
+//! kind of object to delete, such as `portmap` (published ports) or `vrf blue` (membership in the VRF `blue`).
 
 use std::fs;
 use std::io;
@@ -32,12 +34,14 @@ const DIRECTORIES: [&str; 2] = ["/run/cnm-repaired", "/var/lib/cni/repaired"];
 /// The extension of the temporary file that is written first, and then renamed to its final name.
 const TEMPORARY_EXTENSION: &str = "new";
 
-/// Saves in a file which kinds of objects REPAIR may restore for the endpoint `owner`. The main plugin's DEL reads the
-/// file and removes those objects.
+/// Makes sure that the objects which REPAIR is about to restore are deleted together with the endpoint `owner`.
+///
+/// `cleanups` names the kinds of these objects, such as the rules of `portmap`. They are saved in the endpoint's
+/// cleanup file. The main plugin's DEL reads that file and removes the objects.
 pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
-    // DEL reads the file on the host, so write to /run only if it is the host's /run. cnm's Kubernetes pod has a
-    // private /run, into which the host's lock file `/run/cnm.lock` is mounted. To detect that case, test whether /run
-    // and the lock file are on different file systems.
+    // DEL runs on the host and must find the cleanup file. So write to /run only if it is the host's /run. cnm's
+    // Kubernetes pod has a private /run, into which the host's lock file `/run/cnm.lock` is mounted. A private /run is
+    // therefore recognised by being on a different file system than the lock file.
     let is_host_run = file_system_of(HOST_LOCK).is_none_or(|lock| Some(lock) == file_system_of("/run"));
     let [preferred, fallback] = DIRECTORIES;
     if is_host_run && record_in(preferred, owner, cleanups).is_ok() {
@@ -51,7 +55,8 @@ fn file_system_of(path: &str) -> Option<u64> {
     fs::metadata(path).map(|file| file.dev()).ok()
 }
 
-/// Adds `cleanups` to the endpoint's file in `directory`, unless the file already lists them all.
+/// Adds `cleanups`, the kinds of objects that DEL must delete, to the cleanup file of the endpoint `owner` in
+/// `directory`. Writes nothing if the file already lists them all.
 fn record_in(directory: &str, owner: &Owner, cleanups: &[Cleanup]) -> io::Result<()> {
     let path = run_path(directory).join(owner.tag().to_string());
     let mut recorded = read(&path).map(|(_, recorded)| recorded).unwrap_or_default();
@@ -95,7 +100,8 @@ pub(crate) fn clean_up_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[
             if !name.starts_with(&OwnerTag::network_hash(network)) {
                 continue;
             }
-            // Strip `TEMPORARY_EXTENSION`, so that a half-written file is cleaned up, too.
+            // An interrupted write leaves a temporary file `NAME.new`. Treat it as the cleanup file `NAME`, because
+            // `execute` deletes both files.
             let path = directory.join(name).with_extension("");
             if read(&path).is_none_or(|(attachment, _)| !valid.contains(&attachment)) {
                 failures.add(execute(kernel, network, &path));

@@ -1,9 +1,13 @@
 //! Writes the node's CNI configuration. Other programs edit that file, too: Istio and Linkerd append their plugins.
 //!
 //! `kubeadm reset` leaves the configuration in place. If the node then joins a cluster again, its pods could get
-//! addresses from the old `podCIDRs`. To prevent that, this module writes the *stamp*: an empty file in a directory
-//! that `kubeadm reset` deletes. The configuration sets `host-local`'s `resolvConf` to the stamp's path, and
-//! `host-local` fails if that file is missing. So after a reset, no pod gets an address until cnm's pod has run again.
+//! addresses from the old `podCIDRs`. This module prevents that with an empty file, the *stamp*:
+//!
+//! 1. The configuration sets `host-local`'s key `resolvConf` to the stamp's path. `host-local` fails if the file at
+//!    that path is missing.
+//! 2. The stamp is in a directory that `kubeadm reset` deletes.
+//!
+//! So after a reset, no pod gets an address until cnm's DaemonSet has written a new configuration and a new stamp.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -14,23 +18,23 @@ use system::file::{self, Access};
 use crate::conflist::{self, parse_overlay_settings};
 use crate::files::{self, INSTALLED_CONFLIST};
 
-/// The directory of the stamp: an empty file that `host-local` reads as its `resolvConf`, and without which it assigns
-/// no addresses.
+/// The directory of the *stamp*, an empty file that marks the node's CNI configuration as current. The configuration
+/// passes the stamp's path to `host-local` as `resolvConf`, so `host-local` fails if the stamp is missing.
 ///
-/// `kubeadm reset` deletes this directory, but keeps the CNI configuration with the old `podCIDRs`. The missing stamp
-/// ensures that no pod gets an address from these outdated `podCIDRs`.
+/// `kubeadm reset` keeps the CNI configuration with the old `podCIDRs`, but deletes this directory. As a result, no pod
+/// gets an address from the outdated `podCIDRs`.
 const STAMP_DIRECTORY: &str = "/var/lib/kubelet/cnm";
 
-/// Merges the configuration `wanted` into the node's CNI configuration file. Keeps the keys and plugins that other
-/// programs have added. Does not write the file if nothing changes.
+/// Writes the settings in `wanted` to the node's CNI configuration file. Keeps the keys and plugins that other programs
+/// have added to the file. Does not write the file if nothing changes.
 pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     let installed = files::read_installed_conflist().unwrap_or_default();
     let resolv_conf = conflist::resolv_conf(&installed);
     let has_foreign_resolv_conf = resolv_conf.is_some_and(|path| !path.starts_with(STAMP_DIRECTORY));
 
-    // Write an empty file (the stamp), and set `host-local`'s `resolvConf` to its path. `kubeadm reset` deletes the
-    // stamp. `host-local` then fails because its `resolvConf` is missing, and so assigns no addresses of the old
-    // podCIDR.
+    // Make the configuration unusable after a `kubeadm reset`, because its podCIDR may then be outdated. To do so, set
+    // `host-local`'s `resolvConf` to an empty file (the stamp) that `kubeadm reset` deletes. `host-local` fails when
+    // that file is missing.
     //
     // No stamp is used in three cases:
     // - Somebody else has set `resolvConf`.
@@ -52,10 +56,11 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     files::write(INSTALLED_CONFLIST, &format!("{merged:#}\n"), Access::Public)
 }
 
-/// Deletes the node's CNI configuration, and the empty file that it names as `host-local`'s `resolvConf` (the stamp).
+/// Deletes the node's CNI configuration and its stamp. The stamp is an empty file without which `host-local` fails,
+/// because the configuration sets `resolvConf` to its path.
 ///
-/// Multus may keep a copy of the configuration. Pods get no addresses through that copy, because `host-local` fails
-/// without the stamp.
+/// Multus may keep a copy of the configuration. Deleting the stamp ensures that pods get no addresses through that
+/// copy.
 pub fn remove() -> anyhow::Result<()> {
     files::remove(INSTALLED_CONFLIST)?;
     // No file has an empty name, so this deletes every file in `STAMP_DIRECTORY`.

@@ -69,21 +69,23 @@ impl Interface {
     /// Converts the interface into a DHCP client. This closes the netlink sockets, so a waiting client holds only one
     /// file descriptor. The client sends `options` in each message.
     pub(crate) fn into_client(mut self, options: &Options) -> Result<Client<'_>, Error> {
-        // The random MAC address only supplies four random bytes for the transaction id.
+        // The DHCP transaction id needs four random bytes. Take them from `random_mac`, which serves only as a source
+        // of randomness here.
         let [_, _, a, b, c, d] = self.linux.random_mac().0;
         let socket = self.linux.open_dhcp_socket(Netns::Sandbox, self.link.index)?;
         Ok(Client { socket, mac: self.mac, id: u32::from_be_bytes([a, b, c, d]), options, cancelled: None })
     }
 
-    /// Takes a snapshot of the interface's routes before `binding` is replaced. The snapshot has no routes if the
-    /// interface lacks the binding's address.
+    /// Records the interface's routes before its DHCP lease changes, so that [`Interface::configure`] can adapt them to
+    /// the new lease. `binding` is the old lease. If the interface lacks that lease's address, no routes are recorded.
     pub(crate) fn snapshot(&mut self, binding: &Binding) -> Result<FormerConfig, Error> {
         let has_address = self.linux.addresses(Netns::Sandbox, self.link.index)?.contains(&binding.net());
         let routes = if has_address { Some(self.routes()?) } else { None };
         Ok(FormerConfig { binding: binding.clone(), routes })
     }
 
-    /// Deletes the address of a binding, if the interface has it.
+    /// Deletes the leased address in `binding` from the interface. Succeeds if the interface does not have that
+    /// address.
     pub(crate) fn delete_address(&mut self, binding: &Binding) -> Result<(), Error> {
         self.apply(Change::DeleteAddress(self.name(), Address::with_dad(binding.net())), &[EADDRNOTAVAIL])
     }
@@ -118,6 +120,7 @@ impl Interface {
         Ok(())
     }
 
+    /// Adds the routes that the interface needs with the new lease, and then deletes the outdated routes.
     fn replace_routes(&mut self, transition: &Transition<'_>) -> Result<(), Error> {
         let mut wanted = [transition.routes_of_lease(), transition.other_routes()].concat();
         // Add on-link routes first: the kernel accepts a gateway only if it is reachable.
@@ -129,7 +132,8 @@ impl Interface {
             match self.apply(Change::AddRoute(route.clone()), &[EEXIST]) {
                 Ok(()) => {}
                 Err(error) if belongs_to(route, transition.to) => outcome = Err(error),
-                // This route is not from the lease, so its gateway may be outside the new subnet. That is not fatal.
+                // This route is not from the DHCP lease, so only warn. Another plugin may have added the route, with a
+                // gateway that is outside the new subnet.
                 Err(error) => log::warn(format!(
                     "cannot restore a route after the lease of {} changed: {error}; if the container needs \
                      the route, add it with a gateway in the new subnet",
@@ -138,10 +142,11 @@ impl Interface {
             }
         }
 
-        // Delete two kinds of unwanted routes:
-        // - `is_replaced`: routes that the interface had before the lease changed.
-        // - `is_moved`: the subnet route in the main table, if that route belongs in another table. The plugin `sbr`
-        //   (source-based routing) moves it there, but the kernel adds it to the main table again with a new address.
+        // Of the existing routes that are not in `wanted`, delete two kinds:
+        // - `is_replaced`: the route is left over from before the lease changed.
+        // - `is_moved`: the route leads to the new subnet and is in the main table, but belongs in another table. The
+        //   plugin `sbr` (source-based routing) moves the subnet route out of the main table. When the interface gets a
+        //   new address, the kernel creates a subnet route in the main table again.
         let has_subnet_route = wanted.iter().any(|route| is_subnet_route(route, transition.to));
         for route in existing.into_iter().filter(|route| !wanted.iter().any(|other| is_same_route(route, other))) {
             let is_moved =
@@ -154,7 +159,8 @@ impl Interface {
         outcome
     }
 
-    /// Changes the source address in the plugin `sbr`'s routing rules to the new address.
+    /// Replaces each policy routing rule `from OLD_ADDRESS lookup TABLE` with the same rule for the new address. The
+    /// plugin `sbr` (source-based routing) creates such rules.
     fn replace_source_rules(&mut self, from: &Binding, to: &Binding) -> Result<(), Error> {
         if from.address == to.address {
             return Ok(());

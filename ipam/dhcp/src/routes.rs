@@ -45,8 +45,8 @@ pub(crate) fn is_same_route(first: &Route, second: &Route) -> bool {
 }
 
 impl Transition<'_> {
-    /// Returns the routes that the DHCP options of the new lease ask for. They inherit two properties from the old
-    /// routes:
+    /// Returns the routes from the DHCP options of the new lease (`to`). These routes take over two properties from the
+    /// interface's routes under the old lease:
     ///
     /// - The routing tables, which the plugins `sbr` or `vrf` may have chosen.
     /// - The metrics, which decide which of the container's networks is preferred.
@@ -75,8 +75,8 @@ impl Transition<'_> {
         routes
     }
 
-    /// Chooses the metric for the lease's default route, so that the route does not take traffic away from the
-    /// container's other networks. `previous` is the interface's default route before the change, if it had one.
+    /// Chooses the metric for the default route of a new DHCP lease, so that the route does not take traffic away from
+    /// the container's other networks. `previous` is the interface's default route under the old lease, if it had one.
     fn default_metric(&self, previous: Option<&Route>) -> u32 {
         let is_new = previous.is_none();
         let metric = previous.map_or(self.priority, |route| route.priority);
@@ -89,11 +89,13 @@ impl Transition<'_> {
                 .max()
                 .unwrap_or_default();
         }
-        // Among routes with equal metrics, the kernel uses the newest, which would be this route. So raise the metric
-        // until there is no tie with the default route of another interface.
+        // If two default routes have the same metric, the kernel uses the newer one. This route is about to be added,
+        // so it would win every tie. Therefore raise its metric until it differs from the metrics of the other
+        // interfaces' default routes.
         //
-        // One tie is allowed. If this route replaces a previous one, it may tie with an interface that was connected
-        // earlier (lower index), because the previous route already took precedence over that interface's route.
+        // A tie may remain if the old route (`previous`) has already won it, because the traffic then stays where it
+        // was. The old route has won against each interface that was connected earlier, which is one with a lower
+        // index.
         let is_taken = |metric| {
             self.other_defaults
                 .iter()

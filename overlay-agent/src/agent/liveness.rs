@@ -29,6 +29,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Liveness {
     pings: JoinSet<PingResult>,
+    /// The hosts that have a task in `pings`.
     pinged: BTreeSet<SocketAddr>,
 }
 
@@ -52,7 +53,8 @@ impl Liveness {
                 let timeout = ping::extend_timeout(PING_TIMEOUT, paths.longest_round_trip_to(host));
                 let answers = ping::answers(sockets.clone(), host.ip(), fallbacks, timeout);
                 self.pings.spawn(async move {
-                    // Without CAP_NET_RAW, no host can be pinged. Then a host without heartbeats counts as down.
+                    // If the agent lacks `CAP_NET_RAW`, it cannot ping, and `has_answered` is always false. Every host
+                    // without heartbeats then counts as down.
                     let has_answered = answers.await;
                     // Sleep to delay the next ping: no new ping task starts for this host until this task has ended.
                     if has_answered {
@@ -73,8 +75,10 @@ impl Liveness {
 }
 
 impl PingResult {
-    /// Whether the pinged host counts as down: it still sends no heartbeats, and either ignores pings or has no valid
-    /// key. If so, logs the reason.
+    /// Whether the pinged host counts as down. If so, logs the reason.
+    ///
+    /// A host that still sends no heartbeats is down in two cases: it has not answered the ping, or it has not proved
+    /// that it has the cluster's secret key.
     pub(super) fn finds_host_down(&self, members: &Members) -> bool {
         // A ping reply alone does not keep a host in the cluster: the host must also have a valid cluster key. An
         // administrator rotates that key to lock out a stolen machine, and such a machine still answers pings.

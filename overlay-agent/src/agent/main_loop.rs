@@ -1,10 +1,13 @@
 //! The agent's main loop: reacts to netlink notifications, gossip, requests, signals and timers, and keeps the kernel
 //! in sync with the cluster.
 //!
-//! Each event yields a `Work` value, which `perform` then carries out. `Cluster` exchanges hosts and containers
-//! (*endpoints*) with the other agents. `Dataplane` reads this host's containers from the kernel, and writes the FDB
-//! entries, neighbour entries and DNS names for the containers of other hosts. It also maintains *ingress*, the routing
-//! mesh, in which every host publishes a port and load-balances its connections over the containers.
+//! Each event yields a `Work` value, which `perform` then carries out. Two parts of the agent do most of the work:
+//!
+//! - `Cluster` exchanges the lists of hosts and containers (*endpoints*) with the other hosts' agents, by gossip. It
+//!   also reserves (*claims*) the address ranges from which this host assigns addresses in each overlay.
+//! - `Dataplane` reads this host's containers from the kernel, and writes the FDB entries, neighbour entries and DNS
+//!   names for the containers of other hosts. It also maintains *ingress*, the routing mesh: a published port is open
+//!   on every host, and connections to it are load-balanced over the containers.
 
 mod requests;
 
@@ -50,8 +53,10 @@ const ADDRESS_NOTICE: Duration = Duration::from_secs(600);
 pub(super) enum Exit {
     /// The agent has received SIGTERM.
     Terminated,
+    /// The IP address at which the other hosts reach this host has changed.
     AddressChanged,
-    /// This host has turned out to be behind NAT, so the agent must restart with its WireGuard address.
+    /// This host has turned out to be behind NAT, so other hosts cannot reach it directly. The main loop must restart,
+    /// and advertise the host's address inside the WireGuard tunnel instead.
     BehindNat,
 }
 
@@ -60,12 +65,14 @@ enum Work {
     Nothing,
     /// Advertise the published ports of this host's containers.
     LocalPorts,
-    /// Advertise changes of this host's containers, after their DNS names have changed or netlink notifications have
-    /// arrived. The value holds the notifications, if any.
+    /// Advertise the changes of this host's containers to the cluster. The trigger is either a netlink notification or
+    /// a change of the containers' DNS names. The value holds the netlink notifications, if any have arrived.
     LocalEndpoints(Received),
-    /// Write the kernel entries and DNS names for these changed containers of other hosts.
+    /// Some containers of other hosts have changed, and the value lists them. Update their FDB entries, neighbour
+    /// entries and DNS names.
     RemoteEndpoints(EndpointChanges),
-    /// Read all local containers again, and update the kernel entries and DNS names for all remote containers.
+    /// Read all containers of this host again. Update the FDB entries, neighbour entries and DNS names for all
+    /// containers of other hosts.
     Everything,
     Exit(Exit),
 }
@@ -83,19 +90,22 @@ pub(super) struct Agent<'a> {
     liveness: Liveness,
     /// The periodic measurements of the round-trip time and the MTU to each host.
     paths: Paths,
-    /// The network settings that the plugin sent with its last STATUS call.
+    /// The settings of an overlay that is probably being created, kept so that the agent can reserve this host's
+    /// address ranges in advance. The first container's ADD then need not wait for the reservation.
     ///
-    /// `cnm network create` calls STATUS, and then sends [`Request::Define`]. When `Define` arrives, the agent uses
-    /// these settings to reserve address ranges for this host, so that the first ADD need not wait.
+    /// `cnm network create` takes two steps. First it calls STATUS of the plugin `vxlan-overlay`, which sends these
+    /// settings to the agent. Then it sends [`Request::Define`], and the agent reserves the ranges.
     ///
-    /// The field is `None` if there is nothing to reserve: the plugin's last call was an ADD, or the network's
-    /// configuration fixes this host's address ranges, as `--ip-range` does.
+    /// The field is `None` if there is nothing to reserve. That is so if the plugin's latest request came from an ADD,
+    /// which reserves the ranges itself, or if the network's configuration fixes the ranges, as `--ip-range` does.
     last_status_request: Option<AdmitRequest>,
     /// The current problems that have been logged, so that each is logged only once.
     logged_problems: BTreeSet<Problem>,
 }
 
 impl<'a> Agent<'a> {
+    /// Joins the cluster with the given `address`, and subscribes to the kernel's notifications. If `is_behind_nat` is
+    /// true, the agent advertises this host's WireGuard address instead.
     pub(super) async fn start(
         process: &'a mut Process,
         state: &'a mut StateDirectory,
@@ -107,6 +117,7 @@ impl<'a> Agent<'a> {
         let encryption = machine.open_encryption(&process.config, saved.id, address, is_behind_nat);
         let cluster = machine.start_cluster(&process.config, encryption.addresses, saved).await?;
         let probe_sockets = machine.probe_sockets();
+        // In the background, answer the UDP probes with which other hosts test the path to this host's VXLAN port.
         tokio::spawn(port_test::serve(probe_sockets.clone(), cluster.members().socket().port_tests()));
         Ok(Self {
             cluster,
@@ -150,6 +161,7 @@ impl<'a> Agent<'a> {
                 Some(result) = self.liveness.next() => self.on_ping_result(&result),
                 true = self.paths.changed() => self.on_path_measured(),
                 request = self.process.server.next() => self.on_request(request).await,
+                // The pings and port tests for a status request have finished, so the request can be answered.
                 Some(Ok((request, results))) = self.process.examinations.join_next() => {
                     self.report(request, results);
                     Work::Nothing
@@ -164,7 +176,8 @@ impl<'a> Agent<'a> {
         }
     }
 
-    /// Saves the state, replaces VXLAN source addresses that this host has lost, and requests a full update.
+    /// Does the periodic repair: saves the agent's state, and requests a full update. If a VXLAN device's source
+    /// address has disappeared from this host, also gives the device another address.
     fn on_repair_tick(&mut self) -> anyhow::Result<Work> {
         self.save_state();
         let address = self.encryption.addresses.underlay.ip();
@@ -178,8 +191,8 @@ impl<'a> Agent<'a> {
     /// `Work::Everything`, which rewrites the DNS server's files with the new time.
     fn on_tunnel_tick(&mut self) -> Work {
         self.encryption.update(&mut self.cluster, &self.process.config);
-        // Save a newly seen host at once, so that the agent still knows it after a crash. Otherwise `cnm network rm`
-        // could miss that host when it lists the unreachable hosts that may still have the network.
+        // Save a newly seen host at once, so that the agent still knows it after a crash. `cnm network rm` needs all
+        // known hosts: it lists the unreachable ones, because the network may still exist on them.
         if self.cluster.members().known.hosts.len() > self.state.hosts.len() {
             self.save_state();
         }
@@ -217,6 +230,7 @@ impl<'a> Agent<'a> {
     }
 
     async fn on_request(&mut self, request: PendingRequest) -> Work {
+        // `Drain` takes a container out of the routing mesh's load balancing, so the ports must be advertised again.
         let work = if matches!(request.request, Request::Drain { .. }) { Work::LocalPorts } else { Work::Nothing };
         self.process.remember_ingress_request(&request.request);
         self.respond(request, Instant::now()).await;
@@ -265,8 +279,9 @@ impl<'a> Agent<'a> {
 
         self.dataplane.update(scope, &mut self.cluster).await?;
 
-        // Find the networks whose state file `cnm network rm` has deleted. Release this host's address ranges in each
-        // of them, unless the network is still present in the kernel.
+        // `cnm network rm` reports the removal of a network by deleting the agent's state file for that network.
+        // Release the address ranges that this host has reserved in each such network. Keep them if the network still
+        // exists in the kernel.
         for vni in self.state.take_removed_networks() {
             if !self.dataplane.local.contains_key(&vni) {
                 self.cluster.release(vni);
@@ -301,8 +316,9 @@ impl<'a> Agent<'a> {
         problems
     }
 
-    /// Reports each network whose VXLAN source address (`vtep`) differs from the agent's address. Skips networks whose
-    /// configuration chooses the source address or the underlay interface.
+    /// Returns a problem for each network whose VXLAN source address (`vtep`) differs from the agent's address. A
+    /// difference is no problem if the network's configuration sets the source address or the underlay interface
+    /// explicitly.
     fn tunnel_address_problems(&self) -> Vec<Problem> {
         let agent_address = self.encryption.addresses.underlay.ip();
         let mut problems = Vec::new();

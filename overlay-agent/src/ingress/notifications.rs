@@ -50,12 +50,14 @@ impl PortChanges {
     pub(super) async fn next(&mut self) -> io::Result<()> {
         if self.burst.is_none() {
             let received = self.notifications.changed().await?;
+            // Report a small change at once. Otherwise a burst begins: the notifications are large, or some were lost.
             if !received.lost && received.datagrams.iter().map(Vec::len).sum::<usize>() < RANGE_BYTES {
                 return Ok(());
             }
             self.burst = Some(Burst { first: Instant::now(), latest: Instant::now() });
         }
 
+        // Wait for the end of the burst. Its state is kept in `self`, so that a cancelled call can be resumed.
         while let Some(Burst { first, latest }) = self.burst {
             self.burst = match timeout_at(latest + RANGE_PAUSE, self.notifications.changed()).await {
                 Ok(received) => {

@@ -9,7 +9,8 @@ use crate::{
     ALL_LINKS, DefaultRoute, Kernel, KernelError, KernelFeature, Link, LinkName, Netns, Route, RouteLookup, RoutingRule,
 };
 
-/// Read-only access to the host's links and routes, which a plugin needs to complete its configuration.
+/// Read-only access to the host's links and routes. A plugin uses it to work out settings that depend on the host, such
+/// as the default parent of a macvlan.
 pub trait Host {
     /// Looks up a link of the host; `None` if it does not exist.
     fn link(&self, name: &LinkName) -> Result<Option<Link>, KernelError>;

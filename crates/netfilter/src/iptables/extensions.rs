@@ -36,7 +36,7 @@ mod offset {
     pub(super) const MAX_IP: usize = 12;
 }
 
-/// A match or target for the kernel.
+/// An iptables match or target in the form that the kernel takes: a name, such as `conntrack`, and a C structure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Extension {
     pub(crate) name: &'static str,
@@ -55,7 +55,8 @@ impl Extension {
         Self { name, revision, data }
     }
 
-    /// Whether a match or target from the kernel equals this extension. The kernel may omit the padding at the end.
+    /// Whether this extension equals an iptables match or target that was read from the kernel. `data` is the C
+    /// structure from the kernel, and may lack the padding bytes at its end.
     fn equals(&self, name: &[u8], revision: u32, data: &[u8]) -> bool {
         // xtables pads each structure to a multiple of this many bytes.
         const ALIGNMENT: usize = 8;
@@ -82,7 +83,7 @@ fn address_at(data: &[u8], offset: usize, family: Family) -> Option<IpAddr> {
     })
 }
 
-/// Returns the match for a destination port of TCP, UDP or SCTP, or `None` for another protocol.
+/// Encodes the iptables match `--dport PORT` for TCP, UDP or SCTP. Returns `None` for any other protocol.
 fn destination_port(protocol: u8, port: u16) -> Option<Extension> {
     let port_range = [port.to_ne_bytes(), port.to_ne_bytes()].concat();
     let all_ports = [0u16.to_ne_bytes(), u16::MAX.to_ne_bytes()].concat();
@@ -91,9 +92,11 @@ fn destination_port(protocol: u8, port: u16) -> Option<Extension> {
         Protocol::Tcp => Extension::new("tcp", 0, 16, &[(0, &all_ports), (offset::DESTINATION_PORTS, &port_range)]),
         Protocol::Udp => Extension::new("udp", 0, 16, &[(0, &all_ports), (offset::DESTINATION_PORTS, &port_range)]),
         Protocol::Sctp => {
-            // `struct xt_sctp_info` begins with the range of destination ports, and the flag `XT_SCTP_DEST_PORTS` (2)
-            // enables that range. The structure also has four entries for matching the flags of SCTP chunks
-            // (`flag_info`). They are not needed here, and get the chunk type 0xff.
+            // `struct xt_sctp_info` gets these values:
+            // - Offset 0: the range of destination ports.
+            // - Offsets 268 to 277: the chunk types of the four `flag_info` entries. These entries are unused here, and
+            //   iptables sets the chunk type of an unused entry to 0xff.
+            // - Offset 284: the flag `XT_SCTP_DEST_PORTS` (2), which enables the port range.
             let flags = 2u32.to_ne_bytes();
             let none = [0xff];
             let values: [(usize, &[u8]); 6] =
@@ -150,8 +153,11 @@ impl Match {
         })
     }
 
-    /// Decodes a match. Returns [`Match::Other`] unless [`Match::to_kernel`] would produce the same bytes. A `comment`
-    /// match is exempt from this comparison.
+    /// Decodes an iptables match that was read from the kernel.
+    ///
+    /// Only the fields that cnm uses are decoded. To detect any further options, the result is encoded again and
+    /// compared with `data`. If the bytes differ, or the match is unknown, the function returns [`Match::Other`]. A
+    /// `comment` match is decoded without this check.
     pub(super) fn from_kernel(name: &[u8], revision: u32, data: &[u8], protocol: Option<u8>) -> Self {
         let parse = || {
             Some(match name {
@@ -239,7 +245,10 @@ impl Target {
         })
     }
 
-    /// Decodes a target. Returns [`Target::Other`] unless [`Target::to_kernel`] would produce the same bytes.
+    /// Decodes an iptables target that was read from the kernel.
+    ///
+    /// Only the fields that cnm uses are decoded. To detect any further options, the result is encoded again and
+    /// compared with `data`. If the bytes differ, or the target is unknown, the function returns [`Target::Other`].
     pub(super) fn from_kernel(name: &[u8], revision: u32, data: &[u8], family: Family) -> Self {
         let parse = || {
             Some(match name {

@@ -2,12 +2,12 @@
 //!
 //! The kernel sends an event whenever a rule or a chain's policy applies to a packet that has the flag `nftrace`.
 //!
-//! The `Tracer`, on which `cnm trace` is built, has its own nftables table with two chains in each hook. These
-//! *checkpoints* run before and after all other chains. They set `nftrace` on each packet that matches one of the
-//! tracer's *patterns*, which describe the packets to trace.
+//! The `Tracer`, on which `cnm trace` is built, has its own nftables table with two chains in each hook. One runs
+//! before all other chains of the hook, and one after them. These chains set `nftrace` on each packet that matches one
+//! of the tracer's *patterns*, which describe the packets to trace.
 //!
-//! Events from the checkpoints show the packet's path and headers. Events from all other chains show what the firewalls
-//! have decided.
+//! An event from the tracer's own chains becomes a [`Checkpoint`], which shows where the packet is and which headers it
+//! has. An event from any other chain becomes a [`MatchedRule`], which shows what a firewall has decided.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -44,8 +44,8 @@ pub struct Checkpoint {
     pub output: u32,
     /// The packet's firewall mark.
     pub mark: u32,
-    /// Whether the `Tracer` itself has dropped the packet here, as `Pattern::stop` demands. No firewall is to blame for
-    /// such a drop.
+    /// Whether the `Tracer` itself has dropped the packet here, rather than a firewall. The tracer's user can request
+    /// such a drop (`Pattern::stop`), to keep a test packet from reaching its destination.
     pub is_stopped: bool,
 }
 
@@ -72,9 +72,9 @@ pub enum Position {
 /// The headers of a traced packet.
 #[derive(Debug, Clone, Copy)]
 pub struct Headers {
-    /// The source. Its port is 0 for ICMP.
+    /// The source address and port. The port is 0 unless the protocol is TCP or UDP.
     pub source: SocketAddr,
-    /// The destination. Its port is 0 for ICMP.
+    /// The destination address and port. The port is 0 unless the protocol is TCP or UDP.
     pub destination: SocketAddr,
     /// The length of the IP packet.
     pub length: u32,
@@ -109,11 +109,12 @@ pub enum Action {
     Continue,
 }
 
-/// Parses a trace event. Returns it with the index of the `Pattern` that has selected the packet for tracing. Returns
-/// `None` for packets that another process traces.
+/// Parses a trace event. Returns the event, and the index of the `Pattern` that has selected the packet for tracing.
+/// Returns `None` for packets that another process traces.
 ///
-/// Every event has the packet's trace id, but only events from `own_table` have the pattern's index. So `pattern_by_id`
-/// remembers the index for each trace id.
+/// `own_table` is the name of the tracer's nftables table. Only the events from that table reveal which pattern the
+/// packet has matched. But all events of a packet carry the same trace id. So the function stores the pattern's index
+/// under that id in `pattern_by_id`, and looks it up for events from other tables.
 pub(super) fn parse(
     message: &Message<'_>,
     own_table: &str,
@@ -154,7 +155,8 @@ pub(super) fn parse(
 }
 
 fn parse_action(attributes: Attributes<'_>) -> Option<Action> {
-    /// The higher bits of a verdict hold an errno, a drop reason or a queue number.
+    /// Selects the verdict itself, such as `NF_DROP`, from a verdict code. The code's higher bits hold an errno, a drop
+    /// reason or a queue number.
     const NF_VERDICT_MASK: u32 = 0xff;
     let verdict = Attributes::inside(attributes.find(NFTA_TRACE_VERDICT).unwrap_or_default());
     if let Some(chain) = verdict.find(NFTA_VERDICT_CHAIN) {
@@ -169,6 +171,7 @@ fn parse_action(attributes: Attributes<'_>) -> Option<Action> {
     })
 }
 
+/// Parses an event from one of the tracer's own chains. The chain's name gives the hook and the position in the hook.
 fn parse_checkpoint(attributes: Attributes<'_>, family: TableFamily, chain: &str) -> Option<Checkpoint> {
     let number = |kind| attributes.find(kind).map_or(0, be32);
     let position = if chain.ends_with("-last") { Position::Last } else { Position::First };

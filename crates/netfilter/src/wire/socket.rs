@@ -1,8 +1,12 @@
-//! The socket for nf_tables: requests for single objects, dumps and transactions.
+//! The netlink socket through which cnm reads and changes the nftables ruleset. It looks up single objects, lists
+//! (*dumps*) all objects of a kind, and commits transactions.
 //!
 //! A transaction is a batch of changes (`Step`) that the kernel applies completely or not at all. The *generation* is a
 //! counter that the kernel increases with every transaction of any program. A transaction can carry the generation at
 //! which cnm has read the ruleset. The kernel then refuses it with `ERESTART` if the ruleset has changed since.
+//!
+//! A process can enable a cache for the dumps of chains and set elements. A cached dump is reused until the generation
+//! changes.
 
 use std::sync::Arc;
 
@@ -31,13 +35,15 @@ const MAX_REQUESTS: usize = 32;
 
 /// The maximum number of attempts that [`Nft::transact`] makes while other programs keep changing the ruleset.
 const TRIES: usize = 60;
-/// How many attempts of a transaction carry the ruleset's generation id. The kernel refuses such an attempt with
-/// `ERESTART` if the ruleset has changed since cnm read it.
+/// The number of attempts in which [`Nft::transact`] asks the kernel to check the ruleset's generation (its version
+/// counter). The kernel refuses such an attempt with `ERESTART` if the ruleset has changed since cnm read it.
 ///
-/// On a busy host, all these attempts may fail, so later attempts omit the id. A conflicting change then causes an
-/// error like `EEXIST`. Such an error is slower than `ERESTART`, because it takes an RCU grace period.
+/// On a busy host, all these attempts may fail, so the remaining attempts do without the check. A conflicting change by
+/// another program then causes an error like `EEXIST`. The drawback is speed: the kernel waits for an RCU grace period
+/// before it returns such an error.
 const TRIES_WITH_GENERATION: usize = 40;
-/// How often [`Nft::transact`] retries after `ENOENT`, `EBUSY` or `EEXIST`, which a concurrent change may have caused.
+/// How many times [`Nft::transact`] retries after `ENOENT`, `EBUSY` or `EEXIST`, which a concurrent change may have
+/// caused. The limit applies only during the first [`TRIES_WITH_GENERATION`] attempts.
 const MAX_RACE_RETRIES: usize = 3;
 
 /// What the kernel does with a transaction.
@@ -69,8 +75,8 @@ pub(crate) struct Nft {
 }
 
 impl Nft {
-    /// Opens a socket in the calling thread's network namespace, and sends the first requests. Fails if the kernel has
-    /// no nf_tables.
+    /// Opens a socket in the calling thread's network namespace, and looks up the objects in `requests`. Returns the
+    /// socket and the kernel's replies. Fails if the kernel has no nf_tables.
     pub(crate) fn open(requests: &[Request<'_>]) -> Result<(Self, View), KernelError> {
         let socket = NetfilterSocket::open().map_err(|error| KernelError::io("use nftables", &error))?;
         let mut nft = Self { socket, has_cache: false };
@@ -89,8 +95,8 @@ impl Nft {
         self.ask(&[]).map(|view| view.generation)
     }
 
-    /// Looks up tables, chains and elements. The requests share one netlink batch, or several if they exceed
-    /// `MAX_REQUESTS`.
+    /// Looks up tables, chains and set elements. Returns one reply for each request, and the ruleset's generation. The
+    /// requests are sent in netlink batches of at most `MAX_REQUESTS`.
     pub(crate) fn ask(&mut self, requests: &[Request<'_>]) -> Result<View, KernelError> {
         let (first, rest) = requests.split_at(requests.len().min(MAX_REQUESTS));
         let mut view = self.ask_once(first)?;
@@ -150,9 +156,9 @@ impl Nft {
                 Ok(()) => return Ok(()),
                 Err(error) if error.errno == ERESTART => last_result = Err(error),
                 Err(error) if !matches!(error.errno, ENOENT | EBUSY | EEXIST) => return Err(error),
-                // Give up if `ENOENT`, `EBUSY` or `EEXIST` keeps occurring in the first `TRIES_WITH_GENERATION`
-                // attempts. In these attempts, a race with another program normally causes `ERESTART` instead, so the
-                // error is probably not due to a race.
+                // The error is `ENOENT`, `EBUSY` or `EEXIST`, and several retries have not helped. Give up if the
+                // attempts are still checking the generation: a race with another program would normally have caused
+                // `ERESTART`, so the error probably has another cause.
                 Err(error) if races == MAX_RACE_RETRIES && attempt < TRIES_WITH_GENERATION => return Err(error),
                 Err(error) => {
                     races += 1;
@@ -163,7 +169,7 @@ impl Nft {
         last_result
     }
 
-    /// Makes all changes or none.
+    /// Applies `steps` to the ruleset in one transaction: the kernel makes all of these changes or none.
     pub(crate) fn commit(&mut self, steps: &[Step]) -> Result<(), KernelError> {
         self.commit_once(None, steps)
     }
@@ -216,6 +222,7 @@ impl Nft {
         self.socket.send(&batch).map_err(io)?;
         trace.print(steps.iter().map(Step::describe));
 
+        // Collect the replies. If the kernel has refused several messages of the batch, keep the earliest refusal.
         let mut acknowledged = false;
         let mut refusal: Option<(usize, Refusal)> = None;
         let mut read = |message: Message<'_>| {
@@ -249,7 +256,8 @@ impl Nft {
         Ok(elements)
     }
 
-    /// Returns the elements of one set, without copying them out of the cache.
+    /// Returns the elements of one set. If this process caches dumps (`has_cache`), the returned list is shared with
+    /// the cache instead of being copied.
     pub(crate) fn shared_elements(&mut self, set: &'static Set) -> Result<Arc<[Element]>, KernelError> {
         if !self.has_cache {
             return self.elements_of(set.name, set).map(Arc::from);
@@ -322,8 +330,11 @@ impl Nft {
         cache::CHAINS.get(table, self.generation()?, || self.list_chains(table))
     }
 
-    /// Runs `task`, whose outcome must depend only on the nftables ruleset. If the cache is enabled, skips the task if
-    /// the ruleset has not changed since the task with this `name` last ran.
+    /// Runs `task`, but avoids repeating it on an unchanged ruleset. The task's outcome must therefore depend only on
+    /// the nftables ruleset.
+    ///
+    /// `name` identifies the task. It is skipped if the ruleset has not changed since its last run in this process.
+    /// That needs the cache (`has_cache`); without the cache, the task always runs.
     pub(crate) fn once_per_generation(
         &mut self,
         name: &'static str,

@@ -15,8 +15,8 @@ use system::file::{self, Access, Durability};
 use crate::cluster::definitions;
 use crate::engines::multi_engine;
 
-/// The directory in which cnm keeps a copy of each podman overlay's CNI configuration. Each file is named after its
-/// network.
+/// The directory in which cnm keeps a copy of the CNI configuration of each overlay network that was created with
+/// podman. Each file is named after its network.
 const DIRECTORY: &str = "/var/lib/cnm/podman";
 
 fn path(network: &str) -> PathBuf {
@@ -35,8 +35,8 @@ pub fn overlays(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     Ok(networks)
 }
 
-/// Compares podman's current `overlays` with the copies of their configurations that cnm has saved earlier. Returns the
-/// copies of the networks that were since removed, or recreated with other settings.
+/// Finds the overlay networks that podman has removed, or recreated with other settings. Returns cnm's saved copies of
+/// their old configurations. `overlays` lists the overlay networks that podman has at present.
 pub(crate) fn outdated(runtime: &Runtime, overlays: &[NetworkConfig]) -> Vec<NetworkConfig> {
     // The copies in `DIRECTORY` describe the networks of rootful podman. Rootless podman does not see these networks,
     // so they would all seem to be removed.

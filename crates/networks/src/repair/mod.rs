@@ -2,10 +2,12 @@
 //! have changed them.
 //!
 //! For each attachment (one container interface in one network), the plugins' CHECK compares the kernel's state with
-//! the saved result of ADD. A plugin that finds a difference is called with REPAIR, a command that cnm adds to CNI.
+//! the saved result of ADD. An error from CHECK is called a *difference*. A plugin that finds a difference is called
+//! with REPAIR, a command that cnm adds to CNI.
 //!
 //! `cnm repair` also restores the routing mesh (`ingress`) of overlays. In a routing mesh, every host publishes the
-//! containers' ports, even a host that has no container in the overlay.
+//! containers' ports, even a host that has no container in the overlay. Such a host must *join* the overlay, that is,
+//! create the overlay's links and rules.
 
 mod dhcp_lease;
 pub(crate) mod follow_podman;
@@ -80,15 +82,15 @@ pub(crate) fn repair_attachments(
     host_attachments: &[Attachment],
     mode: RepairMode,
 ) -> Vec<Outcome> {
-    // For speed, reuse one process per plugin for all calls.
+    // For speed, start each of cnm's plugins only once, and send further CHECK and REPAIR calls to the running process.
     let runtime = &runtime.batched();
     // COMPAT(0.2.0): find the networks whose firewall rules come from that release or an earlier one. CHECK accepts
     // those rules without converting them, so all containers of these networks get a REPAIR below. Make the list before
     // repairing anything: after the first container's REPAIR, its whole network looks converted.
     let outdated = if mode == RepairMode::Differences { outdated_networks(attachments) } else { HashSet::new() };
 
-    // If several containers publish the same host port, the oldest one must get the port back. So the newer containers
-    // are repaired last, one at a time.
+    // Several containers may publish the same host port, but only one can have it, and that must be the oldest. So set
+    // aside each container that shares a port with an older one. These containers are repaired last, one at a time.
     let later_publishers = held_ports::later_publishers(runtime, attachments);
     let mut order: Vec<usize> = (0..attachments.len()).filter(|index| !later_publishers.contains(index)).collect();
     // Move the first container of each network to the front, because its repair restores the links and rules that the
@@ -143,38 +145,43 @@ fn outdated_networks(attachments: &[Attachment]) -> HashSet<&str> {
     networks
 }
 
-/// Advertises the overlays of this host whose definition `overlay-agent` lacks. A *definition* consists of the settings
-/// that must be the same on all hosts of the cluster.
+/// Sends `overlay-agent` any missing definitions of this host's overlays, so that the agent can advertise them to the
+/// cluster. An overlay's *definition* consists of the settings that must be the same on all hosts.
 ///
-/// The agent lacks the definition if the overlay was created while the agent was not running, or by cnm before 0.3.0.
+/// The agent lacks a definition if the overlay was created while the agent was not running, or by cnm before 0.3.0.
 fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
     let mut missed_overlays = store::read_networks(runtime)?.networks;
-    // Select the overlays that use `overlay-agent`, but whose options the agent has not saved. Skip networks that were
-    // not created by cnm, podman or Docker.
+    // Select the overlays that use `overlay-agent`, but whose definition the agent lacks. Such an overlay has no driver
+    // options in the agent's state files. Skip networks that were not created by cnm, podman or Docker.
     missed_overlays.retain(|network| {
         network.metadata.origin != Origin::Other
             && definitions::is_agent_overlay(network)
             && !definitions::has_agent_saved_options(&network.name)
     });
     if !missed_overlays.is_empty() {
-        // Keep other commands from removing an overlay while this function passes its definition to the cluster.
+        // Take the lock, so that no other command removes an overlay while its definition is sent to the agent. Skip an
+        // overlay that was removed before the lock was taken.
         let _lock = runtime.lock_configurations()?;
         missed_overlays.iter().filter(|network| network.file.exists()).for_each(definitions::define_existing);
     }
     Ok(())
 }
 
-/// Makes this host publish the ports of `ingress` overlays in which it has no container. That is needed after a reboot,
-/// and after podman has created such an overlay. `name` selects one network.
+/// Creates the links and rules of the overlays that have a routing mesh (`ingress`). With these, this host publishes an
+/// overlay's ports even if all of the overlay's containers run on other hosts.
+///
+/// This is needed after a reboot, and after podman has created such an overlay. If `name` is given, only that network's
+/// links and rules are created.
 ///
 /// # Errors
-/// If the host cannot join an overlay, that is, create the overlay's links and rules.
+/// If an overlay's links and rules cannot be created.
 pub fn join_ingress_networks(runtime: &Runtime, name: Option<&str>) -> Result<(), Error> {
     let is_selected = |network: &NetworkConfig| name.is_none_or(|name| network.name == name);
     define_missed_overlays(runtime)?;
     loop {
         let overlays = podman_copies::overlays(runtime)?;
-        // Clean up after the overlays that podman has removed.
+        // podman does not notify cnm when it removes a network. `apply_changes` detects the removed overlays, and
+        // deletes their links and rules. If a deletion fails, only warn.
         for error in follow_podman::apply_changes(runtime)?.removal_errors {
             runtime.warn(error);
         }
@@ -198,15 +205,18 @@ fn repair_attachment(
 ) -> Result<RepairReport, Error> {
     // Find the container's network namespace and interface in the kernel.
     let endpoint = locator.locate(listed_attachment);
-    // Lock the sandbox, unless nothing will be changed: `cnm repair --watch` (`HostOnly`) does not restore a missing
-    // interface. A needless lock would create a lock file, even on a host whose containers do not use cnm's plugins.
+    // Lock the sandbox, so that no other cnm process connects or disconnects it during the repair.
+    //
+    // `cnm repair --watch` (`HostOnly`) needs no lock if the interface is missing, because it then only reports the
+    // fault. Taking the lock would create a lock file, even on a host whose containers do not use cnm's plugins.
     let is_only_reported = mode == RepairMode::HostOnly && endpoint.link_state == LinkState::Missing;
     let lock = if is_only_reported { None } else { lock(&endpoint.netns)? };
     let Some(attachment) = runtime.cache.read_again(listed_attachment) else {
         return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
     };
     if attachment != *listed_attachment {
-        // The container was connected again since the attachments were read, perhaps with other addresses.
+        // The container was reconnected after the caller had read the attachment, perhaps with other addresses. Release
+        // the lock, and start again with the new attachment.
         drop(lock);
         return repair_attachment(runtime, &Locator::default(), &attachment, host_attachments, mode);
     }
@@ -218,8 +228,9 @@ fn repair_attachment(
         None => (attachment, None),
     };
     let mut report = libcni::repair::repair(runtime, locator, &attachment, mode)?;
-    // `cnm repair --watch` (`HostOnly`) does not update the saved result, so CHECK keeps reporting a changed lease
-    // until the user runs `cnm repair`.
+    // If the DHCP lease has changed, report that as a difference, and write the new lease into the saved result.
+    // `cnm repair --watch` (`HostOnly`) skips this step, so CHECK keeps reporting the changed lease until the user runs
+    // `cnm repair`.
     if let Some(lease_change) = lease_change
         && mode != RepairMode::HostOnly
         && !report.is_disconnected
@@ -230,8 +241,9 @@ fn repair_attachment(
         report.differences.insert(0, lease_change);
     }
 
-    // Reorder the default routes only if cnm manages the interface, which `LinkState::Marked` indicates. The namespace
-    // must also still be at the path in the saved result, because `GatewayOrder` opens that path.
+    // The container's default routes may be reordered only under two conditions:
+    // - cnm manages the interface, as the link's name or alias shows (`LinkState::Marked`).
+    // - The network namespace is still at the path in the saved result, because `GatewayOrder` opens that path.
     let can_reorder = endpoint.link_state == LinkState::Marked && endpoint.netns == attachment.netns;
     let is_repaired = report.not_checked.is_none() && report.errors.is_empty() && !report.is_disconnected;
     if mode != RepairMode::HostOnly && can_reorder && is_repaired {
@@ -243,8 +255,8 @@ fn repair_attachment(
 
 /// Puts a sandbox's default routes back into the order that `--gw-priority` has set.
 ///
-/// `differences` lists the faults that the plugins have found. If that list is empty and the order is wrong, the wrong
-/// order is added as a fault. If the plugins have found faults, the routes are reordered without a further entry.
+/// `differences` lists the faults that the plugins have found. A wrong order is added to that list only if the list is
+/// empty. Otherwise the routes are reordered silently, because the plugins' repairs may have disturbed the order.
 fn repair_gateway_order(
     runtime: &Runtime,
     attachment: &Attachment,

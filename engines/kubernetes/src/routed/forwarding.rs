@@ -47,7 +47,7 @@ impl Forwarding {
     /// `other_node` is the address of another node that has answered this node's own pings. If it is given, the pods
     /// ping that address. Otherwise, each pod pings the next pod in the list.
     pub(crate) fn check(&mut self, pods: &[&PodAddress], other_node: Option<IpAddr>) {
-        // A single pod has no destination to ping if no other node is reachable.
+        // Skip the pings if there is no destination: this node has only one pod, and no other node is reachable.
         let attempts = if pods.len() == 1 && other_node.is_none() { 0 } else { pods.len().min(SAMPLE_SIZE) };
         let mut failed = None;
         for _ in 0..attempts {
