@@ -85,6 +85,7 @@ pub(crate) fn port_rows(status: &Status) -> Vec<[String; 3]> {
         .collect();
     ports.sort();
 
+    // Group consecutive ports into ranges. The map then sorts the rows by network, first port and protocol.
     let mut rows = BTreeMap::new();
     for range in ports.chunk_by(PortEntry::is_continued_by) {
         let ports_per_row = if range.len() < MIN_RANGE { 1 } else { range.len() };

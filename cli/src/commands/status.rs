@@ -1,4 +1,8 @@
-//! `cnm status`: the state of the host, or of one network.
+//! Implements `cnm status`, which checks the whole host or one network.
+//!
+//! The module `networks::status` runs the checks. This file formats their results as text and as JSON. The results
+//! include *findings* (problems, warnings, and lists of what was and was not examined) and *probes* (test packets,
+//! which show whether containers can connect to the outside, and whether published ports can be reached).
 
 use cni::Error;
 use docker_driver::Containers;
@@ -64,6 +68,7 @@ fn network_row(network: &NetworkStatus) -> [String; 4] {
 ///   connected them.
 pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Result<Output, Error> {
     if is_root() {
+        // Fetch the names and ports of new Docker containers from Docker's API, because the checks need them.
         docker_driver::catch_up(runtime, Containers::New);
     }
     let NetworkReport { network, has_status, findings, unchecked, probes } =
@@ -97,6 +102,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     json["examined"] = json!(findings.examined);
     json["notExamined"] = json!(findings.not_examined);
     json["probes"] = json!(probes);
+    // Add the keys `problems` and `warnings` only if their lists are not empty.
     let mut findings_json = json!(findings);
     for (key, list) in [("problems", &findings.problems), ("warnings", &findings.warnings)] {
         if !list.is_empty() {

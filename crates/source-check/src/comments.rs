@@ -3,9 +3,10 @@
 /// `max_width` in `rustfmt.toml`.
 pub(crate) const MAX_COLUMNS: usize = 120;
 
-/// The numbers of the comment lines that are too long and can be wrapped.
+/// Returns the line numbers of the comment lines that are too long and can be wrapped.
 ///
-/// A table row, a line of a code block, and a line whose text is one word (a URL) cannot be wrapped.
+/// A table row, a line of a code block, a Markdown link definition, and a line whose text is one word (a URL) cannot be
+/// wrapped.
 pub(crate) fn long_lines(source: &str) -> Vec<usize> {
     let mut numbers = Vec::new();
     let mut is_in_code_block = false;

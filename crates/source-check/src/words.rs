@@ -32,7 +32,8 @@ pub(crate) fn find_pronouns(path: &Path, source: &str) -> Vec<Violation> {
     violations
 }
 
-/// Returns a line of Markdown whole, and the comment of a line of code.
+/// Returns the prose in one line of the file `path`. In a Markdown file, the whole line is prose. In any other file,
+/// only a comment is prose, so a line without a comment yields `None`.
 fn prose_in_line<'a>(path: &Path, line: &'a str) -> Option<&'a str> {
     match path.extension().and_then(|extension| extension.to_str()) {
         Some("md") => Some(line),

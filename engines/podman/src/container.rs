@@ -49,6 +49,8 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         connector.remove_stale(&stale)?;
     }
 
+    // `connect` calls the plugins with ADD, and passes their result to the closure, which builds the response for
+    // netavark.
     let connected = connector.connect(&network, &attachment, |result| {
         let mut result = parse_result(&result, network.known_version()?)?;
         append_host_search_domains(driver, &mut result.dns.search);
@@ -66,8 +68,8 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
     connected
 }
 
-/// Appends the host's DNS search domains to `search` if the container is directly on the host's LAN. podman adds the
-/// host's domains itself only if the driver returns no search domains.
+/// Appends the host's DNS search domains to `search` if the container is directly on the host's LAN. An empty `search`
+/// is left empty: podman adds the host's domains itself if, and only if, the driver returns no search domains.
 fn append_host_search_domains(driver: Driver, search: &mut Vec<String>) {
     if search.is_empty() || !matches!(driver, Driver::Macvlan | Driver::Ipvlan | Driver::UnmanagedBridge) {
         return;
@@ -85,8 +87,8 @@ fn interface_exists_error(request: &Request, other_attachment: Option<&Attachmen
     let container = &request.container_name;
     let ifname = &request.network_options.interface_name;
     let advice = match other_attachment {
-        // The advice starts with `podman network disconnect`, because podman lists the container as connected even
-        // after a failed `podman network connect`.
+        // After a failed `podman network connect`, podman still lists the container as connected. So the user must run
+        // `podman network disconnect` before the other commands.
         Some(Attachment { network, .. }) => format!(
             "`cnm connect` has created the interface, so podman does not know that the name is taken; free the \
              name with these commands, then try again: \

@@ -81,8 +81,9 @@ fn validate_and_complete(
     let networks = store::networks(runtime)?;
     let mut new = network.to_new_network(driver);
     let options_before_inheriting = new.options.clone();
-    // An overlay inherits omitted settings from an overlay with the same name, on this host or in the cluster.
-    // `existing` is that overlay if `cnm` or Docker has created it on this host.
+    // An overlay with this name may already exist, on this host or elsewhere in the cluster. In that case, that overlay
+    // supplies the settings that the user has omitted. `existing` is set if `cnm` or Docker has created the overlay on
+    // this host.
     let existing = multi_engine::inherit_options(&mut new, Origin::Podman, &networks)?;
     for (name, value) in new.options.iter().filter(|(name, _)| !options_before_inheriting.contains_key(*name)) {
         document.set_option(name, value);
@@ -123,10 +124,12 @@ fn validate_and_complete(
     conflist.choose_missing_mtu();
 
     let config = conflist.to_network(&runtime.config_dir)?;
-    // The burst of each bandwidth limit must hold one packet of the network's MTU.
+    // If the network's options limit the bandwidth, check that each limit's burst size is at least one full-size
+    // packet. The kernel would drop every packet that is larger than the burst.
     check_bursts(&config)?;
     let config = NetworkConfig { metadata: Metadata { origin: Origin::Podman, ..config.metadata.clone() }, ..config };
     if let Some(existing) = existing {
+        // podman joins an overlay that this host already has, so it is enough to check that the settings match.
         multi_engine::check_same_overlay_settings(&config, existing)?;
         return Ok(document.into_json());
     }

@@ -1,6 +1,6 @@
 //! The JSON format of the file in which `dhcp daemon` saves a lease, to keep renewing it after a restart.
 //!
-//! COMPAT(0.1.0): that release's files lack the keys that have `#[serde(default)]`.
+//! COMPAT(0.1.0): the fields with `#[serde(default)]` are optional, because lease files written by cnm 0.1.0 lack them.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -30,6 +30,7 @@ struct LeaseFile {
     /// The index of the container's interface.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     link: Option<u32>,
+    /// The MAC address of the container's interface.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     mac: Option<String>,
     /// The metric for the routes that the DHCP lease provides.

@@ -1,4 +1,5 @@
-//! Serves metrics for Prometheus by HTTP.
+//! Serves the metrics of `overlay-agent` to Prometheus over HTTP. The values are computed from the agent's status for
+//! each request.
 
 use std::io;
 use std::net::SocketAddr;
@@ -43,7 +44,7 @@ pub async fn serve(address: SocketAddr, client: Client) -> anyhow::Result<()> {
 async fn respond(mut stream: TcpStream, client: Client) -> io::Result<()> {
     let mut request = BufReader::new((&mut stream).take(MAX_REQUEST_BYTES));
     let mut line = String::new();
-    // An empty line ends the request.
+    // Read and discard the request, because every path gets the same response. An empty line ends the HTTP headers.
     while request.read_line(&mut line).await? > 0 && !line.trim_end().is_empty() {
         line.clear();
     }

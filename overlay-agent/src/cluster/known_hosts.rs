@@ -7,6 +7,9 @@
 //!
 //! When a host leaves the cluster or is removed from it, its record becomes a *tombstone* (a "removal"). A tombstone
 //! reserves nothing, and overrides the older records of that host.
+//!
+//! A [`Member`] holds what a host advertises about itself by gossip, including the host's id. The id stays the same
+//! when the host's address changes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,28 +24,36 @@ use crate::upgrade;
 /// address and reserved subnets on its behalf. Until then, the gossip library still distributes what the host itself
 /// has advertised.
 const ABSENT_AFTER: u64 = 5;
-/// How long a host that is down stays in the status, in seconds.
+/// For this many seconds after its last heartbeat, an unreachable host counts as recently down. During this time, the
+/// agent's status lists the host even if the host has no host subnets.
 pub(super) const RECENTLY_DOWN_SECONDS: u64 = 24 * 3600;
 
-/// How many seconds into the future a removed host's tombstone is dated. The newest record of a host wins, so the
-/// tombstone must be newer than the last heartbeat that any host has recorded, even if their clocks differ.
+/// When a host is removed from the cluster, its record gets a timestamp that lies this many seconds in the future.
+///
+/// Of two records of the same host, the newer one wins. So the record of the removal must be newer than every heartbeat
+/// that other hosts have recorded for the removed host, even if their clocks are ahead.
 const REMOVAL_LEAD: u64 = 60;
 
-/// The number of tombstones (records of removed hosts) that are always advertised, counting from the newest. An older
-/// tombstone is advertised only while the removed host sends heartbeats, or another host still lists it as a member.
+/// Limits how many tombstones (records of removed hosts) the agent advertises. The newest tombstones, up to this
+/// number, are always advertised. An older tombstone is advertised only while the removed host sends heartbeats, or
+/// while another host still lists the removed host as a member.
 const ADVERTISED_REMOVALS: usize = 64;
 
-/// The remembered hosts, by address and id. The address alone is no key: DHCP may give the address of a host that is
-/// down to another host.
+/// The records of the other hosts, keyed by address and host id. The address alone does not identify a host, because
+/// DHCP may give the address to another host while the first one is down.
 #[derive(Debug, Default)]
 pub(crate) struct KnownHosts {
     pub(crate) hosts: BTreeMap<(SocketAddr, Option<HostId>), KnownHost>,
-    /// The hosts from the state file, if all of them had expired when the agent started; otherwise empty. They show
-    /// that this host is not new, but was off for 30 days.
+    /// The records from the agent's state file, if all of them had already expired when the agent started. Otherwise
+    /// this list is empty.
+    ///
+    /// A record expires after 30 days without a heartbeat. So a host that was switched off for that long knows no other
+    /// hosts, just like a new host. This list tells the two cases apart.
     pub(super) expired_at_start: Vec<KnownHost>,
 }
 
 impl KnownHosts {
+    /// Loads the records that [`Self::to_saved`] has produced for the state file, and drops the expired ones.
     pub(super) fn restore(saved: &[KnownHost]) -> Self {
         let mut known = Self::default();
         saved.iter().for_each(|host| known.insert(host.clone()));
@@ -81,7 +92,8 @@ impl KnownHosts {
         {
             host.last_heartbeat -= host.last_heartbeat % 3600;
         }
-        // Keep the expired hosts in the file. After the next restart, they still show that this host is not new.
+        // If no host is known, save the records that had expired at the agent's start. After another restart, the agent
+        // needs them again to see that this host has been in a cluster before.
         if hosts.is_empty() { self.expired_at_start.clone() } else { hosts }
     }
 
@@ -101,6 +113,7 @@ impl KnownHosts {
             return;
         }
         if !self.hosts.contains_key(&(*address, record.id)) {
+            // No record has this address and id yet. If the machine was reinstalled, delete its old record.
             self.hosts.retain(|_, host| !host.is_replaced_by(*address, &record.name));
         }
 
@@ -128,8 +141,9 @@ impl KnownHosts {
         // The same machine may also be stored under another address or id. Ignore `absent` if such a record is at least
         // as new.
         let is_outdated = self.hosts.values().any(|host| {
-            // A tombstone overrides only records with its own id. A record with the same address but another id belongs
-            // to a new installation, which was not removed.
+            // If the stored record `host` is a tombstone, it counts as the same machine only if the ids match. With
+            // another id, `absent` describes a different installation at the same address, and the removal does not
+            // apply to that installation.
             let is_replaced =
                 absent.is_replaced_by(host.address, &host.name) && (!host.is_removed || host.id == absent.id);
             let is_same = is_replaced || (host.id.is_some() && host.id == absent.id);
@@ -137,6 +151,7 @@ impl KnownHosts {
         });
         if !is_outdated {
             if absent.is_removed && absent.id.is_some() {
+                // A tombstone replaces all records of the removed host, whatever their addresses are.
                 self.hosts.retain(|_, host| host.id != absent.id);
             }
             self.insert(absent.clone());
@@ -177,7 +192,11 @@ impl KnownHosts {
         self.hosts.get(&(host.address, host.record.id)).is_some_and(|host| host.is_removed)
     }
 
-    /// Forgets the previous addresses of this host, and of the `alive` hosts.
+    /// Deletes the records that hosts have left behind at their old addresses.
+    ///
+    /// Records are keyed by address and id, so a host that changes its address gets a second record. For each host in
+    /// `alive`, only the record with its current address is kept. Records with this host's id, `own_id`, are deleted,
+    /// too.
     pub(super) fn remove_previous_addresses(&mut self, own_id: HostId, alive: &[&Member]) {
         let keys: BTreeSet<_> = alive.iter().map(|host| (host.address, host.record.id)).collect();
         let ids: BTreeSet<HostId> = alive.iter().filter_map(|host| host.record.id).chain([own_id]).collect();
@@ -186,17 +205,20 @@ impl KnownHosts {
 }
 
 impl KnownHost {
-    /// Whether this record says that `member` was removed from the cluster, and `member` may not rejoin yet.
+    /// Returns whether this record is the tombstone of `member`, and `member` may not rejoin the cluster yet.
     ///
-    /// After the removal, other hosts may have reserved the removed host's subnets. If two hosts reserve the same
-    /// subnet, the earlier reservation wins, so the returning host would take its subnets back. To prevent that, it
-    /// must first move the start times of its reservations forward, at least to the time of its removal.
+    /// A removed host may rejoin only when none of its subnet reservations is older than its removal. The reason is
+    /// that other hosts may have reserved the same subnets in the meantime. In such a conflict the older reservation
+    /// wins, so the returning host would take the subnets away from them. A host that learns of its removal therefore
+    /// moves the start times of its reservations forward.
     pub(super) fn still_excludes(&self, member: &Member) -> bool {
-        // In the record of a removed host, `last_heartbeat` is the time of the removal plus `REMOVAL_LEAD`.
+        // The check below compares these start times with the time of the removal. A tombstone stores that time, plus
+        // `REMOVAL_LEAD`, in `last_heartbeat`.
         let mut claim_start_times = member.claims.values().flat_map(|claim| claim.subnets.values().flatten());
         self.is_removed
             && self.id == member.record.id
-            // COMPAT(0.1.0): agents before 0.2.0 do not know about removals, so they may rejoin at once.
+            // COMPAT(0.1.0): an agent before 0.2.0 does not know about removals, so it would never renew the start
+            // times of its reservations. Let it rejoin at once.
             && !upgrade::is_before_0_2_0(member.record.version.as_deref())
             && claim_start_times.any(|since| *since < self.last_heartbeat)
     }
@@ -207,7 +229,7 @@ impl KnownHost {
     /// The record of a removed host (its tombstone) is not replaced just because the address and the name match. It is
     /// still needed to override older records of that host.
     pub(super) fn is_replaced_by(&self, address: SocketAddr, name: &str) -> bool {
-        // COMPAT(0.1.0-beta): a host with that version has no id, so any host at its address replaces its record.
+        // COMPAT(0.1.0-beta): a host that runs 0.1.0-beta has no id, so any host at its address replaces its record.
         self.address == address && ((self.name == name && !self.is_removed) || upgrade::is_known_by_address(self.id))
     }
 }

@@ -1,4 +1,7 @@
 //! Parses `runtimeConfig.portMappings`, the ports that the container runtime wants to publish.
+//!
+//! [`parse`] reads the mappings, and [`select`] keeps those that fit the container's address families. A mapping that
+//! cannot be published is called *unusable*. [`OnUnusablePort`] decides whether such a mapping is an error.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -68,8 +71,9 @@ pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
             parse_host_ip(&node, "hostIP")?;
         }
 
-        // Mappings for 0.0.0.0 and for :: have the same key in this map but do not conflict, so also compare their
-        // address families.
+        // Look for an earlier mapping that sends the same host port to a different container port. `port.address()` is
+        // `None` for both 0.0.0.0 and ::, so `same_host_port` can hold mappings of both address families. Mappings of
+        // different families do not conflict, which is why `overlaps` compares the families.
         let same_host_port = by_host_port.entry((port.protocol, port.port, port.address())).or_default();
 
         let overlaps =
@@ -90,7 +94,8 @@ pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
         }
     }
 
-    // iptables uses the first rule that matches, so ports with a host address must come before ports without one.
+    // Put the ports with a specific host address first. The iptables backend creates its rules in this order, and the
+    // first matching rule wins.
     mappings.sort_by_key(|mapping| mapping.port.address().is_none());
     Ok(mappings)
 }
@@ -147,9 +152,11 @@ fn parse_port(node: &Node<'_>, key: &str, side: &str) -> Result<u16, Error> {
 
 /// Returns the ports that can be published for a container with the addresses `targets`.
 ///
-/// A mapping is unusable if its `hostIP` is of an address family that the container lacks. The exception is 0.0.0.0,
-/// which nerdctl sends if the user gives no address. For an IPv6-only container, 0.0.0.0 therefore means all addresses
-/// of the host.
+/// A mapping cannot be published if the container has no address in the family of the mapping's `hostIP`.
+///
+/// The `hostIP` 0.0.0.0 is an exception, because nerdctl sends it whenever the user gives no address. If the container
+/// has only IPv6 addresses, such a mapping is treated as if it had no `hostIP`, and the port is published at all
+/// addresses of the host.
 ///
 /// # Errors
 /// With [`OnUnusablePort::Refuse`], if a `hostIP` is an address of a family that the container does not have.
@@ -179,8 +186,8 @@ pub(crate) fn select(
                 .with_details(format!(
                     "use an {container_family} address of the host, or give the network an {host_family} subnet"
                 ));
-                // COMPAT(0.2.0): that release accepts `::` as `hostIP` even if the container has no IPv6 address. So
-                // only warn about such a mapping, and do not fail.
+                // COMPAT(0.2.0): cnm 0.2.0 accepts `::` as `hostIP` even if the container has no IPv6 address. Such a
+                // container must still start after an upgrade, so only warn about the mapping.
                 let handling = match on_unusable_port {
                     OnUnusablePort::Refuse if host.is_unspecified() => OnUnusablePort::Warn,
                     handling => handling,

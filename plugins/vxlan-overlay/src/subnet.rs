@@ -6,6 +6,9 @@
 //!
 //! [`Division::apply`] rewrites the configuration of the IPAM plugin host-local accordingly. For example, with the
 //! subnet 10.94.0.0/16 and the host subnet 10.94.7.0/24, host-local gets the range from 10.94.7.1 to 10.94.7.254.
+//!
+//! A subnet is divided if the configuration sets `hostPrefix`, or if the network has a *control plane* (`overlay-agent`
+//! or EVPN). But if the user has chosen this host's range with `rangeStart` or `rangeEnd`, that range is kept.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -44,8 +47,9 @@ pub(crate) struct Subnets {
     pub(crate) network: Vec<IpNet>,
     /// The address ranges from which this host assigns container addresses.
     ///
-    /// This host's ranges in the `divided` subnets are always listed. A range that is used as configured, such as one
-    /// with `rangeStart`, is listed only if the network has a control plane (`overlay-agent` or EVPN).
+    /// The list always has this host's share of each subnet in `divided`. A subnet is not divided if, for example, the
+    /// user has set `rangeStart`. The range of such a subnet is listed only if the network has a control plane
+    /// (`overlay-agent` or EVPN).
     pub(crate) host: Vec<IpNet>,
     /// The subnets that are divided between the hosts, each with the prefix length of one host's range.
     pub(crate) divided: Vec<(IpNet, u8)>,
@@ -65,11 +69,12 @@ pub(crate) struct Division<'a> {
     pub(crate) has_control_plane: bool,
     /// Whether the host is the gateway of its containers.
     pub(crate) is_gateway: bool,
-    /// Whether this is a Kubernetes pod network.
+    /// Whether this is a Kubernetes pod network. This affects how the range from `rangeStart` to `rangeEnd` is reported
+    /// to `overlay-agent`.
     ///
-    /// A range from `rangeStart` to `rangeEnd` is normally reported to `overlay-agent` as the CIDR blocks that cover it
-    /// exactly. In a pod network, a range with all usable addresses of a subnet (the node's `podCIDR`) is reported as
-    /// that one subnet.
+    /// Normally the range is reported as the list of CIDR blocks that cover it exactly. In a pod network, the range
+    /// usually spans the node's `podCIDR`, such as 10.42.1.1 to 10.42.1.254. It is then reported as the single subnet
+    /// 10.42.1.0/24.
     pub(crate) pod_network: bool,
     /// The ranges that `overlay-agent` has reserved for this host. With `None`, they are derived from the tunnel
     /// address.
@@ -101,6 +106,8 @@ impl Division<'_> {
         if subnets.host.is_empty() && !self.has_control_plane {
             return Ok(None);
         }
+        // Keys such as `subnet` directly in `ipam` describe one range. Remove them, because `range_sets` includes that
+        // range.
         for key in RANGE_KEYS {
             subnets.ipam.remove(key);
         }
@@ -121,12 +128,13 @@ impl Division<'_> {
         let gateway = range.ip("gateway")?;
         let prefix = range.number("hostPrefix", 1..=128_u8)?;
 
-        // A range that is not divided between the hosts is used as configured.
+        // Keep the range as configured if the user has set its bounds, or if the subnet need not be divided between the
+        // hosts.
         let has_bounds = start.is_some() || end.is_some();
         let wants_division = prefix.is_some() || self.has_control_plane;
         if has_bounds || !wants_division {
-            // With a control plane, each host needs its own gateway address. `rangeStart` differs between the hosts, so
-            // use it as the gateway unless `gateway` is set.
+            // If the network has a control plane (`overlay-agent` or EVPN), each host needs its own gateway address.
+            // `rangeStart` differs between the hosts, so use it as the gateway unless `gateway` is set.
             let host_gateway = if self.has_control_plane && self.is_gateway { start } else { None };
             if self.has_control_plane {
                 // Record the range, so that `overlay-agent` can detect another host that assigns the same addresses.
@@ -144,6 +152,8 @@ impl Division<'_> {
             return Ok(vec![range_conf(subnet, start, end, gateway.or(host_gateway))]);
         }
 
+        // Divide the subnet. Use the ranges that `overlay-agent` has reserved in it for this host. If there are none,
+        // derive a range from the tunnel address.
         let subnet = subnet.trunc();
         let prefix = check_host_prefix(range, subnet, prefix)?;
         subnets.divided.push((subnet, prefix));

@@ -1,7 +1,12 @@
 //! ADD: creates the network and the endpoint's link, gets addresses from IPAM, and configures the endpoint.
 //!
-//! An *endpoint* is a container's interface in one network; `owner` identifies it. The *driver*, such as `bridge`, only
-//! describes the kernel objects (*resources*) and firewall rules (*intents*) that this module creates.
+//! An *endpoint* is a container's interface in one network. The parameter `owner` identifies it. The *driver*, such as
+//! `bridge`, changes nothing itself. It only describes kernel objects (*resources*) and firewall rules (*intents*), and
+//! this module creates them. The driver describes them in three parts:
+//!
+//! - `Driver::network`: what all endpoints share, such as the bridge.
+//! - `Driver::endpoint`: the endpoint's link, and the resources that do not depend on its IP addresses.
+//! - `Driver::join`: everything that depends on the IP addresses, such as the gateway and the routes.
 
 use cni::{AddResult, Error, Request};
 use model::interface::has_family;
@@ -23,7 +28,8 @@ impl<D: Driver> Verbs<'_, D> {
         let Self { driver, ipam, request, .. } = *self;
         let endpoint = driver.endpoint(owner, kernel.random_mac());
         let network = driver.network();
-        // `state` caches links and queues netlink changes. A `Session` only borrows `state` and `kernel`.
+        // `state` holds a cache of links and a queue of netlink changes for this ADD. The steps below access the kernel
+        // through a `Session`, which borrows `state` and `kernel`.
         let mut state = CallState::default();
 
         let link = endpoint::create(kernel, &mut state, &network, owner, endpoint.link.as_ref())?;
@@ -77,12 +83,12 @@ impl<D: Driver> PendingAdd<'_, D> {
         }
 
         if let Some(link) = self.link {
-            // Set the alias before creating any firewall rule: DEL derives the rules to delete from the addresses in
-            // the alias.
+            // Store the container's addresses in the alias (`ip link set … alias`) of its link on the host. This must
+            // happen before any firewall rule is created, because DEL uses these addresses to find the rules.
             let addresses: Vec<_> = join.result.ips.iter().map(|ip| ip.address).collect();
-            // Record in the alias which of the network's links another program has created, such as an administrator's
-            // bridge. If such a link is deleted later, a repair then knows that it must not recreate the link. The
-            // argument `""` is the veth's current alias, which is still empty.
+            // The veth's alias also lists the network's links that cnm has not created, such as an administrator's
+            // bridge. If such a link is deleted later, `cnm repair` sees from the alias that it must not recreate the
+            // link. The argument `""` is the veth's current alias, which is still empty.
             let foreign = resources::link::foreign_links(&mut session, &network.resources, "")?;
             let alias = owner.full_alias(&addresses, join.name.as_deref(), &foreign);
             session.queue(Netns::Host, Change::Alias(LinkName::Index(link), alias));
@@ -127,8 +133,8 @@ impl<D: Driver> PendingAdd<'_, D> {
 fn wait_for_port(session: &mut Session<'_>, name: &str) -> Result<(), Error> {
     let link = session.link(Netns::Host, name)?.unwrap_or_default();
     let link = session.kernel.wait_up(&LinkName::Index(link.index))?;
-    // The result of ADD needs the MTU of both ends of the veth pair. A new pair has the same MTU at both ends, so store
-    // this end's MTU in the link cache, which saves a lookup of the container's end.
+    // The result of ADD lists the MTU of both ends of the veth pair. Both ends of a new pair have the same MTU. So put
+    // the MTU that was just read into the link cache for both ends, to avoid querying the container's end.
     session.set_unknown_mtu(link.mtu);
 
     match link.operstate_name() {

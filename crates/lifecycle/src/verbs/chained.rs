@@ -101,8 +101,9 @@ pub fn clean_up(cleanups: &[Cleanup], kernel: &mut dyn Kernel, owner: &Owner) ->
 
 /// Removes an attachment's objects of the kinds that `cleanups` lists.
 ///
-/// `intents` are the firewall rules that ADD has requested, and `addresses` are the container's IP addresses. Both help
-/// to find the objects, and are empty if they are unknown.
+/// `intents` describes the firewall rules that ADD has created, and is used to find these rules. `addresses` lists the
+/// container's IP addresses, and is used to remove the container from container DNS. Each list is empty if the caller
+/// does not know its contents.
 fn delete(
     cleanups: &[Cleanup],
     kernel: &mut dyn Kernel,
@@ -116,7 +117,8 @@ fn delete(
             Cleanup::Firewall(plugin) => failures.add(kernel.firewall().remove(*plugin, owner, Some(intents))),
             Cleanup::Tuning(directory) => {
                 tuning::restore(kernel, owner, directory);
-                // Ignore errors: if this DEL failed, the runtime would skip the DEL of the remaining plugins.
+                // Delete the attachment's `unreachable` routes in the sandbox. Ignore errors, because after a failed
+                // DEL the runtime would skip the DEL of the remaining plugins.
                 let _ = unreachable::delete_in_sandbox(kernel, owner);
             }
             Cleanup::Shaping => failures.add(shaping::delete(kernel, owner)),
@@ -142,6 +144,7 @@ pub fn check_chained<C: Chained>(
 ) -> Result<(), Error> {
     let is_from_reference_plugin = on_host::is_from_reference_plugin(&previous);
     let mut adjustment = plugin.adjust(owner, previous, &RefCell::new(&mut *kernel))?;
+    // `scope` can limit the check, for example to the objects on the host.
     scope.retain_covered(&mut adjustment.endpoint);
 
     let mut state = CallState::default();
@@ -167,7 +170,8 @@ pub fn check_chained<C: Chained>(
     firewall::check(session.kernel, owner, &intents)
 }
 
-/// REPAIR: restores what CHECK finds missing or different. Intact objects are not changed.
+/// REPAIR, cnm's own addition to the CNI commands: restores a chained plugin's kernel objects and firewall rules if
+/// they are missing or have been changed. Intact objects are left alone.
 pub fn repair_chained<C: Chained>(
     plugin: &C,
     kernel: &mut dyn LockableKernel,
@@ -186,7 +190,8 @@ pub fn repair_chained<C: Chained>(
     resources::repair_all_shared(session, &owner.network, LinkLifetime::UntilGc, &adjustment.network)
 }
 
-/// GC: removes what the plugin has added to attachments of `network` that are not `valid`.
+/// GC: removes what a chained plugin has created for stale attachments of `network`. An attachment is stale if the
+/// runtime has not listed it in `valid`.
 ///
 /// # Errors
 /// Tries every step, and reports all failures in one error.

@@ -12,6 +12,9 @@
 //!
 //! If `ForwardAccept::precedes_host_rules` is false, the first place is not used, and all of the subnet's rules come
 //! after the host's own rules.
+//!
+//! For `iptables-nft`, this module does not apply its changes. It returns them as *steps*: netlink messages that the
+//! caller sends in its nf_tables transaction. Changes to `iptables-legacy` are applied at once.
 
 use model::{Family, KernelError};
 
@@ -52,8 +55,9 @@ fn subnet_rules(accept: &ForwardAccept) -> [RequiredRule; COMPLETE_USE_COUNT] {
 
 /// Returns the netlink requests whose replies [`compare`] needs. They look up these chains, in this order:
 ///
-/// 1. The empty chains whose names record the value of `acceptPublishedPorts` (whether to open published ports in the
-///    host's firewall). Each possible name is looked up, and the chain that exists gives the value.
+/// 1. The marker chains for the setting `acceptPublishedPorts` (whether to open published ports in the host's
+///    firewall). cnm stores this setting in the kernel by creating an empty chain that has the value in its name. To
+///    read the value, every possible name is looked up.
 /// 2. ufw's chains for IPv4 and IPv6, which show whether the host uses ufw.
 /// 3. For each address family, `FORWARD` and the chain of each container subnet.
 pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
@@ -135,6 +139,8 @@ fn find_differences(
 ) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
     if is_forbidden(accepts[0].family())? {
+        // The host's setting `forbiddenTables` keeps cnm out of the table `filter`, so report any remaining accept
+        // rules.
         if !plan_deletion(tables, accepts)?.is_empty() {
             differences.push(format!(
                 "iptables has cnm's accept rules for {}, although its table filter is in forbiddenTables",
@@ -150,13 +156,14 @@ fn find_differences(
         let problem = match use_count {
             0 => "is missing",
             1..COMPLETE_USE_COUNT => "has lost rules",
-            // COMPAT(0.2.0): versions before 0.3.0 put a rule that accepts new connections into the subnet's chain. The
-            // last arm reports that rule. Any other additional rule is tolerated.
+            // COMPAT(0.2.0): a higher use count can mean that a version before 0.3.0 has added a rule that accepts new
+            // connections. Report the chain only if it has that outdated rule, and tolerate any other additional rule.
             _ if use_count == COMPLETE_USE_COUNT || outdated_subnet_rules(tables, accept)?.is_empty() => continue,
             _ => "has an outdated rule that opens published ports before the host's own rules can block them",
         };
         differences.push(format!("chain {}, which accepts {}, {problem}", accept.chain, accept.subnet));
     }
+    // Also compare the accept rules that come after the host's own rules.
     differences.extend(forward.plan_correction(tables, accepts)?.differences);
     Ok(differences)
 }
@@ -181,8 +188,8 @@ pub(crate) fn create(
     plan_steps(nft, &accepts, &|tables, family_accepts| plan_creation(tables, family_accepts, admin_chain))
 }
 
-/// Calls `plan` with the IPv4 subnets and with the IPv6 subnets. Converts the iptables changes that it returns to
-/// the messages of an nf_tables transaction.
+/// Returns the netlink messages that apply iptables changes to `iptables-nft`. The function `plan` computes the
+/// changes. It is called once for each address family, with that family's subnets from `accepts`.
 fn plan_steps(nft: &mut Nft, accepts: &[ForwardAccept], plan: &PlanSubnets<'_>) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
     for (family, family_accepts) in by_family(accepts) {
@@ -192,14 +199,18 @@ fn plan_steps(nft: &mut Nft, accepts: &[ForwardAccept], plan: &PlanSubnets<'_>) 
     Ok(steps)
 }
 
+/// A function that computes the iptables changes for the subnets of one address family.
 type PlanSubnets<'a> = dyn Fn(&mut Tables<'_>, &[&ForwardAccept]) -> Result<Vec<Change>, KernelError> + 'a;
 
 /// Whether an earlier ADD has already set up a subnet. This affects whether the subnet gets accept rules in
 /// `iptables-legacy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SubnetState {
-    /// The accept rules may be missing. Either the subnet is getting its first endpoint, or `nft -f` has restored its
-    /// nftables chains from a saved ruleset, which does not include `iptables-legacy`.
+    /// The subnet's accept rules may be missing from `iptables-legacy`, for one of two reasons:
+    ///
+    /// - The subnet is getting its first endpoint.
+    /// - `nft -f` has restored the subnet's nftables chains from a saved ruleset. That command does not restore the
+    ///   rules of `iptables-legacy`.
     New,
     /// An earlier ADD has set up the subnet.
     Known,
@@ -248,13 +259,16 @@ fn plan_creation(
     plan_correction(tables, accepts, if needs_cni_forward { entry_rules(admin_chain).into() } else { Vec::new() })
 }
 
-/// Plans the changes that create or correct the subnets' accept rules. `required_rules` holds the jumps to
-/// `CNI-FORWARD` and to the administrator's chain, which are also created if they are missing.
+/// Plans the changes that create or correct the subnets' accept rules.
+///
+/// `required_rules` lists further rules to create if they are missing: the jump from `FORWARD` to `CNI-FORWARD`, and
+/// the jump from there to the chain for the administrator's own rules (by default `CNI-ADMIN`).
 pub(crate) fn plan_correction(
     tables: &mut Tables<'_>,
     accepts: &[&ForwardAccept],
     mut required_rules: Vec<RequiredRule>,
 ) -> Result<Vec<Change>, KernelError> {
+    // First plan the rules that come after the host's own rules, then the rules that come before them.
     let mut changes = IptablesForward::read(tables, accepts[0].family())?.plan_correction(tables, accepts)?.changes;
     required_rules
         .extend(accepts.iter().filter(|accept| accept.precedes_host_rules).flat_map(|accept| subnet_rules(accept)));
@@ -290,6 +304,7 @@ pub(crate) fn delete(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Ste
     plan_steps(nft, accepts, &plan_deletion)
 }
 
+/// Plans the changes that delete all accept rules of the subnets, both before and after the host's own rules.
 fn plan_deletion(tables: &mut Tables<'_>, accepts: &[&ForwardAccept]) -> Result<Vec<Change>, KernelError> {
     let mut changes = iptables_inbound::plan_deletion(tables, accepts)?;
     for ForwardAccept { chain, .. } in accepts {

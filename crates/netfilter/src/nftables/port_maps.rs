@@ -2,8 +2,11 @@
 //!
 //! For example, `-p 8080:80` becomes the element `tcp . 8080 : 10.1.2.3 . 80` in the map `ports4`. The module `ports`
 //! writes the elements. One DNAT rule serves all ports in a map, so the cost per packet does not depend on the number
-//! of ports. A map's value is the container's address and port. A verdict map that jumps to chains would be slower
-//! to fill, because the kernel validates all its elements whenever an element is added.
+//! of ports.
+//!
+//! The maps hold the containers' addresses and ports directly. The alternative, a verdict map that jumps to DNAT
+//! chains, would make publishing a port slower: the kernel validates all elements of a verdict map whenever one is
+//! added.
 //!
 //! A *hairpin* connection is a connection to a published port from the container's own network. It is masqueraded,
 //! because the container would otherwise respond directly to the client, and the host could not undo the DNAT.
@@ -46,11 +49,15 @@ pub(crate) struct PortMaps {
     pub(crate) interface_ports: Set,
     /// Maps input interface, host address, protocol and host port to a container's address and port.
     pub(crate) interface_host_ports: Set,
-    /// The published container ports (interface, address, protocol, port) with hairpin NAT: connections from the
-    /// container's own network are masqueraded.
+    /// The published ports for which connections from the container's own network are masqueraded (hairpin NAT).
+    ///
+    /// An element consists of the host's interface to the container, the container's address, the protocol and the
+    /// container's port.
     pub(crate) hairpins: Set,
-    /// The published container ports (interface, address, protocol, port) with `masqAll`: connections from all clients
-    /// are masqueraded.
+    /// The published ports for which connections from all clients are masqueraded (portmap's key `masqAll`).
+    ///
+    /// An element consists of the host's interface to the container, the container's address, the protocol and the
+    /// container's port.
     pub(crate) masqueraded: Set,
 }
 
@@ -215,11 +222,12 @@ fn masquerade_rules() -> Vec<Rule> {
         let redirected = || Rule::default().family(family).redirected().has_label(TO_HOST_LABEL);
 
         rules.push((redirected().lookup(&output_key, &maps(family).masqueraded), "masqAll"));
-        // The client is in the container's own network if the packet came in on the host's interface to the container.
+        // Masquerade connections from the container's own network. Their packets arrive on the same interface through
+        // which the host reaches the container, for example the network's bridge.
         rules.push((redirected().lookup(&input_key, hairpins), "from the container's own network"));
-        // With `bridge-nf-call-iptables`, a packet from a container on the same bridge is bridged after DNAT, and has
-        // no input interface in postrouting (index 0). The host's own packets have none either, so exclude local source
-        // addresses.
+        // With `bridge-nf-call-iptables`, the previous rule misses a client on the same bridge: its packets are bridged
+        // after DNAT, and have no input interface in postrouting (index 0). So also masquerade packets without an input
+        // interface. The host's own packets have none either, so exclude local source addresses.
         let bridged = redirected().is(Selector::IIF, [0; 4]).saddr_not_local();
         rules.push((
             bridged.lookup(&output_key, hairpins),
@@ -248,9 +256,9 @@ const LOOPBACK_INDEX: u32 = 1;
 /// The kernel has its own check for such forged packets, but that check is not enough: it runs only after DNAT, and
 /// `route_localnet` switches it off.
 ///
-/// cnm puts these drop rules into several chains. A single filter chain in the prerouting hook would be simpler, but
-/// would cost each forwarded packet 2 % more CPU time. So cnm uses a NAT chain in that hook, which sees only a
-/// connection's first packet.
+/// The resulting rules go into two chains: a filter chain in the input hook, and a NAT chain in the prerouting hook. A
+/// single filter chain in the prerouting hook would be simpler, but would cost 2 % more CPU time for each forwarded
+/// packet. The NAT chain avoids that cost, because it sees only the first packet of a connection.
 fn drop_forged(rule: Rule) -> Rule {
     rule.differs(Selector::IIF, LOOPBACK_INDEX.to_ne_bytes()).verdict(Verdict::Drop).comment(FORGED_LOOPBACK)
 }

@@ -1,6 +1,7 @@
-//! Finds the settings for the mode `overlay`, in which all pods share one `vxlan-overlay` network.
+//! Supports the pod network mode `overlay`, in which all pods share one `vxlan-overlay` network. This file determines
+//! the overlay's settings for a node that joins the cluster.
 //!
-//! COMPAT(0.2.0): a cluster that was installed with that release keeps this mode until the operator changes `MODE` in
+//! COMPAT(0.2.0): a cluster that was installed with cnm 0.2.0 keeps this mode until the operator changes `MODE` in
 //! cnm's Kubernetes manifest.
 
 pub mod network;
@@ -11,11 +12,11 @@ use pod_routes::{Mode, Nodes, OverlaySettings};
 
 use crate::settings::Settings;
 
-/// Returns the overlay's settings for a new node. They come from the other nodes' annotations, and the manifest's
-/// `settings` override them.
+/// Returns the overlay's settings for a new node. They are copied from the other nodes' annotations. Values that are
+/// set in cnm's Kubernetes manifest (`settings`) take precedence.
 ///
-/// Returns `None` if the cluster has moved on from the overlay: the manifest sets no `MODE`, and some node already has
-/// a mode other than `overlay`. The new node then uses the routed pod network instead.
+/// Returns `None` if the new node should use the routed pod network instead of the overlay. That is the case if the
+/// manifest sets no `MODE`, and some node already runs in a mode other than `overlay`.
 ///
 /// # Errors
 /// If no node has advertised the overlay's settings in its annotations yet, and the manifest sets no `POD_SUBNETS`.

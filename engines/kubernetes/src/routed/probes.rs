@@ -45,7 +45,8 @@ enum Transport {
 /// The state of the reachability check: which nodes to ping next, and which nodes have missed pings.
 #[derive(Debug, Default)]
 pub(crate) struct Probes {
-    /// The name of the last node in the previous batch of pings. The next batch starts after this name.
+    /// The name of the last node in the previous round's sample. The next round continues with the nodes whose names
+    /// sort after this name.
     cursor: String,
     /// For each target that has missed its last ping, the number of rounds without a reply.
     misses: BTreeMap<ProbeTarget, u8>,
@@ -55,8 +56,8 @@ pub(crate) struct Probes {
     pub(crate) reachable: Vec<IpAddr>,
     /// A counter that grows with each call of [`Probes::run`]. That call's pings carry it as their ICMP identifier.
     round: u16,
-    /// Whether another node has ever replied to a ping, or there was once no node to ping. While this is false, cnm's
-    /// pod is unready.
+    /// Becomes true, and stays true, as soon as another node replies to a ping. A round that finds no node to ping also
+    /// sets it, for example in a single-node cluster. While it is false, cnm's pod is unready.
     has_been_connected: bool,
 }
 

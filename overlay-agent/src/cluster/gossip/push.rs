@@ -1,4 +1,4 @@
-//! Sends this host's changes directly to all other hosts, without a full gossip exchange.
+//! Encodes the message that sends this host's changes directly to all other hosts, without a full gossip exchange.
 //!
 //! A full exchange of the gossip library chitchat (SYN, SYN-ACK, ACK) also transfers lists of all hosts. Announcing one
 //! new container to 300 hosts in that way takes 850 kB. The ACK, however, carries only changes (a "delta"), and

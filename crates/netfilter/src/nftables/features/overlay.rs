@@ -6,7 +6,8 @@
 use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, map, set};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 
-/// Maps a packet's input bridge to the chain that keeps this overlay's packets out of other overlays.
+/// A verdict map that sends the packets from each overlay's bridge to the chain `overlay-<bridge>`. That chain drops
+/// the packets that are going to another overlay.
 static CHAINS_BY_INPUT: Set = map("overlay_from", &[DataType::Ifname]);
 /// The bridges of all overlays.
 static OVERLAY_BRIDGES: Set = set("overlays", &[DataType::Ifname]);

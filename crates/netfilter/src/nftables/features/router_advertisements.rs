@@ -11,6 +11,7 @@ pub(crate) static BASE: Base = Base {
     sets: &[],
     empty_chains: &[],
     chains: || {
+        // The EtherType of IPv6.
         const IPV6: [u8; 2] = [0x86, 0xdd];
         const ICMPV6: u8 = 58;
         const ROUTER_ADVERTISEMENT: u8 = 134;
