@@ -1,4 +1,5 @@
-//! Reaches the containers of rootless podman, which runs drivers in its own network, mount and user namespaces.
+//! Gives `cnm` access to the containers of rootless podman. Rootless podman sets up its networks in separate user,
+//! mount and network namespaces, not in the host's.
 //!
 //! `cnm` can read a user's networks from outside of these namespaces. To reach the containers, it re-executes itself
 //! with `podman unshare`.
@@ -16,7 +17,8 @@ use crate::arguments::NetworkCommand;
 /// Re-executes `cnm` in rootless podman's namespaces if the command concerns the user's rootless networks. Otherwise
 /// does nothing.
 pub(crate) fn enter_namespaces(runtime: &Runtime, command: &NetworkCommand) -> Result<(), Error> {
-    // `None` means that the command touches no containers. An empty list stands for all networks.
+    // `networks()` returns the names of the networks whose containers the command reads or changes. An empty list means
+    // all networks, and `None` means that the command touches no containers.
     let Some(names) = command.networks() else { return Ok(()) };
     if is_root() {
         return Ok(());

@@ -1,5 +1,6 @@
 //! Handles one call of a plugin: parses the environment variables and the configuration, calls the plugin, and formats
-//! the result or the error as a [`Reply`]. The request is validated in the same order as in libcni.
+//! the result or the error as a [`Reply`]. The request is validated in the same order as in the CNI project's Go
+//! library.
 //!
 //! This module also defines cnm's own configuration keys, such as [`HOST_ONLY`]. cnm's tools add them to the
 //! configuration when they call a plugin.
@@ -41,9 +42,11 @@ pub const HOST_ONLY: &str = "cnm.dev/host-only";
 /// Configuration key that makes CHECK, STATUS and GC skip a third-party IPAM plugin. `cnm` sends it; runtimes do not.
 pub const OWN_IPAM_ONLY: &str = "cnm.dev/own-ipam-only";
 
-/// Configuration key that makes `portmap`'s ADD fail if a port cannot be published now. `cnm connect` and cnm's podman
-/// and Docker drivers send it. Runtimes do not send it: they expect ADD to succeed even then, as it does with the
-/// reference plugin.
+/// Configuration key that makes `portmap`'s ADD fail if a port cannot be published, for example because another
+/// container already uses the host port.
+///
+/// `cnm connect` and cnm's podman and Docker drivers send the key. Runtimes do not: they expect ADD to succeed in such
+/// cases, as it does with the reference plugin.
 pub const STRICT_PORTS: &str = "cnm.dev/strict-ports";
 
 /// Configuration key that keeps a request for a static IP from affecting which address `host-local` assigns next.
@@ -54,8 +57,8 @@ pub const KEEP_NEXT_ADDRESS: &str = "cnm.dev/keep-next-address";
 
 /// The key in `ipam.args` that makes `host-local` give a restarted or replaced container its earlier address.
 ///
-/// The reference plugin and earlier cnm releases do not know this key. They ignore everything in `ipam.args` without a
-/// warning, so placing the key there keeps the configuration usable with them.
+/// The key is in `ipam.args` so that the same configuration also works with the reference plugin and with earlier cnm
+/// releases. They do not support the key, but silently ignore it in that object.
 pub const STABLE_ADDRESSES: &str = "stableAddresses";
 
 /// What the plugin's process prints, and its exit status.
@@ -149,7 +152,8 @@ fn print_versions(supported: &[Version]) -> String {
     format!("{answer}\n")
 }
 
-/// Reads the configuration, then checks network name, command and version, in the order of libcni.
+/// Reads the configuration from stdin, and builds the request. Validates the network name first, then the command, then
+/// `cniVersion`. The CNI project's Go library uses the same order.
 fn read_request(
     plugin: &dyn Plugin,
     environment: Environment,

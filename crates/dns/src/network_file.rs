@@ -22,7 +22,8 @@ use model::{DnsEntry, Owner, is_domain_name};
 
 /// The prefix that marks the id of a remote container. A real container id cannot begin with this character.
 const REMOTE_PREFIX: char = '@';
-/// Separates the id of a remote container from the round-trip time to its host, in microseconds.
+/// The separator between a remote container's id and the round-trip time to its host. For example, the id field
+/// `@192.0.2.2/c1+5000` gives a time of 5000 microseconds.
 const ROUND_TRIP_SEPARATOR: char = '+';
 /// The placeholder in a line that was imported from podman's own `dnsname` plugin. That plugin stores only addresses
 /// and names, so the placeholder stands in for the container id and for the hash that identifies the attachment.
@@ -33,8 +34,8 @@ const IMPORTED_ID: &str = "-";
 pub struct RemoteEntry {
     /// The tunnel address (VTEP) of the container's host.
     pub host: IpAddr,
-    /// The round-trip time to the container's host, by which the resolver lists nearer containers first. Zero if the
-    /// host is near, or the time is unknown.
+    /// The round-trip time from this host to the container's host. If several containers have the same name, the
+    /// resolver sorts them by this time, nearest first. Zero if the time is negligible or unknown.
     pub round_trip: Duration,
     /// The container id.
     pub id: String,
@@ -152,7 +153,8 @@ impl NetworkFile {
         let Some(address) = words.next().and_then(|word| word.parse().ok()) else { return };
         let names: Vec<&str> = words.filter(|name| is_domain_name(name)).chain([IMPORTED_ID]).collect();
         let line = line(IMPORTED_ID, &[address], &names);
-        // Skip a container without a valid name. In that case, `names` holds only the appended `IMPORTED_ID`.
+        // The last item of `names` is the placeholder `IMPORTED_ID`, so the container has a valid DNS name only if
+        // there are at least two items.
         if names.len() > 1 && !self.local.contains(&line) {
             self.local.push(line);
         }
@@ -254,12 +256,14 @@ fn endpoint_hash(line: &str) -> &str {
     line.rsplit([',', ' ']).next().unwrap_or_default()
 }
 
+/// Formats the line of a container on this host. The hash that identifies the attachment is appended to its names.
 fn local_line(entry: &DnsEntry) -> String {
     let hash = entry.owner.tag().endpoint;
     let names: Vec<&str> = entry.names.iter().map(String::as_str).chain([hash.as_str()]).collect();
     line(&entry.owner.container, &entry.addresses, &names)
 }
 
+/// Formats a container's line: `ID IPV4 IPV6 NAMES`.
 fn line(id: &str, addresses: &[IpAddr], names: &[&str]) -> String {
     let v4 = join(addresses.iter().filter(|ip| ip.is_ipv4()));
     let v6 = join(addresses.iter().filter(|ip| ip.is_ipv6()));

@@ -5,9 +5,10 @@
 //! *difference*. If one of cnm's plugins reports a difference, the plugin is called again with REPAIR, a command that
 //! cnm adds to CNI. Other projects' plugins get only CHECK.
 //!
-//! Whatever a repair restores must be removed when the container is disconnected. Only the DEL of cnm's main plugins,
-//! like `bridge`, ensures that. So if another project's plugin has created the container's link, the repair skips cnm's
-//! plugins. cnm recognises its own links by their name or alias.
+//! Whatever a repair restores must be removed when the container is disconnected. So REPAIR records what it restores,
+//! and the DEL of cnm's main plugins, like `bridge`, removes the recorded objects. Another project's main plugin would
+//! not remove them. So if such a plugin has created the container's link, the repair skips cnm's plugins. cnm
+//! recognises its own links by a *mark* in their name or alias.
 //!
 //! The plugin `firewall` can open published ports in another firewall, like ufw, by adding *accept rules* to it. The
 //! key `acceptPublishedPorts` turns this on or off. A repair must not reopen ports that the administrator has closed,
@@ -47,9 +48,10 @@ pub enum RepairMode {
 pub struct RepairReport {
     /// The reason why CHECK was skipped for some or all plugins.
     pub not_checked: Option<String>,
-    /// The CHECK errors that were repaired, or that a dry run has found. Each plugin reports only its first difference.
+    /// The CHECK errors that were repaired, or that a dry run has found. There is at most one error per plugin.
     pub differences: Vec<Error>,
-    /// The errors for the differences that could not be repaired.
+    /// The problems that remain, for example because a REPAIR has failed, or because a plugin whose CHECK has failed
+    /// does not support REPAIR.
     pub errors: Vec<Error>,
     /// Whether the runtime is disconnecting the container, or has done so.
     pub is_disconnected: bool,
@@ -75,24 +77,27 @@ pub fn repair(
             return Err(Error::new(Code::UnknownContainer, format!("its interface {} is missing", attachment.ifname)));
         }
         (_, LinkState::Leaving) => return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() }),
-        // The container's interface was moved to another network namespace. The path that ADD got in `CNI_NETNS` may
-        // belong to a different container by now, so repair only the host's side.
+        // The container's end of the veth pair has left the namespace that ADD got in `CNI_NETNS`, and cnm cannot enter
+        // its new namespace. The old namespace may belong to a different container by now, so repair only the host's
+        // side.
         (_, LinkState::Moved) if mode != RepairMode::DryRun => RepairMode::HostOnly,
         _ => mode,
     };
 
     let mut network = network_of(runtime, attachment)?;
-    // If the network uses features that only cnm's plugins have, search their directory in `CNI_PATH` first.
+    // If the network uses features that only cnm's plugins have, prefer cnm's plugin directory in `CNI_PATH`.
     let runtime = &runtime.for_network(&network);
     let mut not_checked = prepare_check(runtime, &mut network)?;
     // `cnm repair --watch` uses `HostOnly`, and can run while the runtime disconnects the container. It may then
-    // restore rules that a chained plugin's DEL has just removed. The main plugin's DEL runs last, and removes these
-    // rules again, but only if the main plugin is cnm's. So skip the container if the main plugin is another project's.
+    // restore rules that the DEL of a chained plugin, like `portmap`, has just removed. cnm's main plugins handle this
+    // race: their DEL runs last, and removes whatever a repair has restored. Another project's main plugin would leave
+    // the rules behind, so skip the container in that case.
     if mode == RepairMode::HostOnly && is_main_plugin_foreign(runtime, &network) {
         not_checked = Some("the network's main plugin is not cnm's".into());
     }
-    // Leave an interface alone if the container has renamed it. If the interface is one end of a veth pair that cnm has
-    // created, check only the host's side. Otherwise skip the container.
+    // If the container has renamed its interface, the plugins must not touch that interface. For a veth pair that cnm
+    // has created, they can still check and repair the host's side. For any other renamed interface, skip the
+    // container.
     let is_renamed = endpoint.is_renamed(&attachment.ifname);
     let is_host_only = is_renamed || mode == RepairMode::HostOnly;
     let is_cnm_veth = endpoint.link_state == LinkState::Marked && matches!(endpoint.link, Some((Netns::Host, _)));
@@ -126,8 +131,8 @@ fn use_current_accept_setting(runtime: &Runtime, network: &mut NetworkConfig, mo
     let value_at_add = accept_published_ports_of(network);
     let certainty = runtime.refresh_accept_published_ports(network);
     if certainty == Certainty::Current && mode != RepairMode::DryRun {
-        // Save the value that was just read into `network`, so that later repairs can use it if the network's file
-        // becomes unreadable. `value_at_add` only serves to detect whether the value has changed.
+        // `network` has the current value at this point. Save that value, so that later repairs can use it if the
+        // network's file becomes unreadable. `value_at_add` only serves to detect whether the value has changed.
         record_applied_value(network, value_at_add.as_ref());
     }
     certainty
@@ -153,9 +158,10 @@ impl ChainRepair<'_> {
     fn run(&self, plugins: &[Plugin], is_unchanged: impl Fn() -> bool) -> Result<RepairReport, Error> {
         let Self { runtime, chain, attachment, endpoint, mode, .. } = self;
         let result = chain.saved_result();
-        // Repair only if the namespace certainly belongs to this container. A path like `/proc/PID/ns/net` is no proof,
-        // because PIDs are reused. The usual proof is that the container's interface is in the namespace. But a main
-        // plugin like `none` creates no interface, and the link state is then `NotNeeded`.
+        // A repair must not change the namespace of another container. Normally, finding the container's interface in a
+        // namespace proves that the namespace is the right one. But a main plugin like `none` creates no interface
+        // (`NotNeeded`), so only the saved path identifies the namespace. If that path is `/proc/PID/ns/net`, the PID
+        // may have been reused. In that case, report the CHECK errors, but do not repair them.
         let is_netns_uncertain = endpoint.link_state == LinkState::NotNeeded && is_path_of_process(&endpoint.netns);
 
         let mut report = RepairReport::default();
@@ -182,8 +188,8 @@ impl ChainRepair<'_> {
 
             let mut request = chain.request(plugin, result.as_ref());
             if is_cnm_plugin {
-                // `OWN_IPAM_ONLY` makes the plugin skip a third-party IPAM plugin, and `HOST_ONLY` makes it skip the
-                // container's namespace.
+                // Tell the plugin not to call a third-party IPAM plugin. If `is_host_only` is set, also tell it to
+                // leave the container's network namespace alone.
                 request[OWN_IPAM_ONLY] = true.into();
                 request[HOST_ONLY] = self.is_host_only.into();
             } else if self.is_host_only {
@@ -203,8 +209,8 @@ impl ChainRepair<'_> {
             } else if difference.is_some() || *mode == RepairMode::Everything {
                 if lock.is_none() {
                     // Take the endpoint's lock before the first REPAIR. A concurrent DEL then waits for the repair, and
-                    // afterwards removes what the repair has restored. A DEL may also have finished before the lock was
-                    // taken, so make sure that the attachment is unchanged.
+                    // afterwards removes what the repair has restored. But a DEL may have finished before the lock was
+                    // taken. `is_unchanged` detects that, and the repair then stops.
                     lock = Some(lock_endpoint(&attachment.owner())?);
                     if !is_unchanged() {
                         return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
@@ -234,8 +240,9 @@ impl ChainRepair<'_> {
             // container, and would leave behind whatever cnm's plugins had restored.
             self.endpoint.link_state != LinkState::Foreign
         } else {
-            // A repair never calls a third-party IPAM plugin. cnm's plugins can be told to skip it, but another
-            // project's plugin would pass CHECK on to it.
+            // A repair must not cause a call to a third-party IPAM plugin. cnm's plugins skip such an IPAM plugin on
+            // request (`OWN_IPAM_ONLY`). But here `plugin` belongs to another project, so its CHECK would call the IPAM
+            // plugin.
             !has_foreign_ipam(plugin)
         }
     }
@@ -284,8 +291,8 @@ fn is_intact_with_closed_ports(chain: &PluginChain<'_>, firewall: &Plugin, reque
 
 /// Whether the network's main plugin, like `bridge`, resolves to another project's binary in `CNI_PATH`.
 ///
-/// The result is `false` unless the plugin is known to create the container's link. For example, it is `false` for
-/// `flannel`, which delegates that work to another plugin.
+/// Only main plugins that are known to create the container's link are considered. For any other plugin, the result is
+/// `false`. An example is `flannel`, which delegates the link's creation to another plugin.
 fn is_main_plugin_foreign(runtime: &Runtime, network: &NetworkConfig) -> bool {
     let main_plugin = network.main_plugin();
     main_plugin.kind().always_creates_link() && runtime.find_foreign_plugin(&main_plugin.name).is_some()
@@ -328,12 +335,12 @@ fn prepare_check(runtime: &Runtime, network: &mut NetworkConfig) -> Result<Optio
     Ok(None)
 }
 
-/// Adds to a CHECK error that the plugin has no REPAIR command.
+/// Returns the CHECK error `difference` with a note that the plugin does not support REPAIR.
 fn cannot_repair(plugin: &Plugin, difference: Error) -> Error {
     difference.with_details(format!("the plugin `{}` does not support repair", plugin.name))
 }
 
-/// Calls one plugin's REPAIR, and returns the difference that was repaired, if any.
+/// Calls one plugin's REPAIR, and returns the CHECK error that the call has fixed, if there was one.
 ///
 /// `difference` is the error of the preceding CHECK, or `None` if that CHECK has succeeded. If there was an error,
 /// CHECK runs again after REPAIR, and must succeed this time.
@@ -346,6 +353,7 @@ fn repair_plugin(
     match (chain.send(REPAIR, plugin, request), difference) {
         (Ok(_), None) => Ok(None),
         (Ok(_), Some(difference)) => chain.send(Command::Check.as_str(), plugin, request).map(|_| Some(difference)),
+        // The plugin does not know the command REPAIR. That is an error only if its CHECK has failed.
         (Err(error), difference) if error.msg.contains(&format!("unknown CNI_COMMAND: {REPAIR}")) => {
             difference.map_or(Ok(None), |difference| Err(cannot_repair(plugin, difference)))
         }

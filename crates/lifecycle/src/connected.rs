@@ -22,10 +22,11 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
 
     let mut existing_netns_ids = HashSet::new();
     let mut in_sandboxes = Vec::new();
-    // The closure always returns `false`, so that the search visits every link.
+    // Visit the links in the other network namespaces. `find_in_other_netns` stops when the closure returns `true`, so
+    // the closure always returns `false`.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
-        // Record which namespaces still exist: those in which the search finds a link. The host's veths cannot show
-        // that, because the kernel keeps listing a veth while its peer's namespace is being deleted.
+        // This link's namespace still exists, so record its id. A veth on the host is no proof that its peer's
+        // namespace exists, because the kernel keeps listing the veth while that namespace is being deleted.
         existing_netns_ids.insert(other.netns_id);
         // Collect the containers' interfaces. The namespace may also be a nested host, such as a cluster node that runs
         // in a container. So exclude the links that cnm creates on a host: host-side veths, and the ifb devices of the
@@ -46,6 +47,8 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
     // Keep only the host-side veths whose peer is in an existing namespace.
     links.retain(|link| link.parent_netns.is_some_and(|netns| existing_netns_ids.contains(&netns)));
     links.append(&mut in_sandboxes);
+    // Read the `Owner` from each link's alias. Ignore a link that is not in its network's link group: DEL moves a link
+    // to another group when it begins to remove the link.
     let owner = |link: &Link| Owner::of_alias(&link.alias).filter(|owner| link.group == network_group(&owner.network));
     Ok(links.iter().filter_map(owner).filter(|owner| network.is_none_or(|name| owner.network == name)).collect())
 }

@@ -35,13 +35,18 @@ impl HeldPort<'_> {
     }
 }
 
-/// Lists the published ports of running containers. Skips networks in which several containers can share a port.
+/// Lists the published ports of running containers.
+///
+/// Skips networks whose `portmap` has `ingress`, `conditionsV4` or `conditionsV6`, because several containers can
+/// publish the same host port there.
 pub(crate) fn list<'a>(runtime: &Runtime, attachments: &'a [Attachment]) -> Result<Vec<HeldPort<'a>>, Error> {
     list_by_netns_state(runtime, attachments, NetnsState::Exists)
 }
 
-/// Lists the published ports of the containers whose network namespace is in the given `state`. Skips networks in which
-/// several containers can share a port.
+/// Lists the published ports of the containers whose network namespace is in the given `state`.
+///
+/// Skips networks whose `portmap` has `ingress`, `conditionsV4` or `conditionsV6`, because several containers can
+/// publish the same host port there.
 pub(crate) fn list_by_netns_state<'a>(
     runtime: &Runtime,
     attachments: &'a [Attachment],

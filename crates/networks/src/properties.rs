@@ -39,8 +39,10 @@ pub fn is_internal(network: &NetworkConfig) -> bool {
     network.driver_conf().is_internal()
 }
 
-/// Whether the network's containers get addresses of this IP family. An IPAM plugin whose configuration lists no
-/// addresses, like `dhcp`, is assumed to assign only IPv4 addresses.
+/// Whether the network's containers get addresses of this IP family.
+///
+/// Normally the subnets and static addresses in the configuration show that. If there are none, an IPAM plugin like
+/// `dhcp` is assumed to assign only IPv4 addresses. With `host-local` or without IPAM, the result is then `false`.
 pub fn has_family(network: &NetworkConfig, family: Family) -> bool {
     let mut subnets = network.ip_subnets();
     subnets.extend(network.static_addresses().iter().map(|entry| entry.address));

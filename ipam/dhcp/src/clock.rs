@@ -31,7 +31,10 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// Records and logs a failure. Returns the time of the next attempt: in 2, 4, 8, … `max_pause` seconds.
+    /// Records a failure, and logs it unless a failure was logged within the last [`LOG_INTERVAL`] seconds.
+    ///
+    /// Returns the time of the next attempt, in seconds since the boot. The pause doubles with each consecutive failure
+    /// (2, 4, 8, … seconds), up to `max_pause` seconds.
     pub(crate) fn fail(&mut self, subject: &str, reason: String, max_pause: i64) -> i64 {
         if self.logged.is_none_or(|logged| now() - logged >= LOG_INTERVAL) {
             log::warn(format!("{subject}: {reason}; trying again"));

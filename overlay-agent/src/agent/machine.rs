@@ -31,6 +31,7 @@ pub(super) trait Machine {
     async fn find_address(&self, config: &Config) -> anyhow::Result<IpAddr>;
     /// Returns this host's new address if it differs from `current`. See [`own_address::find_changed`].
     fn find_changed_address(&self, config: &Config, current: IpAddr, seeds: &[SocketAddr]) -> Option<IpAddr>;
+    /// Whether `address` is assigned to this host.
     fn has_address(&self, address: IpAddr) -> bool;
     /// Opens the WireGuard device. `underlay` is the agent's IP address and port outside of the WireGuard tunnels. See
     /// [`Encryption::open`].
@@ -52,7 +53,7 @@ pub(super) trait Machine {
     fn watch_overlays(&self) -> io::Result<Notifications>;
     /// Watches the files with the DNS names of local containers. See [`names::watch_files`].
     fn watch_names(&self) -> Arc<Notify>;
-    /// Returns the sockets for pings and port tests.
+    /// Returns the sockets that the agent uses to ping other hosts and to test whether their VXLAN port is reachable.
     fn probe_sockets(&self) -> Arc<dyn ProbeSockets>;
 }
 

@@ -1,9 +1,13 @@
 //! Remembers the containers of unreachable hosts, so that load-balanced connections to them survive a short outage.
 //!
+//! The routing mesh load-balances connections to published ports over the containers of all hosts. For each remote
+//! container, it has an *ingress address*: a virtual address to which this host DNATs the connections. An open
+//! connection depends on its conntrack entry, and on the route to that ingress address.
+//!
 //! When a host has not answered for about two seconds, the agent forgets the host's containers, so that new connections
-//! go elsewhere. Normally the routing mesh would then delete their conntrack entries, and the routes to their ingress
-//! addresses (the virtual addresses to which it DNATs connections). But an open connection needs both to resume. So
-//! this module saves a copy of the containers, and the mesh keeps their entries and routes while the copy exists.
+//! go elsewhere. The mesh would then delete their conntrack entries and routes, and open connections could not resume.
+//! So this module saves a copy of the containers' endpoints. While the copy exists, the mesh keeps the entries and
+//! routes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,7 +26,8 @@ const OUTAGE_TIME: Duration = Duration::from_secs(80);
 pub(crate) struct Outages(BTreeMap<(Vni, IpAddr), (RemoteNetwork, Instant)>);
 
 impl Outages {
-    /// Begins a host's outage: saves the host's own endpoint (the gateway) and its containers with published ports.
+    /// Records that the host with the tunnel address `vtep` has become unreachable. Copies some of that host's
+    /// endpoints from `remote`: its gateway interface, and its containers with published ports.
     pub(crate) fn begin(&mut self, vni: Vni, vtep: IpAddr, remote: &RemoteNetwork) {
         let mut host = RemoteNetwork::default();
         for (mac, located) in remote.endpoints.iter().filter(|(_, located)| located.vtep == vtep) {
@@ -30,8 +35,9 @@ impl Outages {
                 host.endpoints.insert(*mac, located.clone());
             }
         }
-        // Also save the host's range of DNAT targets (ingress addresses). The range identifies the connections that the
-        // host has forwarded to local containers, whose replies must go back to that host.
+        // Also save the unreachable host's range of ingress addresses. That host uses them as DNAT targets when it
+        // forwards connections to local containers. The range is needed to recognise the containers' replies, and to
+        // send them back to that host.
         host.ingress.extend(remote.ingress.get_key_value(&vtep));
 
         // There are no endpoints to save if the host has returned briefly, and failed again before it sent them. In
@@ -48,8 +54,9 @@ impl Outages {
 
         let mut unreachable = RemoteNetwork::default();
         for ((_, vtep), (host, _)) in self.0.iter().filter(|((network, _), _)| *network == vni) {
-            // Use the saved endpoints until the host has sent its endpoints again. Testing `remote.vteps` instead would
-            // break connections, because a returning host appears there before its endpoints arrive.
+            // A host counts as unreachable until `remote` contains its endpoints again. It is not enough that the host
+            // is back in `remote.vteps`: it appears there before its endpoints arrive, and dropping the saved endpoints
+            // at that moment would break connections.
             if !remote.endpoints.values().any(|located| located.vtep == *vtep) {
                 unreachable.endpoints.extend(host.endpoints.clone());
                 unreachable.ingress.extend(&host.ingress);

@@ -61,8 +61,8 @@ If two containers ask for the same host port, the second gets the port when the 
         if targets.is_empty() {
             let msg = format!("prevResult.ips: {} has no IP address, so its ports cannot be published", owner.ifname);
             let advice = "the plugin before portmap must give the container an address: see its \"ipam\"";
-            // ADD normally just prints this error as a warning. It fails only if the caller insists that all ports are
-            // published, as `cnm connect` does.
+            // `report` normally prints only a warning, and ADD succeeds. It returns the error if the caller insists
+            // that all ports are published, as `cnm connect` does.
             self.on_unusable_port.report(Error::config(msg).with_details(advice))?;
             return Ok(Adjustment { result: previous, ..Adjustment::default() });
         }
@@ -124,8 +124,9 @@ If two containers ask for the same host port, the second gets the port when the 
 
 /// Describes the setup inside a container whose ports are published on all hosts (`ingress`).
 ///
-/// Other hosts forward connections to stand-in addresses, so NAT rules must redirect them to the container's own
-/// address. The container also needs routes for the replies.
+/// When another host forwards a connection to this container, it DNATs the connection to an *ingress address*: a
+/// virtual address that stands for the container. So the container needs NAT rules that redirect such connections to
+/// its real address. It also needs routes for the replies.
 fn ingress_resources(owner: &Owner, previous: &AddResult) -> [Resource; 2] {
     let ips = addresses_of(previous, &owner.ifname);
     let sources = ips.iter().map(|ip| Source { address: ip.address, gateway: ip.gateway }).collect();

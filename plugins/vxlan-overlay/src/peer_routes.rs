@@ -10,7 +10,7 @@ use model::{Host, LinkName, RouteLookup};
 use crate::errors::{CHECK_FAILED, kernel_error};
 use crate::peers::Peers;
 
-/// Looks up the route to each peer. The value is `None` for a peer to which this host has no route.
+/// Looks up the route to each peer, skipping multicast addresses. The map has `None` for a peer without a route.
 pub(crate) fn look_up_routes(host: &dyn Host, peers: &Peers) -> Result<BTreeMap<IpAddr, Option<RouteLookup>>, Error> {
     let mut routes = BTreeMap::new();
     for peer in peers.hosts().into_iter().filter(|peer| !peer.is_multicast()) {

@@ -39,8 +39,11 @@ impl Parent {
         }
     }
 
-    /// Returns the VLAN interface that ADD creates if the parent does not exist: for `eth0.10`, VLAN 10 on the trunk
-    /// `eth0`. `None` if the name has another form, or the parent is not on the host.
+    /// Returns the VLAN interface that ADD creates if the parent does not exist. For example, the name `eth0.10` means
+    /// VLAN 10 on the trunk `eth0`.
+    ///
+    /// Returns `None` if the name does not have the form `TRUNK.VLAN_ID`, or if the configuration places the parent in
+    /// the container's network namespace (`linkInContainer`).
     #[must_use]
     pub fn as_vlan(&self) -> Option<LinkSpec> {
         let (trunk, digits) = self.name.rsplit_once('.').filter(|(trunk, _)| !trunk.is_empty())?;
@@ -52,8 +55,8 @@ impl Parent {
         Some(LinkSpec { up: true, parent, ..LinkSpec::new(&self.name, LinkKind::Vlan { id }) })
     }
 
-    /// Describes the parent interface as an object that all containers of the network share. `mtu` is the MTU of the
-    /// containers' links.
+    /// Returns the parent interface as a [`SharedResource`], which is a kernel object that all containers of the
+    /// network need. `mtu` is the MTU of the containers' links; the parent's MTU must be at least as large.
     #[must_use]
     pub fn resource(&self, mtu: Option<u32>) -> SharedResource {
         SharedResource::Parent { netns: self.netns, name: self.name.clone(), mtu, created_as: self.as_vlan() }

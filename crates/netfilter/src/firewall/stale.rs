@@ -48,7 +48,7 @@ impl HostFirewall {
             Iptables::new(program, self.nft()?).read(&[FILTER], |tables| {
                 let owners = cni_forward::list_owners(tables)?;
                 rule_owners.extend(
-                    // The rules that `list_owners` has found do not match on an interface, so pass `""` as the device.
+                    // `list_owners` returns no interface names, so pass `""` (no interface) as the device.
                     owners.iter().filter_map(|(owner, net)| RuleOwner::of_comment(owner, "", Some(net.addr()))),
                 );
                 comments.extend(iptables_accept::list_comments(tables)?);
@@ -118,25 +118,26 @@ impl HostFirewall {
         }
 
         // The `firewall` plugin's option `acceptPublishedPorts` decides whether cnm's accept rules open published ports
-        // in other programs' firewalls. If the option is set, or if the network's configuration has changed, update
-        // these rules to match the option.
+        // in other programs' firewalls. Correct these rules if the network specifies the option (as true or false), or
+        // if the stale chains show that the network's configuration has changed.
         for forwarding in forwardings(intents) {
             if !stale.is_empty() || forwarding.accepts_published.is_some() {
                 self.correct_accepts_of_network(forwarding)?;
             }
         }
 
-        // If the host has restored a saved ruleset, rules of deleted containers may be back. ADD searches for such
-        // rules if `has_found_restored_rules` is set. Set it in two cases:
-        // - An element of the map `CHAIN_OWNERS` seems to have been loaded by `nft -f` (`is_loaded`).
-        // - `acceptPublishedPorts` is false. Old rules that `iptables-restore` has loaded could then reopen the
-        //   published ports, and `is_loaded` cannot detect iptables rules.
+        // If the host has restored a saved ruleset, rules of deleted containers may be back. Setting
+        // `has_found_restored_rules` makes ADD search for such rules and delete them. Set it in two cases:
+        // - `nft -f` seems to have restored cnm's nftables table. `is_loaded` detects that in the map `chain_users`:
+        //   cnm marks the elements that it writes, and a saved ruleset loses these marks.
+        // - `acceptPublishedPorts` is false. This is a precaution: `iptables-restore` may have loaded old rules that
+        //   reopen the published ports, and `is_loaded` cannot detect restored iptables rules.
         let closes_ports = forwardings(intents).any(|forwarding| forwarding.accepts_published == Some(false));
         self.has_found_restored_rules |= chain_owners.iter().any(owners::is_loaded) || closes_ports;
         Ok(!stale.is_empty())
     }
 
-    /// Deletes the rules of an endpoint, whichever plugin has created them.
+    /// Deletes the rules of an endpoint, whichever of cnm's plugins has created them.
     fn delete_endpoint(&mut self, tag: &OwnerTag, network: &str) -> Result<(), KernelError> {
         let is_endpoint_tag = |other: &OwnerTag| other == tag;
         let programs = find_iptables_variants(self.nft()?, FILTER, Some(CNI_FORWARD))?;
@@ -169,6 +170,7 @@ fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<V
         // These rules are redundant if other accept rules, which do have a marker chain, cover the same subnet on the
         // same device.
         let is_replaced = recorded.iter().any(|other| other.device == device && other.subnet == subnet);
+        // Only a /32 or /128 subnet identifies a single address.
         let address = if subnet.prefix_len() == subnet.max_prefix_len() { Some(subnet.addr()) } else { None };
         let id = RuleOwnerId::Subnet { subnet, comment, is_replaced };
         // The rules' comment proves that cnm has created them. So set `is_traceable`, which allows cnm to delete them

@@ -31,8 +31,10 @@ use crate::wire::{Nft, Reply, Request, Verdict};
 /// The chain that records which attachment has which address: one rule per address, with the attachment in its comment.
 /// No packet passes the chain.
 const CNM_FORWARD: &str = "CNM-FORWARD";
-/// The chains that implement the key `ingressPolicy`, which isolates bridges from each other.
+/// The first of the two chains that isolate bridges from each other (`ingressPolicy`). It sends the packets that leave
+/// an isolated bridge to [`STAGE_2`].
 const STAGE_1: &str = "CNI-ISOLATION-STAGE-1";
+/// The second chain for `ingressPolicy`. It drops the packets from [`STAGE_1`] that go to another isolated bridge.
 const STAGE_2: &str = "CNI-ISOLATION-STAGE-2";
 
 /// Returns the two jumps that all attachments share: from `FORWARD` to `CNI-FORWARD`, and from there to `admin`, the
@@ -129,12 +131,12 @@ impl FamilyForwarding<'_> {
         tables: &mut Tables<'_>,
         outdated: OutdatedRules,
     ) -> Result<Correction, KernelError> {
-        // If the host's firewall settings are invalid, plan no changes for published ports. Failing here would keep a
+        // If `/etc/cni/cnm-firewall.json` is invalid, plan no changes for published ports. Failing here would keep a
         // repair from restoring the other rules, such as the isolation for `ingressPolicy`. The caller reports the
-        // invalid settings afterwards.
+        // invalid file afterwards.
         let Ok(settings) = FirewallSettings::read() else { return Ok(Correction::default()) };
         let mut accepts_published = self.forwarding.accepts_published.or(settings.accepts_published);
-        // Accept no published ports if the host's firewall settings forbid cnm to add rules to the table `filter`.
+        // Accept no published ports if `cnm-firewall.json` forbids cnm to add rules to the table `filter`.
         if iptables_inbound::is_forbidden(self.family)? {
             accepts_published = Some(false);
         }
@@ -148,8 +150,9 @@ impl FamilyForwarding<'_> {
             return Ok(correction);
         }
 
-        // COMPAT(0.2.0): cnm before 0.3.0 accepts connections to published ports in `CNI-FORWARD`. Delete these rules:
-        // that chain runs before the host's own rules, which therefore cannot block the connections.
+        // COMPAT(0.2.0): releases before 0.3.0 accept connections to published ports with rules in `CNI-FORWARD`.
+        // Packets pass that chain before the host's own rules, so the administrator cannot block such connections.
+        // Delete these old rules.
         for (address, rule) in outdated_address_rules(tables)? {
             if !self.addresses().any(|attached| attached == address) {
                 continue;
@@ -171,6 +174,7 @@ impl FamilyForwarding<'_> {
         Ok(differences)
     }
 
+    /// Returns the changes that create the attachment's missing rules, and correct the rules for its published ports.
     fn install(&self, tables: &mut Tables<'_>, owner: &Owner) -> Result<Vec<Change>, KernelError> {
         let mut rules = tables.missing(self.reference_rules())?;
         // Plan one rule per address in the bookkeeping chain `CNM-FORWARD`, with the attachment in its comment. The
@@ -187,8 +191,9 @@ impl FamilyForwarding<'_> {
             }
         }
 
-        // COMPAT(0.2.0): the search for that release's accept rules is slow, so skip it for a new attachment, which
-        // cannot have any. An attachment is new if it has no rule in `CNM-FORWARD` yet.
+        // COMPAT(0.2.0): releases before 0.3.0 accept connections to published ports with rules in `CNI-FORWARD`.
+        // Searching for these rules is slow, so skip the search for a new attachment, which cannot have any. An
+        // attachment is new if it has no rule in `CNM-FORWARD` yet.
         let outdated = if has_record { OutdatedRules::Search } else { OutdatedRules::Skip };
         let mut changes = self.plan_inbound_correction(tables, outdated)?.changes;
         changes.extend(tables.create(rules)?);
@@ -213,9 +218,10 @@ fn source(rule: &Rule) -> Option<IpNet> {
 /// Plans to delete the forwarding rules of some attachments. The rules are found by container address, and the
 /// addresses come from two sources:
 ///
-/// - `CNM-FORWARD` lists the attachments that cnm has set up. `to_remove` selects the ones to delete.
-/// - `known` has attachments to delete whose addresses the caller knows. This is the only way to find the rules that
-///   the CNI reference plugin has created.
+/// - The chain `CNM-FORWARD` lists the addresses of the attachments that cnm has set up. `to_remove` selects which of
+///   these attachments to delete.
+/// - The caller can pass attachments with their addresses in `known`. This is the only way to find the rules that the
+///   CNI reference plugin has created, because `CNM-FORWARD` does not list that plugin's attachments.
 fn plan_deletion(
     tables: &mut Tables<'_>,
     known: &[FamilyForwarding<'_>],
@@ -230,6 +236,8 @@ fn plan_deletion(
     let addresses = removed.iter().filter_map(|record| source(&record.rule));
     let addresses = addresses.chain(known.iter().flat_map(FamilyForwarding::addresses));
     let addresses: HashSet<IpNet> = addresses.filter(|address| !kept_addresses.contains(address)).collect();
+    // COMPAT(0.2.0): besides the two accept rules of each address, delete its `outdated_address_rule`. With that rule,
+    // releases before 0.3.0 accept connections to published ports.
     let accepts: HashSet<Rule> = addresses
         .iter()
         .flat_map(|address| {
@@ -267,8 +275,11 @@ fn plan_deletion(
 /// Returns the `ingressPolicy` rules of the bridges that lose their last attachment.
 ///
 /// Each rule in `CNM-FORWARD` names the bridge of one attachment. `removed` has the rules that are being deleted from
-/// that chain, and `kept` has the rules that stay. `known` has attachments that are being deleted, whether or not the
-/// chain lists them.
+/// that chain, and `kept` has the rules that stay. A bridge loses its last attachment if `removed` names it and `kept`
+/// does not.
+///
+/// `known` has further attachments that are being deleted, which may have no rule in `CNM-FORWARD`. Their bridges are
+/// treated like the bridges in `removed`.
 fn unused_policy_rules(
     tables: &mut Tables<'_>,
     known: &[FamilyForwarding<'_>],
@@ -345,8 +356,8 @@ pub(crate) const REQUESTS: [Request<'static>; 4] = [
 
 /// Returns the iptables variants (nft, legacy) that may hold forwarding rules to delete.
 ///
-/// `known` has the addresses of the attachments to delete. The reference plugin's rules can be found only by these
-/// addresses.
+/// `replies` are the kernel's replies to [`REQUESTS`]. `known` has the attachments to delete, with their container
+/// addresses. The addresses are needed to find rules that the CNI reference plugin has created.
 pub(crate) fn find_programs_with_rules(
     mut nft: Option<&mut Nft>,
     replies: &[Reply],
@@ -364,8 +375,9 @@ pub(crate) fn find_programs_with_rules(
             continue;
         }
 
-        // `iptables-nft` has no chain `CNM-FORWARD`, so cnm has set up no attachment there. But `CNI-FORWARD` may still
-        // have accept rules that the CNI reference plugin has created for the addresses in `known`.
+        // At this point, the chain `CNM-FORWARD` is missing from `iptables-nft`, so cnm has set up no attachment of
+        // this family there. But the CNI reference plugin may have added accept rules to `CNI-FORWARD` for the
+        // addresses in `known`.
         let has_address =
             known.iter().any(|forwarding| FamilyForwarding { forwarding, family }.addresses().next().is_some());
         if has_address

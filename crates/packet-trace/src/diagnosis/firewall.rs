@@ -168,8 +168,9 @@ fn advise_for_ufw(hop: &Hop<'_>, rule: &MatchedRule, protocol: Protocol) -> Opti
     let headers = hop.checkpoint.headers;
     let port = format!("to any port {} proto {protocol}", headers.destination.port());
     let input = hop.namespace.links.get(&hop.checkpoint.input);
-    // The packet comes from a container if it has arrived on one of cnm's links: a shared link like a bridge, or a
-    // container's own link. The link group (`ip link set … group`) identifies both kinds.
+    // The packet comes from a container if it has arrived on one of cnm's links, such as a network's bridge (a shared
+    // link) or the host's end of a container's veth pair (an endpoint link). cnm recognises both kinds by their link
+    // group (`ip link set … group`).
     let is_from_container = input.is_some_and(|link| is_shared_group(link.group) || is_endpoint_group(link.group));
     // If the client is a container or another host of the cluster, advise a ufw rule for only its address.
     let from =
@@ -181,6 +182,7 @@ fn advise_for_ufw(hop: &Hop<'_>, rule: &MatchedRule, protocol: Protocol) -> Opti
     }
 }
 
+/// Returns advice on how to let the packet through firewalld, or `None` if there is no advice for this case.
 fn advise_for_firewalld(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Option<String> {
     let destination = hop.checkpoint.headers.destination;
     let original = path.iter().find(|hop| !hop.is_tunnelled).unwrap_or(hop).checkpoint.headers.destination;
@@ -191,7 +193,7 @@ fn advise_for_firewalld(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> 
             destination.port(),
             hop.namespace.link_name(hop.checkpoint.input)
         )),
-        // A changed destination means DNAT, as for a published port.
+        // The destination has changed since the start of the trace, so DNAT was applied, as for a published port.
         HookPoint::Forward if destination != original => {
             Some("firewalld refuses published ports if /etc/firewalld/firewalld.conf has StrictForwardPorts=yes".into())
         }

@@ -69,6 +69,7 @@ impl Seeds {
     }
 }
 
+/// The state of the DNS lookups for one seed.
 struct Seed {
     address: Option<SocketAddr>,
     /// The earliest time for the next DNS lookup. A seed is not looked up while its heartbeats arrive.
@@ -118,7 +119,8 @@ async fn contact_seeds(
         }
 
         addresses.send_replace(seeds.iter().map(|(name, seed)| (name.clone(), seed.address)).collect());
-        // A new list of seeds starts the next round at once. An error means that `Seeds` was dropped.
+        // Wait for `INTERVAL`, or until the list of seeds changes. `changed()` fails if `Seeds` was dropped, and the
+        // task then ends.
         if let Ok(Err(_)) = tokio::time::timeout(INTERVAL, configured.changed()).await {
             return;
         }

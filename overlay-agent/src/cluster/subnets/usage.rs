@@ -58,7 +58,7 @@ impl Usage<'_> {
             }
         };
 
-        // The index also contains this host's addresses.
+        // Remove this host's own addresses, because `ClusterAddresses::Index` contains them, too.
         addresses.retain(|address| !self.local_addresses().any(|local| local == *address));
         addresses
     }
@@ -71,7 +71,7 @@ impl Usage<'_> {
 
     /// Returns the number of addresses that may have been assigned although the kernel does not show them yet.
     pub(in crate::cluster) fn count_pending(&self) -> u128 {
-        // Reserve an address for the gateway, which the bridge only gets with the first container.
+        // If the bridge has no gateway address yet, count one more address: the first container's ADD will assign it.
         let lacks_gateway = self.local.is_none_or(|network| network.gateways().next().is_none());
         self.admitted as u128 + u128::from(lacks_gateway)
     }

@@ -114,9 +114,9 @@ impl<'a> Planner<'a> {
             let target = SocketAddr::new(target.addr(), port.target_port);
             rules.push(format!("{packets} -j DNAT --to-destination {target}"));
         }
-        // If this network gives the container no default route, a later ADD must be able to see that in the chain, to
-        // decide which network serves outside clients. `loopback_rule` carries this information in its comment
-        // (`NO_DEFAULT_ROUTE`). So add that rule even if no port has needed it.
+        // If this network gives the container no default route, the chain must record that: when the container joins a
+        // further network, ADD needs to know which network should serve outside clients. The record is the comment
+        // `NO_DEFAULT_ROUTE` on `loopback_rule`. So add that rule even if all ports have a `hostIP`.
         if !self.publication.has_default_route && !has_loopback_rule {
             rules.push(self.loopback_rule());
         }
@@ -126,7 +126,8 @@ impl<'a> Planner<'a> {
     /// Returns the RETURN rule that exempts loopback destinations from DNAT: 127.0.0.2 to 127.255.255.255, or `::1`.
     /// A host service like the DNS server at 127.0.0.53 then stays reachable even if a container publishes its port.
     ///
-    /// If the network gives the container no default route, the rule's comment is [`NO_DEFAULT_ROUTE`].
+    /// The rule has a second purpose: if the network gives the container no default route, the rule gets the comment
+    /// [`NO_DEFAULT_ROUTE`], so that a later ADD can read this fact from the chain.
     fn loopback_rule(&self) -> String {
         let addresses =
             if self.family.is_v6() { "-d ::1/128" } else { "-m iprange --dst-range 127.0.0.2-127.255.255.255" };
@@ -142,6 +143,8 @@ impl<'a> Planner<'a> {
     /// is of the other address family.
     fn jumps(&self) -> Vec<RequiredRule> {
         let comment = comment_with_ellipsis(&format!("dnat {}", self.owner.iptables_comment()));
+        // The conditions are the iptables arguments from `conditionsV4` or `conditionsV6`. Quote those that contain
+        // special characters.
         let is_plain = |word: &str| word.chars().all(|c| c.is_ascii_alphanumeric() || "!-_./:,@=+%".contains(c));
         let conditions = self.publication.conditions.iter();
         let conditions: Vec<String> =
@@ -214,9 +217,10 @@ impl<'a> Planner<'a> {
             }
         }
 
-        // If the container publishes a port on several networks, a client in one of them must reach the container's
-        // address in that same network. So add copies of the jumps that match only this network's host interface
-        // (`-i <interface>`), at the top of `CNI-HOSTPORT-DNAT`.
+        // Suppose that the container publishes a port on the networks A and B. A client in A must be forwarded to the
+        // container's address in A, and a client in B to its address in B. So add copies of this network's jumps at the
+        // top of `CNI-HOSTPORT-DNAT`, restricted to packets from this network's host interface (`-i <interface>`).
+        // There are two special cases:
         // - If this network has no default route, add the copies even while it is the container's only network. A
         //   network that is connected later may put its jumps first, and would then capture this network's clients.
         // - If another container also publishes the port, add no copies: they would capture that container's clients.
@@ -344,8 +348,9 @@ struct ExistingPorts {
     /// Whether another container already publishes one of the requested host ports. That container must keep the port,
     /// so new jumps in `CNI-HOSTPORT-DNAT` must come after its jump.
     is_used_by_other_container: bool,
-    /// The rules in `CNI-HOSTPORT-DNAT` that have `-i <interface>` and jump to the container's chains for its other
-    /// networks. They send the clients in each of those networks to the container's address in the same network.
+    /// The jumps with `-i <interface>` that the container's other networks have in `CNI-HOSTPORT-DNAT`. Such a jump
+    /// matches only the clients in one network, and leads to the DNAT rules for the container's address in that
+    /// network.
     interface_jumps: Vec<ListedRule>,
 }
 

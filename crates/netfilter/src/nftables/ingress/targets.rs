@@ -1,5 +1,6 @@
-//! The types in which `overlay-agent` passes the wanted ingress ports to the firewall. An ingress port is a port that
-//! all hosts of an overlay publish, and load-balance between containers (routing mesh).
+//! The types with which `overlay-agent` describes the routing mesh to the firewall code: the ingress ports, and the
+//! containers that serve each port. An *ingress port* is published on every host of an overlay, and its connections are
+//! load-balanced over the containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -17,7 +18,7 @@ pub type IngressPorts = BTreeMap<(Protocol, u16), PortTargets>;
 pub struct PortTargets {
     /// Name of the overlay's bridge.
     pub device: String,
-    /// The containers that get new connections. Without any, the port is not published.
+    /// The containers that get new connections. If this set is empty, the port is not published.
     pub targets: BTreeSet<SocketAddr>,
     /// The containers that keep their existing connections, but get no new connections.
     pub standby: BTreeSet<SocketAddr>,
