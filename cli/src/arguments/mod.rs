@@ -355,7 +355,9 @@ pub(crate) fn completion(shell: Shell) -> String {
     String::from_utf8_lossy(&script).into_owned()
 }
 
-/// If the script of [`completion`] has called `cnm`, prints the completions of a command line and ends the process.
+/// Answers a shell's request for tab completions, and ends the process. Does nothing in a normal run of `cnm`.
+///
+/// The shell's completion script (see [`completion`]) makes such a request by running `cnm` with `CNM_COMPLETE` set.
 pub(crate) fn complete() {
     CompleteEnv::with_factory(Arguments::command).var(COMPLETE_VARIABLE).complete();
 }

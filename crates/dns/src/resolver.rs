@@ -39,9 +39,11 @@ pub(crate) fn catch_up(directory: &Directory) -> Result<bool, KernelError> {
 /// Makes the resolver open its DNS sockets in a container's network namespace. `tag` identifies the container's
 /// attachment: it consists of hashes of the network name, the container id and the interface name.
 ///
-/// Starts the resolver first if none is running, or if the running resolver is from cnm 0.1.0.
+/// Starts the resolver first if none is running.
 pub(crate) fn update(directory: &Directory, tag: &str) -> Result<(), KernelError> {
     let request = format!("add {tag}");
+    // COMPAT(0.1.0): that version's resolver rejects the request `add`. `ask_unless_outdated` then returns `None` as if
+    // no resolver were running, so the current resolver is started.
     let mut response = ask_unless_outdated(directory, &request)?;
     if response.is_none() {
         start_resolver(&find_program()?)?;
@@ -62,6 +64,7 @@ pub(crate) fn update(directory: &Directory, tag: &str) -> Result<(), KernelError
 /// new resolver replaces it.
 pub fn start_resolver(program: &Path) -> Result<(), KernelError> {
     let directory = Directory::unlocked();
+    // COMPAT(0.1.0-beta): that version's DNS server is aardvark-dns, which may still be running.
     upgrade::stop_aardvark(&directory)?;
     Daemon { name: PROGRAM, program, arguments: &[], log: &directory.log() }
         .start(|| matches!(ask_unless_outdated(&directory, "version"), Ok(Some(_))))

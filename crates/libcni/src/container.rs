@@ -15,8 +15,10 @@ use crate::sandbox::short_name;
 
 /// The `CNI_ARGS` key in which `cnm` passes a sandbox's name to the plugins. podman uses the same key.
 pub const POD_NAME: &str = "K8S_POD_NAME";
-/// The `CNI_ARGS` key with the id of a Kubernetes sandbox. cnm's driver for Docker passes the container's id in this
-/// key, because it uses `CNI_CONTAINERID` for Docker's endpoint id.
+/// The `CNI_ARGS` key that holds the id by which Docker or a Kubernetes runtime knows the container.
+///
+/// Kubernetes runtimes set it to the id of the pod's sandbox. cnm's driver for Docker sets it to Docker's container id,
+/// because that driver already uses `CNI_CONTAINERID` for Docker's endpoint id.
 pub const ENGINE_ID: &str = "K8S_POD_INFRA_CONTAINER_ID";
 
 /// Returns the value of a key in an attachment's `CNI_ARGS`.
@@ -36,7 +38,8 @@ fn unique_name(attachment: &Attachment) -> Option<String> {
     Some(cni_arg(attachment, "NOMAD_ALLOC_ID").map_or_else(|| name.to_owned(), |id| format!("{name}-{}", short_id(id))))
 }
 
-/// Returns the engine's id of an attachment's container, which may differ from `CNI_CONTAINERID`.
+/// Returns the id by which Docker or a Kubernetes runtime knows an attachment's container, if `CNI_ARGS` has that id.
+/// With Docker, it differs from `CNI_CONTAINERID`, which holds Docker's endpoint id.
 pub fn engine_id(attachment: &Attachment) -> Option<&str> {
     cni_arg(attachment, ENGINE_ID)
 }
@@ -65,7 +68,8 @@ pub fn mac(attachment: &Attachment) -> Option<&str> {
 /// Returns the ids that a user may type for an attachment's container.
 fn ids(attachment: &Attachment) -> impl Iterator<Item = &str> {
     let id = attachment.container_id.as_str();
-    // ctr and nerdctl write the name of containerd's namespace and a hyphen before the id.
+    // With ctr and nerdctl, `CNI_CONTAINERID` begins with the containerd namespace, as in `default-1f3870be…`. Accept
+    // the id without that prefix, too.
     [id].into_iter().chain(id.split_once('-').map(|(_, hash)| hash)).chain(engine_id(attachment))
 }
 

@@ -18,8 +18,8 @@ pub(crate) const NSFS_MAGIC: FsType = FsType(0x6e73_6673);
 /// Network namespace of the thread that opens this file.
 pub(crate) const THREAD_NETNS: &str = "/proc/thread-self/ns/net";
 
-/// An open handle to a container's network namespace (the sandbox). [`Linux::open`](crate::Linux::open) takes it to
-/// configure that namespace.
+/// An open handle to a container's network namespace (the sandbox). To configure the namespace, pass the handle to
+/// [`Linux::open`](crate::Linux::open).
 #[derive(Debug)]
 pub struct Sandbox {
     pub(crate) netns: SandboxNetns,
@@ -68,10 +68,10 @@ fn is_network_namespace(file: &File) -> bool {
     kind == libc::CLONE_NEWNET || kind < 0
 }
 
-/// Opens the network namespace in which a socket was opened.
+/// Opens the network namespace of a netlink socket. The calling thread must be in that namespace.
 ///
-/// Uses `SIOCGSKNS` (kernel 4.10). Opening `/proc/thread-self/ns/net` takes several times as long, because the kernel
-/// has to create the process's directory in `/proc` first.
+/// Asks the socket by `SIOCGSKNS` (kernel 4.10), and opens `/proc/thread-self/ns/net` only if that fails. The file in
+/// `/proc` takes several times as long to open, because the kernel has to create the process's directory first.
 pub(crate) fn open_netns_of(socket: &Netlink) -> io::Result<File> {
     netns_of_socket(socket.socket().as_fd()).or_else(|_| File::open(THREAD_NETNS))
 }
@@ -133,7 +133,7 @@ impl Sandbox {
 
     /// Opens a network namespace like [`Sandbox::open`], but also accepts the host's own namespace.
     pub fn open_allowing_host(path: &str) -> Result<Self, SandboxError> {
-        // With `O_NONBLOCK`, opening a FIFO does not wait for a writer.
+        // Use `O_NONBLOCK` in case `path` is a FIFO: opening it would otherwise wait for a writer.
         let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path);
         let file = file.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => SandboxError::Missing,

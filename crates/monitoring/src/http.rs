@@ -1,4 +1,4 @@
-//! The HTTP response of a metrics server.
+//! Formats the HTTP response in which a daemon returns its Prometheus metrics.
 
 /// Returns a complete response with status 200, after which the server closes the connection.
 #[must_use]

@@ -63,10 +63,12 @@ pub struct Cluster {
     label_sets: BTreeSet<Arc<Labels>>,
     /// The addresses whose pod, labels or node may have changed since the last `Translator::update`.
     pub(crate) changed_addresses: BTreeSet<IpAddr>,
-    /// Whether a policy, or a pod of this node, has changed since the last `Translator::update`.
+    /// Whether `Translator::update` must recompute the *filters*: the firewall rules for each pod of this node. Set
+    /// when a policy changes, and when a pod or sandbox of this node changes.
     pub(crate) needs_new_filters: bool,
-    /// The addresses that pods have given up. The caller deletes their conntrack entries, so that no new pod inherits
-    /// an allowed connection, and then removes the addresses from this set.
+    /// The addresses that pods have given up, and that may still have conntrack entries. A new pod with such an address
+    /// would inherit the connections that were allowed for the old pod. `Enforcer` therefore deletes these entries, and
+    /// then empties this set.
     pub released: BTreeSet<IpAddr>,
 }
 
@@ -85,6 +87,7 @@ impl Cluster {
             Kind::Pod => self.set_pod(name, object.and_then(|object| Pod::parse(object, &self.this_node))),
         }
 
+        // Remove the namespace's entry from the cache if nothing is left in it.
         let key = if kind == Kind::Namespace { &name.name } else { &name.namespace };
         let namespace = &self.namespaces[key];
         if namespace.labels.is_none() && namespace.policies.is_empty() && namespace.pods.is_empty() {
@@ -122,7 +125,8 @@ impl Cluster {
         if namespace.labels != labels {
             namespace.labels = labels;
             self.changed_addresses.extend(namespace.pods.values().flat_map(|pod| &pod.addresses));
-            // Include this node's sandboxes, because the API may not list their addresses yet.
+            // The API may not have reported the addresses of this node's pods yet, so the line above can miss them.
+            // Mark all local addresses as changed, too.
             self.changed_addresses.extend(self.local_addresses.keys());
         }
     }
@@ -142,8 +146,8 @@ impl Cluster {
                 self.changed_addresses.extend(sandboxes.flat_map(|sandbox| &sandbox.addresses));
             }
         }
-        // Remember which pod has each address before the change, to detect below which addresses are released. Skip the
-        // pods of this node: `set_sandboxes` detects their released addresses.
+        // Note which pod has each address before the change. If that pod does not have the address afterwards, the loop
+        // below adds the address to `released`. Skip the pods of this node, because `set_sandboxes` handles them.
         let remote_pods = old.as_deref().into_iter().chain(&new).filter(|pod| !pod.is_on_this_node);
         let addresses = remote_pods.flat_map(|pod| &pod.addresses);
         let owners = Vec::from_iter(addresses.filter_map(|address| Some((*address, self.owner(*address)?.id.clone()))));
@@ -263,8 +267,8 @@ impl Cluster {
         self.find_pod(id).is_some()
     }
 
-    /// Whether an address that one pod has given up was assigned to another pod since the firewall rules were last
-    /// computed.
+    /// Whether a pod has taken over the former address of another pod since the firewall rules were last computed. The
+    /// old pod's conntrack entries must then be deleted at once.
     #[must_use]
     pub fn has_reused_address(&self) -> bool {
         let mut candidates = self.changed_addresses.intersection(&self.released);

@@ -20,6 +20,7 @@ pub const BATCH_ARGUMENT: &str = "--batch";
 /// If a request omits a `CNI_*` variable, the value comes from the function `inherited`, which reads this process's
 /// environment.
 pub(crate) fn serve_batch(plugin: &dyn Plugin, inherited: fn(&str) -> Option<String>) -> io::Result<()> {
+    // Reuse the results of netlink dumps from one request to the next.
     linux::cache_lists();
     let mut lines = io::stdin().lock().split(b'\n');
     while let (Some(variables), Some(configuration)) = (lines.next(), lines.next()) {

@@ -1,6 +1,10 @@
-//! File locks with a timeout, so that a process which hangs while it holds a lock does not block all later calls.
+//! The file locks by which cnm's plugins, commands and daemons keep each other from making conflicting changes.
 //!
-//! Many locks can share one file, each as a byte-range lock on a single byte. The byte's offset comes from:
+//! Waiting for a lock has a timeout, so that a process which hangs while it holds a lock does not block all later
+//! calls. A periodic SIGALRM interrupts the wait to check the timeout.
+//!
+//! The host lock and the DNS lock are each an flock(2) on a whole file. The locks for individual objects share a few
+//! files instead: each object has a byte-range lock on a single byte. The byte's offset comes from:
 //! - the hashed name, for a network or an *endpoint* (one container's interface in one network);
 //! - the inode number, for a *sandbox* (a container's network namespace).
 
@@ -29,10 +33,10 @@ pub const HOST_LOCK: &str = "/run/cnm.lock";
 /// The lock file that keeps two `cnm` commands from changing the same sandbox (a container's network namespace) at
 /// once. Each sandbox has a byte-range lock in this file.
 pub const SANDBOX_LOCKS: &str = "/run/cnm-sandboxes.lock";
-/// Keeps a `cnm` command from removing or pruning a network while another command connects a container to it.
+/// The lock file that keeps a `cnm` command from removing or pruning a network while another command connects a
+/// container to it. Each network has a byte-range lock in this file.
 ///
-/// Each network has a byte-range lock in this file, and so has each subnet or interface that cnm adds to a firewalld
-/// zone.
+/// The file also contains the locks that [`lock_zone_member`] takes for changes to firewalld zones.
 pub const NETWORK_LOCKS: &str = "/run/cnm-networks.lock";
 /// Protects the files of the DNS server.
 const DNS_LOCK: &str = "/run/cnm-dns.lock";
@@ -198,8 +202,9 @@ fn open(path: &str) -> Result<File, KernelError> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW);
     let opened = match options.open(path) {
-        // ELOOP means that `path` is a symbolic link. RootlessKit fills a user's `/run` with links to root's files, so
-        // use the user's own lock file, which `run_path` returns.
+        // ELOOP means that `path` is a symbolic link. This happens under RootlessKit, which gives a user a private
+        // `/run` with a symlink to each entry of the host's `/run`. The link leads to root's lock file, so open the
+        // user's own lock file instead. `run_path` returns its path.
         Err(error) if error.raw_os_error() == Some(libc::ELOOP) => options.open(run_path(path)),
         opened => opened,
     };

@@ -30,11 +30,12 @@ fn positions() -> MutexGuard<'static, Vec<Position>> {
     POSITIONS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// An iterator that reports its position to the progress line.
+/// The iterator that [`count`] returns. It counts the items that it yields, so that the terminal can show the progress
+/// of a loop, like `network 3 of 500`.
 #[derive(Debug)]
 pub struct Counted<I> {
     items: I,
-    /// The index of this loop in the list that [`positions`] returns.
+    /// How many counted loops enclose the loop over `items`. This is also the index of its counter in [`positions`].
     depth: usize,
 }
 

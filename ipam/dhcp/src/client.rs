@@ -25,7 +25,8 @@ const CANCEL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Timeouts {
     /// How long to wait for the reply to a DHCPREQUEST (`-timeout`).
     pub(crate) reply: Duration,
-    /// The longest pause before a retransmission (`-resendmax`). The pauses begin with one second, and double.
+    /// The longest pause before a DHCPDISCOVER is sent again (`-resendmax`). The first pause is one second, and each
+    /// further pause is twice as long.
     pub(crate) max_pause: Duration,
     /// How long acquiring an address may take in total (`-resendtimeout`).
     pub(crate) total: Duration,

@@ -21,7 +21,9 @@ pub(crate) struct RangeConf {
     pub(crate) gateway: Option<IpAddr>,
 }
 
-/// A validated address range. Where the configuration omits the start, end or gateway, the field has the default value.
+/// A validated address range, with defaults filled in.
+///
+/// In the subnet 10.1.0.0/24, for example, `start` and `gateway` default to 10.1.0.1, and `end` to 10.1.0.254.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Range {
     pub(crate) subnet: IpNet,
@@ -179,8 +181,8 @@ impl RangeSet {
         self.0.first().is_some_and(|range| range.start.is_v4())
     }
 
-    /// Returns the spans to search for a free address, in the reference plugin's round-robin order. `last` is the most
-    /// recently reserved address.
+    /// Returns the parts of the ranges in the order in which to search them for a free address. This is the reference
+    /// plugin's round-robin order. `last` is the most recently reserved address.
     ///
     /// The search begins after `last`, continues through the other ranges, wraps around, and ends at `last`. If no
     /// range contains `last`, the search begins with the first range.
@@ -234,7 +236,7 @@ fn overlap<'a>(ranges: impl Iterator<Item = (usize, &'a Range)>) -> Option<(usiz
     None
 }
 
-/// The addresses of a range from `from` up to and including `to`.
+/// A part of a range to search for a free address. Both bounds, `from` and `to`, are inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RangePart {
     pub(crate) range: Range,

@@ -35,7 +35,8 @@ pub(super) struct View {
     /// in that network then causes a [`View::rebuild`].
     pub(super) addresses: BTreeMap<Vni, HashSet<IpAddr>>,
     pub(super) problems: BTreeSet<Problem>,
-    /// The changes that the main loop has not fetched yet.
+    /// What has changed in the cluster since the agent's main loop last fetched this field. The main loop uses it to
+    /// update the kernel's FDB and neighbour entries, and the containers' DNS names.
     pub(super) changes: Changes,
     /// Whether a change could not be applied incrementally, so that [`View::rebuild`] must be called.
     pub(super) is_outdated: bool,
@@ -54,8 +55,10 @@ impl View {
         }
     }
 
-    /// Applies another host's changed endpoints to the view, which merges the endpoints of all hosts. If that host is
-    /// not in the view, or if two endpoints have the same address, sets `is_outdated` to request a rebuild instead.
+    /// Updates the view after some endpoints of another host have changed in the network `vni`.
+    ///
+    /// That is not possible if the view does not list `host` in that network yet, or if two endpoints of the network
+    /// have the same MAC or IP address. The function then sets `is_outdated` to request a rebuild.
     pub(super) fn apply_remote(&mut self, vni: Vni, host: &Member, changed: &ChangedEndpoints, local: &LocalNetwork) {
         let is_applied = self.try_apply_remote(vni, host, changed, local);
         self.is_outdated |= !is_applied;
@@ -86,7 +89,8 @@ impl View {
                 }
                 None => remote.endpoints.remove(mac),
             };
-            // If an endpoint changes several times before the main loop fetches the changes, keep its oldest state.
+            // Record the endpoint's previous state for the main loop. If the endpoint changes again before the main
+            // loop fetches `changes`, keep the first recorded state, because it is the last one that the loop has seen.
             if let Changes::Endpoints(changes) = &mut self.changes {
                 changes.entry((vni, *mac)).or_insert(previous);
             }

@@ -1,7 +1,8 @@
 //! Parses the result of ADD in the format of any CNI version, for example `prevResult` or an IPAM plugin's output.
 //!
-//! Results of other plugins are accepted if Go's decoder would accept them: unknown keys are ignored, fields of newer
-//! versions are read, and `ips[].version` ("4" or "6") is not compared with the address's family.
+//! Most other plugins and runtimes are written in Go, so this parser is as lenient as Go's decoder. It ignores unknown
+//! keys, and reads fields that are newer than the result's `cniVersion`. It does not compare `ips[].version` ("4" or
+//! "6") with the address's family.
 
 use crate::json::{Json, Node};
 use crate::{AddResult, Code, Dns, Error, Interface, Ip, Route, Version};
@@ -9,8 +10,8 @@ use crate::{AddResult, Code, Dns, Error, Interface, Ip, Route, Version};
 impl AddResult {
     /// Parses a result. Its version is its `cniVersion`, or `default` if it has none. `null` is an empty result.
     ///
-    /// If the result lists interfaces, `ips[].interface` must be the index of one of them. Otherwise every index is
-    /// valid: an IPAM plugin, for example, leaves it to the calling plugin to add the interfaces.
+    /// Each `ips[].interface` must be a valid index into `interfaces`. This is not checked if the result lists no
+    /// interfaces. An IPAM plugin, for example, lists none, because the calling plugin adds them.
     ///
     /// # Errors
     /// `Code::Decoding` or `Code::InvalidConfig`, with the path of the invalid value.

@@ -1,12 +1,19 @@
 //! Finds, checks, repairs and deletes container interfaces (*endpoints*) that are veth pairs, with one end on the host
 //! and the other in the container's network namespace (the *sandbox*).
 //!
-//! `owner` identifies an endpoint by network name, container id and interface name. cnm hashes these values into the
-//! host-side veth's name (`spec.name`), and into a *tag* in the veth's alias. The reference plugins choose a random
-//! name instead. `previous` is prevResult, the result of the endpoint's ADD.
+//! Most functions share these parameters:
 //!
-//! The host-side veths of a network are in one link group (`IFLA_GROUP`), `network_group`, so that DEL can see whether
-//! any endpoint is left. DEL first moves its own veth to another group, `leaving_group`.
+//! - `owner` identifies the endpoint by network name, container id and interface name.
+//! - `spec` describes the host-side veth as ADD would create it.
+//! - `previous` is prevResult, the result of the endpoint's ADD.
+//!
+//! cnm recognises a host-side veth by its name (`spec.name`) and by a *tag* in its alias. Both are derived from `owner`
+//! by hashing. A container may also have been connected by the CNI reference plugins, before cnm replaced them. Its
+//! host-side veth then has a random name.
+//!
+//! The last DEL of a network also deletes what the endpoints share, such as the network's firewall rules. To make the
+//! endpoints easy to count, ADD puts all host-side veths of a network into one link group (`IFLA_GROUP`), whose number
+//! is `network_group(network)`. Before DEL counts them, it moves its own veth to the group `leaving_group(network)`.
 
 use std::collections::HashSet;
 
@@ -27,16 +34,16 @@ use crate::resources::link::parent_or_master_index;
 use crate::session::Session;
 use crate::veth::host_end;
 
-/// Deletes an endpoint. `link` is its host-side veth, if that exists. `known_intents` describes its firewall rules, if
-/// the caller knows them.
+/// Deletes an endpoint (a container's interface), in these steps:
 ///
-/// The steps are:
+/// 1. Move the host-side veth out of the network's link group (`IFLA_GROUP`). Step 3 looks for remaining endpoints in
+///    that group, and must not find this one.
+/// 2. Disable the veth's bridge port, so that no packet passes unfiltered during the next steps.
+/// 3. Delete the endpoint's firewall rules. If no other endpoint remains, also delete the network's shared objects.
+/// 4. Delete the veth.
 ///
-/// - Move the veth out of the link group (`IFLA_GROUP`) of the network's endpoints, so that the veth does not count as
-///   a user of the network.
-/// - Disable the veth's bridge port, so that no packet passes unfiltered during the next steps.
-/// - Delete the endpoint's firewall rules. If this was the last endpoint, also delete the network's shared objects.
-/// - Delete the veth.
+/// `link` is the host-side veth, if it still exists. `known_intents` lists the firewall rules that ADD has requested,
+/// if the caller can reconstruct them.
 pub(crate) fn delete(
     kernel: &mut dyn LockableKernel,
     owner: &Owner,
@@ -55,8 +62,8 @@ pub(crate) fn delete(
         failures.add_ignoring(&[ENODEV], replies);
     }
     failures.add(kernel.firewall().remove(PluginRules::Driver, owner, known_intents));
-    // Some networks keep their links and rules after the last endpoint is deleted. For example, an overlay with
-    // `ingress` needs them to forward published ports to containers on other hosts.
+    // Some networks keep their links and rules after the last endpoint is deleted. For example, an overlay with a
+    // routing mesh (the option `ingress`) still forwards connections to the containers on other hosts.
     if !network.outlives_endpoints {
         failures.add(delete_if_unused(kernel, &owner.network, network));
     }
@@ -65,8 +72,10 @@ pub(crate) fn delete(
     }
 }
 
-/// Finds the host's end of the endpoint's veth pair. If cnm has created the pair, that end is named `spec.name`. A pair
-/// from the reference plugins has a random name, and is found through prevResult or through its end in the sandbox.
+/// Finds the host's end of the endpoint's veth pair.
+///
+/// If cnm has created the pair, the host's end is named `spec.name`. The reference plugins give it a random name
+/// instead. Such a veth is found by its name in prevResult (`previous`), or as the peer of the container's interface.
 pub(crate) fn find(
     kernel: &mut dyn Kernel,
     owner: &Owner,
@@ -78,14 +87,15 @@ pub(crate) fn find(
     }
     let on_host = previous.iter().flat_map(|result| &result.interfaces).filter(|link| link.sandbox.is_empty());
     for recorded in on_host.filter(|link| is_reference_name(&link.name)) {
-        // A veth that `cnm upgrade` has taken over from the reference plugins has cnm's alias, but keeps its random
-        // name. Look it up by the name in prevResult, which works even if the container's namespace is deleted. If DEL
-        // missed the veth, the network would still seem to be in use.
+        // When `cnm upgrade` takes over a veth of the reference plugins, the veth gets cnm's alias but keeps its random
+        // name. DEL must find such a veth, because the network counts as in use while the veth exists. The lookup by
+        // the name in prevResult works even if the container's namespace is already deleted.
         let link = kernel.link(Netns::Host, &LinkName::Name(recorded.name.clone()))?;
         if let Some(link) = link.filter(|link| OwnerTag::read(&link.alias) == Some(owner.tag())) {
             return Ok(Some(link));
         }
     }
+    // As a last resort, look up the container's interface in the sandbox, and follow it to its peer on the host.
     if !kernel.has_sandbox() || spec.kind != LinkKind::Veth {
         return Ok(None);
     }
@@ -121,7 +131,7 @@ pub fn is_reference_name(name: &str) -> bool {
     name.strip_prefix("veth").is_some_and(|rest| rest.len() == 8 && rest.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-/// GC: deletes the veths and firewall rules of the network `name` that belong to none of the `valid` endpoints.
+/// Performs GC for the network `name`: deletes the veths and firewall rules of all endpoints except the `valid` ones.
 pub(crate) fn remove_invalid(
     kernel: &mut dyn LockableKernel,
     name: &str,
@@ -131,6 +141,7 @@ pub(crate) fn remove_invalid(
 ) -> Result<(), Error> {
     let names: HashSet<String> = valid.iter().map(Owner::host_link).collect();
     let mut failures = Failures::default();
+    // A veth remains in the link group `leaving_group` if its DEL was killed halfway.
     let groups = [network_group(name), leaving_group(name)];
     let links = failures.or_default(kernel.select_links(&|link| groups.contains(&link.group)));
     let garbage: Vec<&Link> = links.iter().filter(|link| link.is_a(kind) && is_garbage(link, name, &names)).collect();
@@ -145,10 +156,11 @@ pub(crate) fn remove_invalid(
     failures.into_result()
 }
 
-/// Whether GC must delete `link`: cnm has created it as a host-side veth of `network`, but its name is not among the
-/// names of the valid endpoints' veths (`valid`). The caller has selected `link` by its link group (`IFLA_GROUP`).
+/// Whether GC must delete `link`, which the caller has found in a link group (`IFLA_GROUP`) of `network`.
 ///
-/// Names are compared instead of aliases, because a killed ADD may not have set the alias.
+/// True if cnm has created the link for an endpoint of `network`, and that endpoint is not valid. `valid` contains the
+/// veth names of the valid endpoints. The function identifies an endpoint by the veth's name and not by its alias,
+/// because a killed ADD may not have set the alias.
 fn is_garbage(link: &Link, network: &str, valid: &HashSet<String>) -> bool {
     // cnm's veth names have 15 characters, and the reference plugins' names have 12.
     let has_cnm_name = link.name.len() == 15 && link.name.starts_with("veth");
@@ -201,9 +213,8 @@ pub(crate) fn find_recorded(session: &mut Session<'_>, spec: &LinkSpec, previous
     let may_be_host_veth = |link: &&Interface| link.sandbox.is_empty() && Some(&link.name) != spec.master.as_ref();
     let mut link = session.link(Netns::Host, &spec.name)?;
     if let (None, Some(recorded)) = (&link, previous.interfaces.iter().find(may_be_host_veth)) {
-        // prevResult lists the bridge as well as the veth, and `may_be_host_veth` skips only the configured bridge. If
-        // the configuration has switched to another bridge since ADD, `recorded` is the old bridge. So check that the
-        // link is a veth.
+        // Check that the link really is a veth, because prevResult also lists the bridge. The search above skips the
+        // currently configured bridge, but the configuration may have named another bridge at the time of ADD.
         link = session.link(Netns::Host, &recorded.name)?.filter(|link| link.is_a(&spec.kind));
     }
     link.ok_or_else(|| missing(format!("{} {} on the host", spec.kind.name(), spec.name)))
@@ -227,11 +238,11 @@ pub(crate) fn repair(
     if let Some(mtu) = spec.mtu.filter(|mtu| link.mtu != *mtu) {
         session.queue(Netns::Host, Change::Mtu(index(), mtu));
     }
-    // Decide whether to write the alias. An alias has a tag, which identifies the endpoint. It also lists the network's
-    // *foreign* links, which another program has created, such as an administrator's bridge.
-    // - If the veth has the right tag, its alias is outdated only if the list of foreign links has changed.
-    // - If the tag is missing or wrong, write the alias, provided that cnm has named the veth. A veth with another name
-    //   comes from the reference plugins, and gets its alias from `cnm upgrade`.
+    // Decide whether the veth's alias must be written. The alias contains a tag that identifies the endpoint, and a
+    // list of *foreign* links: links that the network uses but cnm has not created, such as an administrator's bridge.
+    // - If the tag is right, write the alias only if the list of foreign links has changed.
+    // - If the tag is missing or wrong, write the alias only if the veth has the name that cnm gives it. A veth with
+    //   another name comes from the reference plugins, and gets its alias from `cnm upgrade`.
     let is_outdated = if OwnerTag::read(&link.alias) == Some(owner.tag()) {
         !OwnerTag::foreign_links(&link.alias).eq(OwnerTag::foreign_links(&alias))
     } else {

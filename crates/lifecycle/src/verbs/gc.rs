@@ -10,7 +10,8 @@ use crate::errors::Failures;
 use crate::network::delete_unused_links;
 
 impl<D: Driver> Verbs<'_, D> {
-    /// Removes everything of the network `name` that belongs to none of the `valid` attachments.
+    /// Performs GC for the network `name`: removes the links, firewall rules and address reservations of all
+    /// attachments except the `valid` ones.
     ///
     /// # Errors
     /// Tries every step, and reports all failures in one error.
@@ -20,8 +21,8 @@ impl<D: Driver> Verbs<'_, D> {
         let owners = owners_of(name, valid);
         let network = driver.network();
 
-        // DHCP is called before the links are deleted, because it sends its release through them. Every other IPAM
-        // plugin is called afterwards.
+        // Call the IPAM plugin `dhcp` before the links are deleted, because it sends each DHCPRELEASE through the
+        // container's link. Every other IPAM plugin is called afterwards.
         if let Some(ipam) = ipam
             && ipam.is_dhcp()
         {
@@ -29,21 +30,23 @@ impl<D: Driver> Verbs<'_, D> {
         }
 
         // The cleanup depends on where the driver puts a container's link. To find that out, ask the driver to describe
-        // the link of a placeholder container. There are three cases:
-        // - The link exists only in the container's network namespace, the sandbox (ipvlan).
-        // - ADD has moved a link of the host into the sandbox (host-device).
-        // - The link is on the host, such as one end of a veth pair.
+        // the link of a placeholder container.
         match (&network.endpoint_links, driver.endpoint(&Owner::new(name, "", ""), Mac::PLACEHOLDER).link) {
+            // The link exists only in the container's network namespace (ipvlan).
             (EndpointLinks::InSandboxes { kind }, _) => {
                 failures.add(in_sandbox::remove_invalid(kernel, name, kind, &network, &owners));
             }
+            // ADD has moved a link of the host into the container's network namespace (host-device).
             (_, Some(link)) if is_moved(&link) => failures.add(moved::remove_invalid(kernel, name, &owners)),
+            // The link is on the host, such as one end of a veth pair.
             (_, Some(link)) => {
                 failures.add(on_host::remove_invalid(kernel, name, &link.kind, &network, &owners));
+                // Some networks keep their shared links, such as the bridge, until GC finds no valid attachment.
                 if valid.is_empty() && network.lifetime == LinkLifetime::UntilGc {
                     failures.add(delete_unused_links(kernel, name, &network.resources));
                 }
             }
+            // The driver creates no link (loopback).
             (_, None) => {}
         }
 

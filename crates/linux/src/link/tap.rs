@@ -23,9 +23,13 @@ struct InterfaceRequest {
     rest: [u8; 22],
 }
 
-/// A new tap. The kernel deletes it when this value is dropped, unless [`OpenTap::keep`] was called.
+/// A newly created tap device.
 ///
-/// A tap with an SELinux context has no open file (`None`): `ip tuntap` has created it, and it is already persistent.
+/// Normally this value holds the tap's open file. Dropping the value then deletes the tap, unless [`OpenTap::keep`] was
+/// called.
+///
+/// A tap with an SELinux context is the exception. `ip tuntap` creates it as a persistent device, so this value holds
+/// `None`, and dropping it does not delete the tap.
 pub(super) struct OpenTap(Option<File>);
 
 impl OpenTap {
@@ -46,6 +50,7 @@ impl OpenTap {
         let result = unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) };
         match Errno::result(result) {
             Ok(_) => {}
+            // With `IFF_TUN_EXCL`, the kernel returns EBUSY if the name is taken.
             Err(Errno::EBUSY) => return Err(Errno::EEXIST.into()),
             Err(errno) => return Err(errno.into()),
         }
@@ -93,7 +98,8 @@ fn create_with_context(name: &str, tap: &Tap, context: &str) -> io::Result<()> {
     fs::write(EXEC_CONTEXT, context)
         .map_err(|error| io::Error::other(format!("selinuxContext {context:?} cannot be used: {error}")))?;
     let output = process::run(&Call { arguments: &arguments, ..Call::new(Path::new("ip")) });
-    // An empty line resets the context. Otherwise the IPAM plugin would run in this context, too.
+    // Reset the SELinux context by writing an empty line. Otherwise every program that this thread executes later, such
+    // as the IPAM plugin, would also run in the tap's context.
     fs::write(EXEC_CONTEXT, "\n")?;
     let output = output.map_err(|error| io::Error::new(error.kind(), format!("cannot execute `ip`: {error}")))?;
     if output.status.success() {

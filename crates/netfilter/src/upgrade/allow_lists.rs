@@ -11,13 +11,14 @@ use crate::foreign::records::parse_comment;
 use crate::iptables::rule::Target;
 use crate::iptables::tables::{FILTER, Tables};
 
-/// Whether a subnet still has an iptables chain from cnm 0.3.0 that leaves some published ports to ufw instead of
-/// accepting them. 0.3.0 does that for ports that ufw allows only from certain clients.
+/// Whether a subnet still has an iptables chain of cnm 0.3.0 that respects a ufw allow-list.
 ///
-/// If so, the caller must not add the current version's accept rules, which would open these ports to everyone.
+/// An allow-list is a ufw rule that opens a port only to certain clients. 0.3.0's chain accepts connections to all
+/// published ports, except the ports that have an allow-list. If such a chain exists, the caller must not add the
+/// current version's accept rules, because they would open the restricted ports to everyone.
 pub(crate) fn has_old_allow_list(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<bool, KernelError> {
-    // Derive the name of 0.3.0's chain from the comment on the subnet's accept rules: the name contains a hash of that
-    // comment. Strip the suffix `//published` first, because 0.3.0 writes the comment without it.
+    // The old chain's name contains a hash of the comment that 0.3.0 puts on the subnet's iptables rules. That comment
+    // equals `accept.comment` without the suffix `//published`. So strip the suffix to compute the old name.
     let Some(old) = accept.comment.strip_suffix("//published").and_then(parse_comment) else { return Ok(false) };
     // A RETURN rule in the old chain means that ufw restricts a port.
     Ok(!tables.rules(FILTER, &old.inbound_chain(), &|rule| rule.target == Some(Target::Return))?.is_empty())

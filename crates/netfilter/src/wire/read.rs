@@ -170,17 +170,21 @@ fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
     }
 }
 
-/// Recognises a `reject` rule that is written without a condition, but rejects the packets of only one protocol.
+/// Recognises a `reject` rule that looks unconditional in a ruleset, but rejects the packets of only one protocol.
 ///
-/// nft(8) implicitly puts a protocol match before two forms of `reject`:
+/// Such a rule begins with a protocol match that nft(8) has added by itself:
 ///
 /// - `meta l4proto` before `reject with tcp reset`.
 /// - `meta nfproto` before `reject with icmp type …` or `reject with icmpv6 type …` in an `inet` table.
+///
+/// Returns `RejectIpv4` if the added match selects IPv4, and `RejectSome` if it selects IPv6 or TCP. Looks only at the
+/// first match and the last expression, so the caller must check for conditions in between.
 fn find_partial_rejection(rule: Attributes<'_>) -> Option<Effect> {
     const TCP_RESET: u32 = 1;
-    /// The ICMP and ICMPv6 codes for `port-unreachable`, which a plain `reject` (without `with …`) sends. nft(8) adds
-    /// no implicit match to a plain `reject`. So if a rule has one of these codes, its `meta nfproto` match counts as a
-    /// real condition, written by the administrator.
+    /// The codes of `port-unreachable` in ICMP (3) and ICMPv6 (4). A plain `reject`, without `with …`, sends this code.
+    ///
+    /// nft(8) adds no protocol match to a plain `reject`. A `meta nfproto` match in such a rule was therefore written
+    /// by the administrator, and counts as a real condition.
     const PLAIN_CODES: [[u8; 1]; 2] = [[3], [4]];
     let Some((b"meta\0", meta)) = expressions(rule).next() else { return None };
     let Some((b"reject\0", reject)) = expressions(rule).last() else { return None };
@@ -211,9 +215,9 @@ pub(crate) fn expressions(rule: Attributes<'_>) -> impl Iterator<Item = (&[u8], 
     })
 }
 
-/// Parses the verdict of an `immediate` expression or of a map element. One function serves both, because the
-/// attributes `NFTA_IMMEDIATE_DATA` and `NFTA_SET_ELEM_DATA` have the same number.
+/// Parses the verdict of an `immediate` expression or of a map element.
 pub(crate) fn verdict(data: Attributes<'_>) -> Option<Verdict> {
+    // This also works for a map element: its `NFTA_SET_ELEM_DATA` has the same number as `NFTA_IMMEDIATE_DATA`.
     let verdict = Attributes::inside(Attributes::inside(data.find(NFTA_IMMEDIATE_DATA)?).find(NFTA_DATA_VERDICT)?);
     Verdict::read(
         verdict.find(NFTA_VERDICT_CODE).map(be32)?.cast_signed(),

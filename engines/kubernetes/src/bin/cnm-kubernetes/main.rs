@@ -1,4 +1,9 @@
-//! `cnm-kubernetes`: the entry point of the DaemonSet in `deploy/kubernetes`, and its readiness and liveness probes.
+//! `cnm-kubernetes`, the program that runs in the pods of cnm's DaemonSet. The DaemonSet's manifest is in
+//! `deploy/kubernetes`, and uses these subcommands:
+//!
+//! - `install DIRECTORY` copies the CNI plugins from the image to the node.
+//! - `run` is the daemon, which sets up and maintains the node's pod network.
+//! - `ready` and `alive` are the readiness and liveness probes.
 
 #![forbid(unsafe_code)]
 
@@ -51,9 +56,10 @@ async fn execute(arguments: &[&str]) -> anyhow::Result<()> {
         ["run"] => run(&settings()?).await,
         ["ready"] => files::check_ready(),
         ["alive"] => files::check_alive(),
-        // COMPAT(0.2.0): that release's DaemonSet has two containers, which run the subcommands `agent` and `network`.
-        // The current release needs `agent` too: in the mode `overlay`, the daemon starts it as a child process.
+        // In the mode `overlay`, the daemon starts `cnm-kubernetes agent` as a child process with fewer privileges.
         ["agent"] => overlay::agent::run(&settings()?).await,
+        // COMPAT(0.2.0): that release's DaemonSet does not use `run`. It has two containers instead, one for the
+        // subcommand `agent` and one for `network`.
         ["network"] => {
             prepare()?;
             overlay::network::run(None).await

@@ -1,9 +1,9 @@
 //! Installs the overlay's CNI configuration on the node, and runs `cnm repair --watch`.
 //!
-//! In the mode `overlay`, all pods of the cluster share one VXLAN network, and `cnm-kubernetes` runs as two processes
-//! to separate privileges. This file is the main loop of the privileged process. It works with three other processes:
-//! - The *configurator*, started as `cnm-kubernetes agent`, is the less privileged process. It generates the CNI
-//!   configuration.
+//! In the mode `overlay`, all pods of the cluster share one VXLAN network. This file is the main loop of cnm's daemon
+//! in that mode. The daemon relies on three other processes:
+//! - The *configurator*, started as `cnm-kubernetes agent`, generates the CNI configuration. It is a separate process
+//!   so that it can run with fewer privileges.
 //! - `overlay-agent`, the configurator's child, exchanges the pods' addresses with the other nodes.
 //! - `cnm repair --watch` restores the network's firewall rules if another program deletes them.
 
@@ -28,8 +28,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// installs it from there. `configurator` is the handle of that process, or `None` if it runs in another container.
 pub(crate) async fn run(configurator: Option<Daemon>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
-    // If `configurator` is `None`, use a placeholder without a command. The placeholder is never started, so
-    // it never fails, and stopping it does nothing.
+    // COMPAT(0.2.0): that release's DaemonSet runs the configurator in another container, so `configurator` is `None`.
+    // Use a placeholder without a command. It is never started, so it never fails, and stopping it does nothing.
     let mut configurator = configurator.unwrap_or_else(|| Daemon::new(&[]));
     let mut repairer = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
     let mut applied_conflist = None;
@@ -50,7 +50,8 @@ pub(crate) async fn run(configurator: Option<Daemon>) -> anyhow::Result<()> {
         } else if conflist == applied_conflist
             && let Some(text) = &conflist
         {
-            // Restore the file if another program has deleted or broken it.
+            // The configuration has not changed. Install it again, in case another program has deleted or broken the
+            // node's CNI configuration file.
             failure.ok_or_log(network_file::install(serde_json::from_str(text)?));
         }
         let waiting_reason = (!has_overlay_agent || applied_conflist.is_none())
