@@ -1,11 +1,12 @@
 //! Decides whether a container may be connected to an overlay on this host.
 //!
-//! The plugin asks for this decision with an `AdmitRequest`. The agent refuses if the network's settings, or a static
-//! address requested for the container, conflict with another host.
+//! The plugin `vxlan-overlay` asks for this decision with an `AdmitRequest`. The agent refuses if the network's
+//! settings, or a static address requested for the container, conflict with another host.
 //!
 //! For ADD, this host also needs a *host subnet*: a range of the overlay's subnet from which only this host assigns
-//! addresses. A host *claims* such a range by announcing it to the other hosts, and may use it a second later. While
-//! the agent waits for that, or for information from other hosts, the request is *pending*.
+//! addresses. A host *claims* such a range by announcing it to the other hosts. It then waits a second for competing
+//! claims before it uses the range. While the agent waits for that, or for information from other hosts, the request is
+//! *pending*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +27,8 @@ use crate::problem::{Problem, network_problem};
 
 /// How long the agent may delay its response to ADD. The plugin gives up after five seconds.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(4);
-/// The longest time that a heartbeat takes to reach this host, if other hosts relay it.
+/// The longest time that a heartbeat takes to reach this host. Heartbeats can be this late because other hosts relay
+/// them by gossip.
 ///
 /// If a heartbeat arrives more than `RELAY_TIME` after an ADD began, its sender must have been alive during that ADD.
 const RELAY_TIME: Duration = Duration::from_millis(1300);
@@ -46,12 +48,16 @@ pub enum Admission {
 
 impl Cluster {
     /// Decides whether this host may use the network in `request`. If `request.claim` is set, as it is for ADD, also
-    /// reserves address ranges (host subnets) for this host's containers. `waited` is the age of the request.
+    /// reserves address ranges (host subnets) for this host's containers.
+    ///
+    /// If the result is `Pending`, the caller asks again later. `waited` is the time since the request arrived. Once it
+    /// reaches `ADMISSION_TIMEOUT`, the result is always `Accepted` or `Refused`.
     pub async fn admit(&mut self, request: &AdmitRequest, waited: Duration) -> Admission {
         if let Err(problem) = check_network(request, &self.members, &self.claims) {
             return Admission::Refused(problem);
         }
-        // ADD waits for the other hosts' endpoints, which show the addresses that are in use.
+        // ADD must know which addresses are in use on other hosts. So keep the request pending until the lists of those
+        // hosts' endpoints have arrived by gossip.
         if request.claim && !self.subscribe_before_add(request).await && waited < ADMISSION_TIMEOUT {
             return Admission::Pending;
         }
@@ -62,7 +68,8 @@ impl Cluster {
         if request.claim {
             let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
             match self.claims.claim(request, &usage, &self.members.competition()) {
-                // `true` means that this host's claim has changed.
+                // `true` means that this host's address ranges or settings for the network have changed, so advertise
+                // them to the other hosts.
                 Ok(true) => self.advertise_admitted(request.vni),
                 Ok(false) => {}
                 Err(exhausted) => return refuse_exhausted(request, &self.members, exhausted),
@@ -79,7 +86,9 @@ impl Cluster {
         admission
     }
 
-    /// Subscribes to a network's endpoints before this host has a container in it. Returns whether they have arrived.
+    /// Joins the gossip about a network's endpoints, even if this host has no container in the network yet. Returns
+    /// whether the other hosts' endpoints have arrived. Also returns true if joining has failed, so that ADD does not
+    /// wait in vain.
     async fn subscribe_before_add(&mut self, request: &AdmitRequest) -> bool {
         let AdmitRequest { vni, definition, local, .. } = request;
         if !self.subscriptions.networks.contains_key(vni) {
@@ -174,6 +183,7 @@ fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> 
             return Err(duplicate_subnet_problem(request, host, *subnet));
         }
     }
+    // Refuse an explicitly configured range if another host has reserved some of its addresses first.
     for subnet in configured {
         if let Some(host) = claims.earlier_claimant(*vni, subnet, &members.competition()) {
             return Err(duplicate_subnet_problem(request, &host.name, subnet));
@@ -215,8 +225,9 @@ fn find_address_conflict(request: &AdmitRequest, members: &Members, waited: Dura
 
 /// Makes the final decision on a `request` that has no conflict with other hosts.
 ///
-/// An ADD is accepted once this host has an address range (host subnet) with a free address. A newly reserved range is
-/// not usable at once, so the ADD may be pending for a while.
+/// An ADD is accepted once this host has an address range (host subnet) with a free address. After reserving a new
+/// range, this host waits a second to see whether another host wants the same range. The ADD may be pending during that
+/// time.
 fn decide(
     request: &AdmitRequest,
     members: &Members,
@@ -225,7 +236,7 @@ fn decide(
     waited: Duration,
 ) -> Admission {
     match claims.host_subnets(request.vni, usage, members.id) {
-        // The plugin sets `claim` only to connect a container. Other requests need no free address.
+        // `request.claim` is set only if a container is about to be connected. Other requests need no free address.
         subnets if !request.claim => Admission::Accepted(subnets),
         Some(subnets) if claims.has_free_address(request.vni, usage) => Admission::Accepted(Some(subnets)),
         // The request lists no subnet to divide between the hosts, so there is no range to wait for.

@@ -1,15 +1,23 @@
-//! The catalog: the replicated list of the cluster's overlays. Each entry has a network's *definition* (the subnets and
-//! options that must be the same on all hosts), or records that the network was removed. A host that has created the
-//! network also keeps its own settings for it, the host's *copy*.
+//! The catalog: the replicated list of the cluster's overlays.
 //!
-//! Every host stores all entries and may write any of them. Of two entries for the same network, the one with the
-//! higher `revision` wins. An `Edit` raises the revision: `Remove` by 1, `Join` (a host confirms that it has the
-//! network) by 2, and `Replace` by at least 10,000. So if two hosts edit an entry without seeing each other, the larger
-//! step wins.
+//! An overlay's settings are stored in two places:
 //!
-//! A host that runs `network rm` cannot know whether it had the last copy. So every `network rm` records a removal, and
-//! the hosts that still have the network undo the removal with a `Join`. The removal lists the hosts that are allowed
-//! to do so, the *exempt* hosts. This keeps a former member's stale copy from reviving the network.
+//! - The catalog has one entry for each overlay. The entry holds the overlay's *definition*: the subnets and options
+//!   that must be the same on all hosts. If the overlay was removed, the entry records the removal instead.
+//! - Each host on which the overlay was created keeps the settings that it was created with: the host's *copy*.
+//!
+//! Every host stores the whole catalog and may change any entry, so two hosts can change an entry without seeing each
+//! other's change. The entry with the higher `revision` then wins. Each kind of `Edit` adds a different amount to the
+//! revision, and this amount acts as its priority:
+//!
+//! - `Remove` adds 1.
+//! - `Join`, by which a host confirms that it has the network, adds 2.
+//! - `Replace`, by which a host recreates the network, adds at least 10,000.
+//!
+//! `network rm` deletes one host's copy, and the definition should disappear with the last copy. But a host cannot know
+//! whether its copy was the last. So every `network rm` records a removal, and the hosts that still have the network
+//! undo the removal with a `Join`. The removal lists the hosts that are allowed to do so, the *exempt* hosts. This
+//! keeps a former member's stale copy from reviving the network.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,8 +40,10 @@ pub struct Catalog(pub(super) BTreeMap<String, Entry>);
 /// One network's settings or its removal. The derived `Ord` picks the winner of two entries, so field order matters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Entry {
-    /// Rises with each change; the higher revision wins. It stays 0 on a host that has never met another host, so that
-    /// such a host cannot overwrite the entries of a cluster that it joins.
+    /// The entry's version number. Of two entries for the same network, the one with the higher revision wins.
+    ///
+    /// Each change normally raises the revision. But a host that knows no other host writes revision 0, so that it
+    /// cannot overwrite the entries of a cluster that it joins later.
     #[serde(rename = "changed")]
     pub(super) revision: u64,
     /// When the entry was written (Unix time). Of two entries with the same revision, the older one wins.
@@ -59,8 +69,8 @@ pub(super) struct Removal {
 pub(super) enum Edit {
     /// A host has removed the network.
     Remove(Removal),
-    /// A host confirms that it has the network, and that its settings match the cluster's definition. Also used when a
-    /// host creates a network whose name is new to the cluster.
+    /// A host confirms that it has the network. This edit is used if the host's settings match the cluster's
+    /// definition, or if the network's name is new to the cluster.
     Join(OverlayDefinition),
     /// A host has recreated the network: either with different settings, or after the cluster had removed the network.
     Replace(OverlayDefinition),
@@ -75,25 +85,31 @@ impl Entry {
         self.network.as_ref().filter(|network| network.is_from_command() && self.written.is_some())
     }
 
-    /// Whether this entry records a removal that forces `host` to give up the network. `network` is that host's copy of
-    /// the settings.
+    /// Whether this entry records a removal that forces `host` to give up the network. `network` holds the settings
+    /// with which that host has created the network.
     ///
-    /// A removal does not affect a copy that was created afterwards or comes from a hand-written file. Nor does it
-    /// affect a host that may still undo the removal.
+    /// The host keeps its network in these cases:
+    ///
+    /// - It has created the network after the removal.
+    /// - Its network comes from a hand-written configuration file.
+    /// - It may still undo the removal (see [`Removal::exempt`]).
     pub(super) fn removes(&self, network: &OverlayDefinition, host: Option<HostId>) -> bool {
         let Self { written: Some(Reverse(removed_at)), removal: Some(removal), .. } = self else { return false };
-        // The right to undo a removal expires after 30 days.
-        // COMPAT(0.3.0): a host with that version (`created` is `None`) never writes the definition back. Its exemption
-        // does not expire, because the host would otherwise lose a network that it still uses.
+        // The hosts in `removal.exempt` may keep the network, and undo the removal by writing the definition back to
+        // the catalog. They must do so within 30 days.
+        // COMPAT(0.3.0): a host that runs cnm 0.3.0 (`created` is `None`) never undoes a removal. The time limit does
+        // not apply to such a host, or the host would lose a network that it still uses.
         let is_in_time = network.created.is_none() || unix_time() < removed_at + CLAIM_LIFETIME_SECONDS;
         let created = network.created.unwrap_or_default();
-        // A host may have lost contact and created its copy just before the removal. The removing host had not noticed
-        // the lost contact yet, and so did not list that host in `removal.exempt`. Treat it as exempt anyway.
+        // `removal.exempt` can miss a host that became unreachable just before the removal, and then created the
+        // network. The removing host knew of neither event yet. So also treat a host as exempt if it created the
+        // network at most `DETECTION_TIME` before the removal.
         let is_concurrent = removed_at.saturating_sub(created) <= DETECTION_TIME;
         let is_exempt = is_in_time && (is_concurrent || host.is_some_and(|id| removal.exempt.contains(&id)));
         network.is_from_command() && created < *removed_at && !is_exempt
     }
 
+    /// Applies `edit` to this entry, and raises the entry's revision.
     pub(super) fn apply(&mut self, edit: Edit) {
         self.written = Some(Reverse(unix_time()));
         self.revision = match edit {
@@ -126,10 +142,10 @@ impl Catalog {
     pub(super) fn merge<'a>(&mut self, catalogs: impl Iterator<Item = &'a Self>) {
         for (name, entry) in catalogs.flat_map(|other| &other.0) {
             let own_entry = self.0.entry(name.clone()).or_default();
-            // COMPAT(0.3.0): a host with that release can overwrite the cluster's definitions just by joining, because
-            // it gives the highest revision to its definitions without a `version`. Ignore such a definition, and raise
-            // the revision of this host's entry to the same value. This host's entry then wins the tie, because it has
-            // a `written` time and the entry from 0.3.0 has none.
+            // COMPAT(0.3.0): when a host with cnm 0.3.0 joins the cluster, it gives the highest revision to the
+            // networks that it already had. These definitions have no `version`, and must not overwrite the cluster's
+            // definitions. So keep `own_entry`, and copy only the higher revision into it. At equal revisions,
+            // `own_entry` wins, because it has a `written` time and the entry from 0.3.0 has none.
             let is_unversioned = entry.network.as_ref().is_some_and(|network| network.version.is_none());
             if entry.written.is_none()
                 && is_unversioned

@@ -16,7 +16,8 @@ pub(crate) struct Tunnel {
     pub(crate) public_key: PublicKey,
     /// The host's underlay address and WireGuard port. If the host is behind NAT, other hosts see a different endpoint.
     pub(crate) endpoint: SocketAddr,
-    /// The fingerprints of the cluster keys that the host has.
+    /// The fingerprints of the host's cluster keys, the secrets that all hosts share. During a key rotation, a host has
+    /// several keys. The fingerprints let two hosts find a key that both have.
     pub(crate) keys: Vec<Fingerprint>,
     /// The public addresses of the host's peers behind NAT. For each such peer, the map has the source address and port
     /// with which the peer's packets arrive.
@@ -31,14 +32,15 @@ pub(crate) struct Tunnel {
     pub(crate) relay: Option<HostId>,
 }
 
-/// Another host with WireGuard.
+/// What this host knows about another host that advertises WireGuard settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TunnelHost {
     pub(crate) id: HostId,
     pub(crate) tunnel: Tunnel,
     pub(crate) is_behind_nat: bool,
-    /// The public address under which the setting `seeds` lists the host. `None` unless the host is a seed and is
-    /// behind NAT, as the virtual machines of most clouds are.
+    /// The host's public address. `None` unless the host is a seed and is behind NAT, as most cloud machines are.
+    ///
+    /// A seed is a host that agents contact first. The agent's setting `seeds` lists such a host by its public address.
     pub(crate) public_address: Option<IpAddr>,
     /// Whether the other host has an encrypted network in common with this host.
     pub(crate) shares_encrypted_network: bool,

@@ -29,9 +29,9 @@ const NETWORK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long chitchat, the gossip library, keeps deleted entries and dead nodes. A node is an agent process, and is dead
 /// when its heartbeats have stopped. If a host returns after this period, its whole state is sent again.
 ///
-/// The period must be short, because each restart of an agent leaves a dead node behind. Every gossip exchange begins
-/// with a list of nodes, which must fit into one message, and chitchat includes a dead node in that list for the first
-/// half of the period.
+/// Every gossip exchange begins with a list of nodes, which must fit into one message. Each restart of an agent leaves
+/// a dead node behind, which stays in that list for half of this period. So the period must be short, or many restarts
+/// would make the list too long.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
 /// The gossip key that a host writes last in each update of its entries.
 ///
@@ -105,6 +105,8 @@ impl Instance {
         let entries = vec![(JOINING.to_owned(), String::new())];
         let chitchat = spawn_chitchat(config, entries, &socket.instance(number)).await?;
 
+        // Every update of a host's entries ends with a write of `COMMIT_MARKER`. So watch that key to learn which hosts
+        // have written entries.
         let changed_hosts = Arc::<Mutex<BTreeSet<SocketAddr>>>::default();
         let hosts = changed_hosts.clone();
         let notify = move |event: chitchat::KeyChangeEvent<'_>| {
