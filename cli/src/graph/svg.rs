@@ -173,6 +173,8 @@ impl RenderBackend for Paths {
         let mut steps = String::new();
         for (index, (first, second)) in path.iter().enumerate() {
             let [first, second] = [first, second].map(point);
+            // In an SVG path, `M` moves to the start, `C` draws the first curve segment, and `S` draws each further
+            // segment.
             steps.push_str(&match index {
                 0 => format!("M{first} C{second}"),
                 1 => format!(" {first} {second}"),

@@ -20,7 +20,8 @@ use crate::probe::{Role, Signature};
 pub(crate) struct Session<'a> {
     signatures: Vec<Signature>,
     traced: Vec<TracedNamespace<'a>>,
-    /// Descriptions of the places that this kernel cannot trace, such as the inside of bridges, for the user.
+    /// The places in which this kernel cannot trace packets, such as the inside of bridges. The strings are shown to
+    /// the user.
     pub(crate) blind_spots: Vec<String>,
 }
 
@@ -61,7 +62,8 @@ impl<'a> Session<'a> {
 
     /// Drops the TCP resets and ICMP errors that `reject` rules send out of `link` in response to a probe.
     ///
-    /// If the probe borrows another machine's source address, they would go to that machine, which has sent nothing.
+    /// A probe can have another machine's source address. That machine has not sent the probe, so it should not get
+    /// these responses.
     pub(crate) fn drop_rejections_at(&mut self, namespace: &Namespace, link: &Link) {
         if let Some(traced) = self.traced.iter_mut().find(|traced| std::ptr::eq(traced.namespace, namespace)) {
             // Ignore the error that occurs if the kernel has no netfilter egress hook. The TCP resets and ICMP errors

@@ -53,7 +53,8 @@ impl Relaunch {
         let output = |number| process.descriptor(number).map_or_else(|_| Stdio::null(), Stdio::from);
         command.stdin(Stdio::null()).stdout(output(STDOUT_FILENO)).stderr(output(STDERR_FILENO));
 
-        // The child starts its own session (`detach`), and then enters the old daemon's context.
+        // Before the child executes the new binary, it starts its own session (`detach`). It then takes on the old
+        // daemon's control group, user, namespaces and working directory (`context.enter`).
         let context = ProcessContext::of(process)?;
         // SAFETY: the closure runs in the forked child before exec. It neither allocates nor takes a lock.
         unsafe { command.pre_exec(move || detach().and_then(|()| context.enter())) };

@@ -85,8 +85,9 @@ pub(crate) fn connect(
 /// Waits for a container's network namespace, and then makes cnm's DNS resolver listen in it. Only Docker before
 /// version 27 needs this.
 ///
-/// With such a Docker, the CNI plugins have run on a temporary namespace, so the resolver's sockets are still there.
-/// The sockets must move before the container starts, or its first DNS queries fail. Docker does not wait for this
+/// Such a Docker creates the container's namespace only after `Join`, so the CNI plugins have run on a temporary
+/// namespace. The resolver has therefore opened its sockets in the temporary namespace. They must move to the
+/// container's namespace before the container starts, or its first DNS queries fail. Docker does not wait for this
 /// function, but starting the container takes much longer than moving the sockets.
 pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
     let Attachment { network, container_id, ifname, netns, .. } = attachment;

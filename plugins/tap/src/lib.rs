@@ -23,7 +23,8 @@ const MAC_SOURCES: &[MacSource] = &[MacSource::Conf, MacSource::Arguments, MacSo
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TapNetwork {
     tap: Tap,
-    /// The key `bridge`: a bridge inside the container, which gets the tap as a port.
+    /// The name of a bridge inside the container, from the configuration key `bridge`. The tap becomes a port of that
+    /// bridge.
     bridge: Option<String>,
     mac: Option<Mac>,
     mtu: Option<u32>,
@@ -72,7 +73,7 @@ the container, to which the device is attached), selinuxContext, ipam, dns";
         let link = LinkSpec {
             netns: Netns::Sandbox,
             master: self.bridge.clone(),
-            // A requested MAC address overrides the default that `lifecycle` passes.
+            // Prefer the MAC address that the user has requested (`self.mac`). The parameter `mac` is only a default.
             mac: Some(self.mac.unwrap_or(mac)),
             mtu: self.mtu,
             group: network_group(&owner.network),

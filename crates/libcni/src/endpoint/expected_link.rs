@@ -9,9 +9,12 @@
 //! 3. `find_relocated` searches the other namespaces.
 //! 4. `record_missing_link` handles the case that no link was found.
 //!
-//! Each step returns an [`Endpoint`]. Its field `netns` is the `CNI_NETNS` for a later DEL. The field is left empty if
-//! DEL could otherwise delete another container's link. [`LinkState::Foreign`] means that the link is not known to be
-//! cnm's.
+//! Each step reports its findings as an [`Endpoint`]. Two of its fields matter most:
+//!
+//! - `netns` is the path that a later DEL gets as `CNI_NETNS`. DEL deletes the link named `CNI_IFNAME` in that
+//!   namespace. If DEL could hit another container's link, the path is left empty.
+//! - `link_state` is [`LinkState::Marked`] only after step 1. Steps 2 and 3 report [`LinkState::Foreign`], which means
+//!   that the link is not known to be cnm's.
 
 use linux::Linux;
 use model::{Kernel, KernelError, Link, LinkKind, LinkName, Mac, Netns, OwnerTag};
@@ -47,15 +50,18 @@ impl<'a> ExpectedLink<'a> {
             mac,
             needs_link,
             needs_no_link: !needs_link && kinds.first().is_some_and(|kind| kind.never_creates_link()),
-            // If no plugin is known to create a link, count a veth only if it has the name that cnm would give it.
+            // ADD's result may list veths on the host. If the network has a plugin like `bridge` (`needs_link`), assume
+            // that such a veth has connected the container. Otherwise, assume so only if the veth has the name that cnm
+            // derives from this attachment.
             had_veth: recorded_veths(attachment).any(|name| needs_link || name == attachment.owner().host_link()),
         }
     }
 
     /// Searches `namespace` for the link whose alias identifies this attachment, and returns it as an `Endpoint`.
     pub(super) fn find_marked(&self, namespace: &NetnsSnapshot) -> Option<Endpoint> {
-        // ADD assigns an nsid to each of this host's sandboxes, so ignore a namespace without an nsid. Such a namespace
-        // may belong to a nested host, like a kind node, whose own cnm can use the same link names and aliases.
+        // Ignore a namespace that has no id (nsid) on this host, because cnm's ADD gives every container's namespace an
+        // nsid. A namespace without an nsid may belong to a nested host, like a kind node. That host's own cnm can use
+        // the same link names and aliases.
         let link = namespace.links.iter().find(|link| namespace.id.is_some() && self.has_mark(link))?;
         Some(namespace.endpoint(LinkState::Marked, Some(link)))
     }
@@ -80,6 +86,9 @@ impl<'a> ExpectedLink<'a> {
                 continue;
             }
 
+            // The link certainly belongs to the attachment if its MAC address and one of its IP addresses match. In a
+            // named namespace, a matching MAC address and name are enough, too. The exception is an ipvlan or VLAN
+            // link, which shares its parent's MAC address: it also needs a matching IP address, if ADD assigned any.
             let has_no_addresses = self.attachment.ips().next().is_none();
             let has_mac_and_ip = self.has_mac(link) && has_ip_address;
             let is_certain = has_mac_and_ip || (has_mac_and_name && (has_identifying_address || has_no_addresses));
@@ -100,9 +109,13 @@ impl<'a> ExpectedLink<'a> {
     /// Whether the alias of `link`, or of its veth peer on the host, proves that the link belongs to another
     /// attachment. `id` is the nsid of the link's sandbox.
     ///
-    /// A meta plugin like Multus passes a different network name to cnm, so even the attachment's own link gets an
-    /// alias that does not match. A mismatch is therefore proof only if such a meta plugin is ruled out: the network
-    /// itself has a plugin like `bridge` (`needs_link`), or ADD's result lists the attachment's veth (`had_veth`).
+    /// cnm derives the alias from the network's name and the container. So an alias that differs from this attachment's
+    /// alias normally proves that the link has another owner. The exception is a meta plugin like Multus: it calls cnm
+    /// with another network name, so even the attachment's own link gets a different alias.
+    ///
+    /// The function therefore returns true only if no meta plugin can have created the link. That is certain if the
+    /// network's own plugin list has a plugin like `bridge` (`needs_link`), or if ADD's result lists the attachment's
+    /// veth (`had_veth`).
     fn has_other_owner(&self, kernel: &mut Linux, link: &Link, id: Option<i32>) -> Result<bool, KernelError> {
         let host_end =
             if link.kind == LinkKind::Veth { kernel.link(Netns::Host, &LinkName::Index(link.parent))? } else { None };
@@ -118,20 +131,23 @@ impl<'a> ExpectedLink<'a> {
     /// mount namespace.
     pub(super) fn find_relocated(&self, namespace: &NetnsSnapshot) -> Option<Endpoint> {
         let path = &self.attachment.netns;
-        // Some runtimes, like Apptainer, save a namespace path that exists only in their own mount namespace. Assume
-        // this for every path outside of `/proc` and `/run`.
+        // Some runtimes, like Apptainer, save a namespace path that exists only in their own mount namespace. Treat
+        // every path outside of `/proc` and `/run` as such a private path. cnm cannot reach the container through a
+        // private path, so it accepts weaker evidence in that case: a matching MAC address without a matching IP
+        // address.
         let is_private_mount = !is_path_of_process(path) && !path.contains("/run/");
         let is_candidate = |link: &&Link| match OwnerTag::read(&link.alias) {
             Some(_) if self.has_mark(link) => true,
-            // The alias names another attachment. If the network itself has a plugin like `bridge`, that rules the link
-            // out. Otherwise the link may still be the right one: a meta plugin like Multus passes a different network
-            // name to cnm, which results in a different alias.
+            // The link's alias differs from this attachment's alias. If the network's own plugin list creates the link
+            // (`needs_link`), the link must belong to another attachment. Otherwise, the next arm compares the
+            // addresses, because a meta plugin like Multus may have created the link. Such a plugin calls cnm with
+            // another network name, which results in a different alias.
             Some(_) if self.needs_link => false,
             _ => self.has_ip_address(namespace, link) || (is_private_mount && self.has_identifying_mac(link)),
         };
         namespace.links.iter().filter(|link| self.has_mac(link)).find(is_candidate)?;
-        // A matching link exists. Return the endpoint without a namespace path, so that DEL cannot delete the link: it
-        // may belong to a newer container with the same addresses.
+        // A matching link exists, but it may belong to a newer container that has got the same addresses. DEL must not
+        // delete such a link, so return the endpoint with an empty namespace path.
         Some(Endpoint { netns: String::new(), ..namespace.endpoint(LinkState::Foreign, None) })
     }
 
@@ -152,18 +168,25 @@ impl<'a> ExpectedLink<'a> {
         }
 
         endpoint.link_state = LinkState::Missing;
-        // A missing veth is certainly deleted, because its end on the host is gone. But a link like a macvlan may still
-        // exist in a namespace without a process, which the search cannot see. So assume that its addresses are still
-        // in use, unless the saved path is like `/proc/PID/ns/net`.
+        // Decide whether the container's addresses may still be in use. A veth is certainly deleted, because its end on
+        // the host is gone. But a link like a macvlan has no end on the host, and may still exist in a namespace
+        // without a process, which the search cannot see. So assume that the addresses of such a link are still in use.
+        //
+        // The addresses count as free nevertheless in three cases:
+        // - The saved path is like `/proc/PID/ns/net`.
+        // - The saved path does not lead to a namespace (see below).
+        // - An unrelated link has the name of the container's interface (see below).
         endpoint.is_in_use = !is_process_path && !self.had_veth;
         let Some(at_saved_path) = at_saved_path else {
             endpoint.forget_netns();
             return endpoint;
         };
 
-        // DEL deletes the link named `CNI_IFNAME`. So if an unrelated link at the saved path has that name, DEL must
-        // not get the path. In a path like `/proc/PID/ns/net`, the unrelated link also suggests that another process
-        // has reused the PID, so treat the container's namespace as deleted.
+        // The namespace at the saved path may contain an unrelated link that has the name of the container's interface.
+        // DEL would delete that link, so clear the path that is passed to DEL as `CNI_NETNS`.
+        //
+        // If the path is like `/proc/PID/ns/net`, the unrelated link suggests that another process has reused the PID.
+        // In that case, also treat the container's namespace as deleted.
         let is_ifname_reused = at_saved_path.links.iter().any(|link| link.name == self.attachment.ifname);
         if is_ifname_reused && is_process_path {
             endpoint.forget_netns();

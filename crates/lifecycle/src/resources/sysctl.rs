@@ -21,8 +21,9 @@ pub(super) fn enable_arp_notify(session: &mut Session<'_>, link: &str) -> Result
 
 /// Enables IPv6 on the container's interfaces `link` and `lo`.
 ///
-/// A write below `/proc/sys` is slow, because the kernel searches the links of all namespaces for it. So this function
-/// asks by netlink whether IPv6 is disabled, and writes `disable_ipv6` only if it is.
+/// Writing a sysctl in a container's namespace is slow on a host with many containers, because the kernel searches a
+/// list of all network namespaces. So this function first asks by netlink whether IPv6 is disabled, and writes
+/// `disable_ipv6` only if necessary.
 pub(super) fn enable_ipv6(session: &mut Session<'_>, link: &str) -> Result<(), Error> {
     for name in ["lo", link] {
         let link = session.kernel.link(Netns::Sandbox, &LinkName::Name(name.to_owned()))?;

@@ -34,6 +34,7 @@ pub struct Injector {
     sockets: Sockets,
     /// Frames that are written to this file arrive at the temporary link.
     file: File,
+    /// The index of the temporary link.
     index: u32,
     /// The index of the link to which the tc filter currently redirects injected frames. 0 before the first frame.
     target: u32,
@@ -90,8 +91,8 @@ impl Injector {
 
 impl Drop for Injector {
     fn drop(&mut self) {
-        // Closing `self.file` would delete the temporary link too, but the kernel takes a while if the link is a veth.
-        // So delete the link explicitly. Ignore errors, because the file is closed afterwards anyway.
+        // Delete the temporary link explicitly, so that it disappears at once. Closing `self.file` also deletes it, but
+        // a veth would then linger for a while. Ignore errors, because the file is closed afterwards anyway.
         let _ = send(&mut self.sockets, |batch| {
             super::message::delete(batch, self.index);
         });

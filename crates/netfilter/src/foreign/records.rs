@@ -25,10 +25,10 @@ use crate::nftables::features::forward_filter::{FIREWALL_OWNERS, FIREWALLD_SUBNE
 use crate::nftables::features::ingress_policy::{ISOLATED, SAME_BRIDGE};
 use crate::wire::{Element, Key, Nft, Reply, Request};
 
-/// The kind of empty chain whose name records that a subnet needs accept rules in other programs' firewalls. An example
-/// is `accept-cni0-10.1.2.0/24`.
+/// The marker chains named like `accept-cni0-10.1.2.0/24`. Such a chain is empty. Its name records that the subnet
+/// needs accept rules in other programs' firewalls.
 ///
-/// The map `chain_users` lists the networks and endpoints that need these rules.
+/// Several networks and endpoints can share one chain. The nftables map `chain_users` lists them.
 pub(crate) static ACCEPT: ChainKind = ChainKind {
     prefix: "accept",
     scope: Scope::AnySubnet,
@@ -37,11 +37,14 @@ pub(crate) static ACCEPT: ChainKind = ChainKind {
     elements: |_| Vec::new(),
     ..ISOLATED
 };
-/// The kind of empty chain whose name records that other programs' firewalls must accept a subnet's traffic, including
-/// all new inbound connections.
+/// The marker chains named like `acceptall-cni0-10.1.2.0/24`. Such a chain is empty. Its name records that other
+/// programs' firewalls must accept the subnet's traffic, including all new inbound connections.
 pub(crate) static ACCEPT_ALL: ChainKind = ChainKind { prefix: "acceptall", ..ACCEPT };
-/// The kind of empty chain whose name records that a container needs accept rules in other programs' nftables tables,
-/// although the `firewall` plugin uses its iptables backend for that container.
+/// The marker chains whose names begin with `nftaccept`. The plugin `firewall` creates these empty chains if it uses
+/// its iptables backend.
+///
+/// That backend's rules do not keep other programs' nftables tables from dropping a container's packets. The chain's
+/// name records that the container needs accept rules in those tables, too.
 pub(crate) static ACCEPT_BESIDE_IPTABLES: ChainKind = ChainKind { prefix: "nftaccept", ..ACCEPT };
 
 const ACCEPT_KINDS: [&ChainKind; 3] = [&ACCEPT, &ACCEPT_ALL, &ACCEPT_BESIDE_IPTABLES];
@@ -53,8 +56,9 @@ const PUBLISHED_SUFFIX: &str = "published";
 /// rules for the subnet, inbound and outbound, are placed after them.
 const LAST_SUFFIX: &str = "last";
 
-/// Returns the empty chain whose name records that a routed subnet needs accept rules in other programs' firewalls
-/// ([`Intent::AcceptRouted`](model::Intent)). The accept rules are placed after those firewalls' own rules.
+/// Returns the marker chain for a routed subnet ([`Intent::AcceptRouted`](model::Intent)). The chain is empty. Its name
+/// records that the subnet needs accept rules in other programs' firewalls, and that these rules belong after the
+/// firewalls' own rules.
 pub(crate) fn routed_chain(subnet: IpNet) -> SharedChain {
     // The empty interface name makes the rules apply to every interface.
     SharedChain::of_subnet(&ACCEPT, "", subnet).with_arguments([LAST_SUFFIX.to_owned()])
@@ -63,7 +67,8 @@ pub(crate) fn routed_chain(subnet: IpNet) -> SharedChain {
 /// Returns the accept rules that a chain name like `accept-cni0-10.1.2.0/24` describes. `None` for other kinds of
 /// chains.
 pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
-    // Only the chains that record accept rules have this scope.
+    // Return `None` unless `chain` is one of the empty marker chains (`ACCEPT_KINDS`). They are the only kinds of
+    // chains with `Scope::AnySubnet`.
     if chain.kind.scope != Scope::AnySubnet {
         return None;
     }
@@ -71,8 +76,9 @@ pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     let device = Some(chain.device.clone()).filter(|device| !device.is_empty());
     let inbound =
         if chain.kind.prefix == ACCEPT_ALL.prefix { InboundConnections::All } else { InboundConnections::Redirected };
-    // List the chain names that could store this subnet's `acceptPublishedPorts`, each with the value that it stands
-    // for. `with_settings` asks the kernel which of these chains exist.
+    // The plugin `firewall` stores its option `acceptPublishedPorts` in the name of a marker chain: the suffix
+    // `//outbound` means false, and `//published` means true. List all such names that are possible for this subnet.
+    // `with_settings` later finds the option's value by asking the kernel which of these chains exist.
     let mut setting_chains = Vec::new();
     for kind in [&ACCEPT, &ACCEPT_BESIDE_IPTABLES] {
         let name = |argument: &str| SharedChain { kind, arguments: vec![argument.into()], ..chain.clone() }.name();
@@ -127,9 +133,10 @@ pub(crate) fn with_settings_from_replies(
         // `min` chooses false.
         let mut network_setting = existing.map(|(chain, _)| chain.accepts_published).min();
         if accept.subnet == ingress_addresses(accept.family()) {
-            // `accept.subnet` is the routing mesh's address range (240.0.0.0/4 for IPv4), not the network's subnet. The
-            // chain that stores `acceptPublishedPorts` is named after the network's subnet, so the look-up above cannot
-            // find it. Search by the interface name instead.
+            // These accept rules are not for the network's subnet. They are for the stand-in addresses through which an
+            // overlay's routing mesh reaches containers on other hosts (240.0.0.0/4 for IPv4). The look-up above has
+            // searched for chains that are named after this range, but `acceptPublishedPorts` is stored in a chain that
+            // is named after the network's subnet. So search all marker chains of the same interface.
             let records = accepts(&records_of(nft, accept.device.as_deref())?);
             network_setting = records.iter().filter_map(|record| record.accepts_published).min();
         }
@@ -139,7 +146,8 @@ pub(crate) fn with_settings_from_replies(
     Ok(complete)
 }
 
-/// Returns the existing chains that record accept rules for an interface.
+/// Returns the marker chains that exist in the kernel for an interface. These are empty chains whose names, like
+/// `accept-cni0-10.1.2.0/24`, say which subnets need accept rules in other programs' firewalls.
 pub(crate) fn records_of(nft: &mut Nft, device: Option<&str>) -> Result<Vec<SharedChain>, KernelError> {
     let chains = nft.chains(Some(INET))?;
     let records = chains.iter().filter_map(|chain| SharedChain::parse(&chain.name, &ACCEPT_KINDS));

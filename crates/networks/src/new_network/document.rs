@@ -124,12 +124,14 @@ impl Conflist {
         }
     }
 
-    /// Records podman's id of the network, and the user's `options` for `cnm network inspect`.
+    /// Records that podman has created the network, and saves podman's `id` for it. Also saves the user's `options`, so
+    /// that `cnm network inspect` can show them.
     pub(crate) fn mark_created_by_podman(&mut self, id: &str, options: &BTreeMap<String, String>) {
         self.mark_created_by_engine(PODMAN_ID, id, options);
     }
 
-    /// Records Docker's id of the network, and the user's `options` for `cnm network inspect`.
+    /// Records that Docker has created the network, and saves Docker's `id` for it. Also saves the user's `options`, so
+    /// that `cnm network inspect` can show them.
     pub(crate) fn mark_created_by_docker(&mut self, id: &str, options: &BTreeMap<String, String>) {
         self.mark_created_by_engine(DOCKER_ID, id, options);
     }
@@ -143,11 +145,11 @@ impl Conflist {
         self.json["loadOnlyInlinedPlugins"] = json!(true);
     }
 
-    /// Removes the plugin `portmap` from a Docker network, because Docker publishes ordinary ports itself. The plugin
-    /// stays if its key `ingress` is set, which makes it publish the ports on all hosts.
+    /// Restricts a Docker network's plugin `portmap` to the routing mesh, which publishes ports on all hosts of an
+    /// overlay. Docker publishes ordinary ports itself, so `portmap` is removed unless its key `ingress` is set.
     ///
-    /// If `portmap` stays, it is moved to the end of the list, so that `dnsname` registers the container's names even
-    /// if `portmap` fails.
+    /// If `portmap` stays, it is moved to the end of the list. `dnsname` then runs first, and registers the container's
+    /// DNS names even if `portmap` fails.
     pub(crate) fn publish_only_ingress_ports(&mut self) {
         if let Some(plugins) = self.json["plugins"].as_array_mut() {
             plugins.retain(|plugin| kind_of(plugin) != PluginKind::Portmap || plugin["ingress"] == true);

@@ -1,8 +1,9 @@
 //! Finds the allow-lists among ufw's forwarding rules, for the upgrade from cnm 0.3.0.
 //!
 //! An allow-list is a `ufw route allow` rule that admits only certain clients to containers, like
-//! `ufw route allow from 192.0.2.7 to any port 80`. cnm 0.3.0 detected such rules, and did not open published ports to
-//! other clients. `cnm upgrade` looks for the same rules, so that it does not open these ports either.
+//! `ufw route allow from 192.0.2.7 to any port 80`. If cnm 0.3.0 found such a rule for a published port, it kept the
+//! port closed to all other clients. The port must stay closed to them after the upgrade, so `cnm upgrade` looks for
+//! the same rules.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
@@ -78,10 +79,11 @@ impl AllowRule {
             && (names_destination || is_one_client)
     }
 
-    /// Returns the rule's destination if it could be a subnet of containers. This finds networks that cnm does not
-    /// know, like Nomad's network while its containers are stopped.
+    /// Returns the rule's destination if it could be a subnet of containers. Returns `None` if the destination is on an
+    /// existing interface that cnm did not create.
     ///
-    /// Returns `None` if the destination is on an existing interface that cnm did not create.
+    /// The upgrade must also find the allow-lists for container subnets that cnm does not know. For example, cnm does
+    /// not know Nomad's subnet while no Nomad container runs. So the upgrade guesses such subnets from ufw's rules.
     pub(super) fn possible_container_subnet(&self, host: &mut dyn Kernel) -> Result<Option<ContainerSubnet>, Error> {
         let link = match (&self.out_interface, self.destination) {
             (Some(name), _) => host.link(Netns::Host, &LinkName::Name(name.clone()))?,

@@ -1,4 +1,5 @@
-//! Sets and checks the VLANs of bridge ports (`bridge vlan`), for the keys `vlan` and `vlanTrunk`.
+//! Sets and checks the VLANs of bridge ports, like the command `bridge vlan`. This implements the configuration keys
+//! `vlan` and `vlanTrunk` of the plugin `bridge`.
 
 use std::collections::BTreeMap;
 

@@ -24,14 +24,16 @@ use crate::wire::{Element, Nft, Reply, Request, Step};
 /// How many of an attachment's port ranges the first netlink batch asks for. The rare attachment with more ranges needs
 /// further requests.
 const PREFETCHED_RANGES: usize = 4;
-/// For each host port, how many of the attachments that publish it the first netlink batch asks for.
+/// Several attachments can publish the same host port. The first netlink batch asks for this many attachments per port.
+/// A port with more attachments needs further requests.
 const PREFETCHED_HOLDERS: usize = 2;
 
 /// For each host port, the attachments that publish it, in order of precedence.
 pub(super) type Entries = BTreeMap<HostPort, Vec<Entry>>;
 
-/// What the nftables maps say about published ports: which ports one attachment publishes, and which attachments
-/// publish certain host ports.
+/// The result of [`Registry::read`], which looks up published ports in the nftables maps. It holds the ports that one
+/// attachment publishes. For each host port that the caller has asked about, it also lists all attachments that publish
+/// the port.
 pub(super) struct Registry {
     /// Which of the `required` chains that were passed to `read` exist in the kernel. Also has the generation
     /// (transaction counter) of nf_tables at the time of reading.
@@ -48,7 +50,7 @@ impl Registry {
     /// Reads three things from the kernel, usually in one netlink round trip:
     ///
     /// - which of the `required` chains and elements exist;
-    /// - the port ranges that one attachment publishes, which `tag` identifies;
+    /// - which port ranges the attachment `tag` publishes;
     /// - which attachments publish `ports`.
     ///
     /// The attachment's ranges before index `first_range_index` are skipped. ADD and DEL split a long list of ports
@@ -134,7 +136,8 @@ pub(super) fn derive_elements(entries: &Entries) -> Vec<Element> {
     all
 }
 
-/// Returns the steps of an nf_tables transaction that replaces the set elements `before` with `after`.
+/// Returns the steps of an nf_tables transaction that updates the sets and maps. `before` lists the old elements, and
+/// `after` lists the elements that replace them.
 ///
 /// Set `is_uncertain` if another program may have changed the sets. The function then does not trust `before`, but asks
 /// the kernel which elements really exist.
@@ -146,6 +149,7 @@ pub(super) fn plan_replacement(
 ) -> Result<Vec<Step>, KernelError> {
     let mut existing: HashMap<_, Element> = before.into_iter().map(|element| (identity(&element), element)).collect();
     if is_uncertain {
+        // Look up the keys of both the old and the new elements, and keep only what the kernel returns.
         for new in &after {
             existing.entry(identity(new)).or_insert_with(|| new.clone());
         }
