@@ -30,7 +30,7 @@ pub(crate) enum Filter {
     Until(SystemTime),
 }
 
-/// Whether a container is connected to a network.
+/// Whether a network has at least one connected container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Usage {
     InUse,

@@ -1,7 +1,8 @@
 //! Reads the network configurations in `/etc/cni/net.d`, in the same way as the Go library libcni 1.3.
 //!
-//! A `.conflist` file defines a network as a list of plugins. Files in the subdirectory `NETWORK/` can add further
-//! plugins to that list. A `.conf` or `.json` file defines a network with a single plugin.
+//! A `.conflist` file defines a network as a list of plugins. A subdirectory with the network's name can hold further
+//! plugins for that list, one in each `*.conf` file (the *plugin files*). A `.conf` or `.json` file directly in
+//! `/etc/cni/net.d` defines a network with a single plugin.
 //!
 //! After ADD, the runtime saves a copy of the configuration with the attachment (one container's connection to the
 //! network). This module also parses these saved configurations.
@@ -50,19 +51,20 @@ pub struct NetworkConfig {
     pub bytes: Vec<u8>,
     /// The configuration file. Empty if the network is built in, or was read from a saved attachment.
     pub file: PathBuf,
-    /// Whether the network is known only from a saved attachment, because its file is deleted or in another
+    /// Whether the network has no file in cnm's configuration directory, and is known only from the copy of its
+    /// configuration that the runtime saved at ADD. The file may have been deleted, or the runtime may use another
     /// directory.
     pub is_from_cached_result: bool,
-    /// The network's id, labels, options and origin.
+    /// The network's id, labels and driver options, and the program that created the network.
     pub metadata: Metadata,
 }
 
-/// A plugin of a network.
+/// The configuration of one CNI plugin in a network's list of plugins.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Plugin {
     /// `type`: the name of the plugin's executable.
     pub name: String,
-    /// The plugin's part of the file.
+    /// The JSON object that configures this plugin, such as one element of `plugins` in a `.conflist` file.
     pub conf: Json,
     /// The names of the capabilities that the plugin's configuration enables.
     pub capabilities: Vec<String>,
@@ -159,8 +161,10 @@ impl NetworkConfig {
         })
     }
 
-    /// Parses the configuration that was saved with an attachment. Also loads the plugin files in `directory/NETWORK`,
-    /// because Go's libcni does not save them.
+    /// Parses the copy of a network's configuration that the runtime saved at ADD.
+    ///
+    /// A network can have further plugins in separate files, in the subdirectory of `directory` that has the network's
+    /// name. Go's libcni leaves those plugins out of the saved copy, so this function reads them from their files.
     pub fn from_saved(bytes: &[u8], directory: &Path) -> Result<Self, Error> {
         let is_list = Node::root(&Json::parse(bytes)?).get("plugins")?.is_some();
         let read = if is_list { Self::from_list } else { Self::from_single_plugin };
@@ -184,7 +188,8 @@ impl NetworkConfig {
         })
     }
 
-    /// Whether the network comes neither from a file nor from a saved attachment, like `bridge`, `host` and `none`.
+    /// Whether this is one of cnm's built-in networks `bridge`, `host` and `none`. A network counts as built in if it
+    /// has no file, and `is_from_cached_result` is false.
     pub fn is_built_in(&self) -> bool {
         self.file.as_os_str().is_empty() && !self.is_from_cached_result
     }
@@ -253,8 +258,8 @@ impl Directory {
             return self.networks.push(network);
         };
 
-        // Istio can write a copy of the pod network's file, with its own plugin appended. Take `earlier` for such a
-        // copy if it has the same main plugin as `network`, but more plugins.
+        // Istio can write a copy of the pod network's file, with its own plugin appended. Assume that `earlier` is such
+        // a copy if it has the same main plugin as `network`, but more plugins.
         let is_extended_copy = earlier.plugins.len() > network.plugins.len()
             && json!(earlier.main_plugin().conf) == json!(network.main_plugin().conf);
         // With `--override-network-name`, Multus gives its generated file the pod network's name. So if only one of

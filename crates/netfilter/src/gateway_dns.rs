@@ -1,10 +1,11 @@
 //! Redirects DNS queries for the networks' gateway addresses to the sockets of `cnm-resolver`. This leaves port 53 of
 //! the host free for another DNS server.
 //!
-//! The resolver listens on a port other than 53. The rules in `table inet cnm-gateway-dns` change a query's destination
-//! port from 53 to the resolver's port, and change the response's source port back to 53. A query is rewritten after it
-//! has passed all other chains, and a response is rewritten before it passes any of them. So the host's firewall and
-//! connection tracking see only port 53.
+//! `cnm-resolver` (the *resolver*) is cnm's DNS server for containers. It listens at the gateway addresses, on a port
+//! other than 53. The rules in `table inet cnm-gateway-dns` change a query's destination port from 53 to the resolver's
+//! port, and change the response's source port back to 53. A query is rewritten after it has passed all other chains,
+//! and a response is rewritten before it passes any of them. So the host's firewall and connection tracking see only
+//! port 53.
 //!
 //! The rules rewrite each packet instead of using NAT, which decides only once per connection. So a change of the rules
 //! applies at once, even to clients that keep their socket.
@@ -22,7 +23,7 @@ use crate::wire::{
     Table, TableFamily, Verdict,
 };
 
-/// The table on the host.
+/// The nftables table on the host that redirects DNS queries for gateway addresses to `cnm-resolver`.
 ///
 /// Inside a container, `table inet cnm-resolver` redirects DNS queries. The two tables need different names: if cnm
 /// itself runs in a container, that network namespace has both.
@@ -37,7 +38,7 @@ const EARLY_OUTPUT: Hook = Hook::filter(HookPoint::Output, -350);
 /// The chain that decides whether a DNS query to a gateway address goes to `cnm-resolver` or to another DNS server on
 /// the host.
 const SELECT_SERVER: &str = "select-server";
-/// The chain that rewrites the port of a query.
+/// The chain that changes a DNS query's destination port from 53 to the port of `cnm-resolver`.
 const TO_RESOLVER: &str = "to-resolver";
 
 /// The gateways at which the resolver has sockets, for IPv4 and IPv6.
@@ -66,7 +67,8 @@ pub struct GatewayRedirection {
 }
 
 impl GatewayRedirection {
-    /// Prepares a redirection to `port` of each gateway, without installing rules.
+    /// Returns a redirection for a resolver that listens on `port` at each gateway address. No rules are installed
+    /// until [`Self::set`] is called.
     #[must_use]
     pub const fn new(port: u16) -> Self {
         Self { port, installed: None, checked_generation: None }
@@ -142,7 +144,7 @@ impl GatewayRedirection {
         Ok(self.installed.is_some())
     }
 
-    /// Deletes the table, if it exists.
+    /// Ends the redirection by deleting `table inet cnm-gateway-dns`, if that table exists.
     pub fn delete() -> Result<(), KernelError> {
         // A kernel without nf_tables has no table.
         let Ok((mut nft, view)) = Nft::open(&[Request::Table(TABLE)]) else { return Ok(()) };
@@ -173,7 +175,7 @@ struct TableState {
     has_rules: bool,
 }
 
-/// Opens a socket for nf_tables, and looks up the chains.
+/// Opens an nf_tables socket, and checks whether `chains` exist in the kernel with all their rules.
 fn open(chains: &[Chain]) -> Result<TableState, KernelError> {
     let requests: Vec<Request<'_>> = chains.iter().map(|chain| Request::Chain(TABLE, &chain.name)).collect();
     let (nft, view) = Nft::open(&requests)?;
@@ -237,6 +239,7 @@ fn chains(port: u16) -> Vec<Chain> {
         let query = to_gateway(Rule::default().port(Protocol::Udp, Selector::DPORT, DNS_PORT), family);
         query.not_by_reverse_path().verdict(Verdict::Drop).comment("the resolver knows containers by their address")
     });
+    // Change the source port of the resolver's responses to 53, the port to which the client sent its query.
     let responses = Family::BOTH.into_iter().flat_map(|family| {
         PROTOCOLS.map(|protocol| {
             let response = Rule::default().port(protocol, Selector::SPORT, port).family(family);
@@ -283,13 +286,15 @@ fn select_server_rules(port: u16) -> Vec<Rule> {
 
     let to_resolver = Verdict::Goto(TO_RESOLVER.into());
     for family in Family::BOTH {
+        // A query from a local container to its own network's gateway always goes to the resolver.
         let addresses = [Selector::saddr(family), Selector::daddr(family)];
         let of_container = Rule::default().family(family).lookup(&addresses, of_family(&CONTAINERS, family));
         rules.push(of_container.verdict(to_resolver.clone()).comment("a container of the network"));
     }
-    // Leave the query alone if another DNS server listens on port 53. The expression `socket transparent` serves as the
-    // test, because it matches only if a socket would receive the packet. The flag's value is irrelevant, so add one
-    // rule for 0 and one for 1.
+    // Leave the query unchanged if another DNS server listens on port 53. The rules detect such a server with the
+    // expression `socket transparent`: it looks up the socket that would receive the packet, and never matches if there
+    // is none. The expression returns the socket's `IP_TRANSPARENT` option, which does not matter here. So add one rule
+    // for each of the values 0 and 1.
     for is_transparent in [0, 1] {
         let socket = [
             Expression::SocketTransparent,
@@ -297,7 +302,8 @@ fn select_server_rules(port: u16) -> Vec<Rule> {
         ];
         rules.push(Rule::default().then(socket).verdict(Verdict::Accept).comment("another DNS server listens"));
     }
-    // No other server listens on port 53, so the resolver also answers the remaining clients.
+    // A query that gets this far is not from a local container of the network, and no other server listens on port 53.
+    // Send it to the resolver, too.
     rules.push(Rule::default().verdict(to_resolver).comment("the host, or a container on another host"));
     rules
 }

@@ -6,6 +6,9 @@
 //! 1. A route to the peer's `podCIDR`, whose next hop is the peer's gateway address.
 //! 2. A neighbour entry, which maps the gateway address to the MAC address of the peer's VXLAN device.
 //! 3. An FDB entry, which maps that MAC address to the peer's underlay address.
+//!
+//! With WireGuard, the route leads to the WireGuard device, and the `podCIDR` is an allowed IP of the peer's key. In
+//! the mode `direct`, a peer on the same link needs no tunnel: the route's next hop is the peer's own address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -84,7 +87,8 @@ impl PodRoute {
         match self.next_hop {
             NextHop::Unreachable => Route { link: NO_LINK, priority: UNREACHABLE_METRIC, ..route },
             NextHop::Link(link) => Route { link, ..route },
-            // The tunnel has no subnet that contains a peer's gateway address, so the route needs `onlink`.
+            // In a route through the VXLAN device, the gateway is the first address of the other node's `podCIDR`. That
+            // address is in no subnet of the device, so the kernel accepts the route only with `onlink`.
             NextHop::Gateway { address, link } => {
                 Route { link, onlink: link == tunnel, priority: METRIC, ..Route::new(self.subnet, Some(address)) }
             }
@@ -114,7 +118,7 @@ pub(crate) struct Entries {
 }
 
 impl Entries {
-    /// Returns the entries that are needed to reach `peers`.
+    /// Computes the routes and other kernel entries that this node needs to reach the pods of the nodes in `peers`.
     pub(crate) fn for_peers<'a>(links: Links, peers: impl IntoIterator<Item = &'a Peer>) -> Self {
         let mut entries = Self::default();
         for peer in peers {
@@ -209,7 +213,8 @@ impl Entries {
         changes
     }
 
-    /// Orders the changes so that a route never exists without its neighbour and its FDB entry.
+    /// Returns the changes that turn the routes, neighbours and FDB entries of `self` into the ones in `new`. The
+    /// changes are ordered so that a route never exists without its neighbour and its FDB entry.
     fn plan_routing_changes(&self, tunnel: u32, new: &Self) -> Vec<Change> {
         let link = LinkName::Index(tunnel);
         let mut changes = Vec::new();

@@ -30,14 +30,15 @@ pub(super) enum UpdateScope<'a> {
     Full,
 }
 
-/// The forwarding tables, the container DNS and the ingress rules of this host.
+/// The state on this host that makes the overlays work: their FDB and neighbour entries (`kernel`), the containers' DNS
+/// names (`names`), and the rules of the routing mesh (`ingress`).
 pub(super) struct Dataplane {
     pub(super) kernel: OverlayTables,
     names: Box<dyn NameFiles>,
     pub(super) ingress: Box<dyn RoutingMesh>,
     /// This host's networks, as they were last advertised to the cluster.
     pub(super) local: LocalNetworks,
-    /// The round-trip times to the other hosts, by which the container DNS lists the nearest containers first.
+    /// The round-trip times to the other hosts. They are used to list the nearest containers first in DNS responses.
     pub(super) round_trips: RoundTrips,
     /// One error message for each change that has failed since the last full update.
     pub(super) failures: BTreeSet<String>,
@@ -80,7 +81,8 @@ impl Dataplane {
         self.advertise(networks, cluster).await
     }
 
-    /// Advertises the ports that this host's containers have published.
+    /// Reads the published ports of this host's containers, and advertises any change to the other hosts. Then updates
+    /// the rules of the routing mesh.
     pub(super) async fn update_ports(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
         let mut networks = self.local.clone();
         if let Err(error) =
@@ -126,8 +128,8 @@ impl Dataplane {
     /// During its start-up period, the agent deletes stale FDB and neighbour entries only for the recorded hosts. For
     /// any other host, it cannot yet tell which entries are stale.
     ///
-    /// Call this before each write to the kernel. Otherwise the agent could miss a host that sends its list and then
-    /// leaves the cluster. That host's entries would stay until the start-up period ends.
+    /// Call this before each write to the kernel, because `cluster` lists only the current hosts. If a host sent its
+    /// list and then left the cluster without being recorded, its entries would stay until the start-up period ends.
     fn note_complete_hosts(&mut self, cluster: &Cluster) {
         if self.kernel.is_starting() {
             self.kernel.add_complete_hosts(cluster.complete_hosts());
@@ -140,12 +142,15 @@ impl Dataplane {
         // Discard the pending changes of single endpoints, because this full update includes them.
         cluster.take_changes();
         self.note_complete_hosts(cluster);
-        // Another control plane, such as FRR, may manage some of the host's overlays. But the overlays in `claims`
-        // certainly belong to this agent, so `self.kernel` may restore their VXLAN filter rules after a firewall flush.
+        // After a firewall flush, the agent may restore an overlay's VXLAN filter rules only if it is sure that it
+        // manages the overlay, and not another control plane such as FRR. So list the overlays for which that is
+        // certain: the ones that ADD or `network create` has reported to this agent (`cluster.claims()`).
         self.kernel.claimed_networks = cluster.claims().keys().copied().collect();
         let Update { networks, problems } = self.kernel.update(cluster.remote())?;
         self.failures = problems.into_iter().collect();
 
+        // Shortly after the agent's start, keep a host's old DNS names until its complete list of containers has
+        // arrived.
         let keeps = |vtep| self.kernel.keeps_stale_entries(vtep);
         let names_result = names::write_remote(&*self.names, &networks, cluster.remote(), &self.round_trips, keeps);
         self.note_failure(names_result);

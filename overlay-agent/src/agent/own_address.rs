@@ -44,10 +44,13 @@ pub(crate) async fn find(config: &Config) -> anyhow::Result<IpAddr> {
     )
 }
 
-/// Returns this host's new address if it is not `current` any more, for example because a VPN has come up or DHCP has
-/// assigned another address. `seeds` holds the resolved IP addresses of `config.seeds`.
+/// Checks whether this host's address has changed, for example because a VPN has come up or DHCP has assigned another
+/// address. Returns the new address, or `None` if `current` is still right.
+///
+/// `seeds` are the resolved addresses of `config.seeds`, the hosts that the agent contacts first.
 pub(crate) fn find_changed(config: &Config, current: IpAddr, seeds: &[SocketAddr]) -> Option<IpAddr> {
-    // Until at least one seed's name is resolved, there is no destination for the route lookup.
+    // The route lookup needs the address of a host in `config.seeds` as its destination. So skip the check while none
+    // of these host names has been resolved.
     let is_resolving = seeds.is_empty() && !config.seeds.is_empty();
     if config.address.is_some() || is_resolving {
         return None;
@@ -64,9 +67,10 @@ pub(crate) fn is_assigned(address: IpAddr) -> bool {
     std::net::UdpSocket::bind((address, 0)).is_ok()
 }
 
-/// Returns the source address that the kernel would use to reach the first usable address in `seeds`. A seed is skipped
-/// if there is no route to it, or if the source would be a loopback address. If no seed is usable, returns the source
-/// address of the default route in the seeds' address family.
+/// Returns the source address that the kernel would use to reach `seeds`, the hosts that the agent contacts first.
+///
+/// The first usable seed decides. A seed is unusable if there is no route to it, or if the source would be a loopback
+/// address. If no seed is usable, returns the source address of the default route in the seeds' address family.
 fn source_address(seeds: &[SocketAddr]) -> Option<IpAddr> {
     let via_default_route = DOCUMENTATION_ADDRESSES
         .into_iter()

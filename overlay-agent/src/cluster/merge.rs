@@ -20,7 +20,8 @@ use crate::problem::{Problem, network_problem};
 /// This host's view of one overlay, combined from the endpoints and settings that each host advertises.
 pub(super) struct Merged {
     pub(super) remote: RemoteNetwork,
-    /// The IP addresses of all endpoints. `None` if two endpoints have the same MAC or IP address.
+    /// The IP addresses of all containers and gateways in the overlay. `None` if two of them have the same MAC or IP
+    /// address.
     pub(super) addresses: Option<HashSet<IpAddr>>,
     pub(super) problems: Vec<Problem>,
 }
@@ -42,7 +43,8 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this_host: &Member, other_h
         // address (VTEP) as this host. No packets are sent to a host that is left out, and the firewall drops its
         // packets.
         if let Some(difference) = own_settings.conflict(&settings.network) {
-            // Report differently named networks with the same VNI. The module `decision` reports the other conflicts.
+            // Report the conflict here only if the other host uses this VNI for a network with another name. The module
+            // `decision` reports conflicts between networks with the same name.
             if settings.network.name != *name {
                 problems.push(difference_problem(&own_settings, &difference, settings.host, "one of the two hosts"));
             }
@@ -73,14 +75,14 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this_host: &Member, other_h
         }
     }
 
-    // The maps in `owners` have one entry per distinct address. They are smaller than the totals if any address is
-    // advertised twice.
+    // Check whether all addresses are unique. `owners.macs` and `owners.addresses` have one entry per distinct address,
+    // so a duplicate leaves them with fewer entries than the number of advertised addresses.
     let count: usize = owners.endpoints.iter().map(|advertised| advertised.record.endpoint.addresses.len()).sum();
     let is_unique = owners.macs.len() == owners.endpoints.len() && owners.addresses.len() == count;
     Merged { remote, addresses: is_unique.then(|| owners.addresses.into_keys().collect()), problems }
 }
 
-/// An endpoint, with the host that advertises it.
+/// An endpoint (a container's interface or a host's gateway in the overlay), with the host that advertises it.
 #[derive(Clone, Copy)]
 struct AdvertisedEndpoint<'a> {
     host: &'a Member,
@@ -96,6 +98,7 @@ impl AdvertisedEndpoint<'_> {
     /// Unless a newer endpoint (with a higher sequence number) owns `address`, stores this endpoint as the owner.
     fn insert_if_newest<K: Eq + Hash>(self, owners: &mut HashMap<K, Self>, address: K) {
         let owner = owners.entry(address).or_insert(self);
+        // If the sequence numbers are equal, the host's address and then the MAC address break the tie.
         if (self.record.sequence, self.host.address, self.mac) > (owner.record.sequence, owner.host.address, owner.mac)
         {
             *owner = self;
@@ -153,8 +156,9 @@ impl<'a> Owners<'a> {
         );
 
         // During a network partition, two hosts can reserve the same host subnet (a range of addresses for their
-        // containers), and so get the same gateway address. Afterwards, one host loses the reservation but still uses
-        // the address. Find that host: none of the host subnets in its `claims` contains the address.
+        // containers), and so get the same gateway address. After the partition, one host loses its reservation but
+        // keeps using the address. Look for such a host: it advertises the address, but has not reserved a range that
+        // contains it.
         let host_without_subnet = [loser.host, winner.host].into_iter().find(|host| {
             let claim = host.claims.get(&vni).zip(lost_ip);
             claim.is_some_and(|(claim, ip)| !claim.subnets.keys().any(|subnet| subnet.contains(ip)))

@@ -26,7 +26,7 @@ pub(crate) enum Effect {
     Log,
     /// The rule passes every packet to the named chain.
     Jump(String),
-    /// The rule has a condition, or changes packets.
+    /// Any other rule, for example one that drops only certain packets, or one that changes packets.
     Other,
 }
 
@@ -49,7 +49,8 @@ const UFW_DEFAULT: [&str; 3] = ["after-logging-forward", "reject-forward", "trac
 /// Lists the effects of a chain's rules, by the name of the chain.
 pub(crate) type ListEffects<'a> = &'a mut dyn FnMut(&str) -> Result<Vec<Effect>, KernelError>;
 
-/// A chain's default: its first rule that refuses every packet, or else its policy.
+/// Where and how another program's chain handles the packets that none of its specific rules has decided on. This
+/// handling is the chain's *default*: the first rule that drops or rejects every packet, or else the chain's policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ChainDefault {
     /// The rule index at which cnm inserts its accept rules: after the chain's explicit rules, and before the final
@@ -58,8 +59,8 @@ pub(crate) struct ChainDefault {
     /// Whether the chain drops or rejects the packets that no explicit rule matches, by a catch-all rule or by its
     /// policy.
     pub(crate) refuses: bool,
-    /// The index of the last rule before `start` that could drop or change a packet. cnm's accept rules must come after
-    /// that rule, so that they do not override it.
+    /// The index of the last rule that could drop or change a packet, among the rules with an index below `self.start`.
+    /// A ban is such a rule. cnm's accept rules must come after it, or packets would bypass it.
     last_explicit: Option<usize>,
 }
 
@@ -105,10 +106,14 @@ impl ChainDefault {
 }
 
 /// Returns the overall effect of a rule that jumps to `chain` unconditionally. `effects` describes the rules in
-/// `chain`.
+/// `chain`. The result tells on which side of the jump cnm's accept rules belong:
 ///
-/// A jump to an empty chain is `Effect::Other`, so cnm puts its accept rules after the jump. The reason is that a tool
-/// like fail2ban may add bans to that chain later. The chains in `UFW_DEFAULT` are an exception.
+/// - `RefuseAll`: the jump acts like a final `drop`, so the accept rules go before it.
+/// - `Log`: the jump acts like the logging before a final `drop`, so the accept rules may go before it.
+/// - `Other`: the chain may ban certain packets, so the accept rules go after the jump.
+///
+/// An empty chain counts as `Other`, because a tool like fail2ban may add bans to it later. The chains in `UFW_DEFAULT`
+/// count as `Log` even if they are empty.
 fn effect_of_chain(family: Family, chain: &str, effects: &[Effect]) -> Effect {
     let is_ufw_default =
         chain.split_once('-').is_some_and(|(ufw, rest)| matches!(ufw, "ufw" | "ufw6") && UFW_DEFAULT.contains(&rest));

@@ -1,7 +1,9 @@
-//! Prints a rule that a traced packet has matched: by `iptables -S` for an iptables rule, otherwise by `nft list`.
+//! Looks up the text of a firewall rule that a traced packet has matched. The text comes from `iptables -S` for an
+//! iptables rule, and from `nft list` for any other rule.
 //!
-//! The kernel's trace event identifies a rule only by its table, chain and handle. `cnm trace` shows the rule in the
-//! syntax that the administrator knows.
+//! The kernel's trace event identifies a rule only by its table, chain and handle, but `cnm trace` shows the rule in
+//! the syntax that the administrator knows. This module also looks up whether the rule applies to every packet, and
+//! whether cnm may add rules to the rule's table.
 
 use std::collections::HashMap;
 
@@ -28,8 +30,8 @@ impl MatchedRule {
         self.table.name
     }
 
-    /// Whether the matched rule drops, rejects or jumps without any condition, and so applies to every packet. Also
-    /// true if the match is the chain's default policy.
+    /// Whether this rule drops, rejects or jumps without any condition, and so applies to every packet. Also true if
+    /// `self` stands for the chain's policy, which has no handle.
     pub fn is_unconditional(&self) -> Result<bool, KernelError> {
         let Some(handle) = self.handle else { return Ok(true) };
         let (mut nft, _) = Nft::open(&[])?;
@@ -59,8 +61,9 @@ pub struct RulePrinter {
 }
 
 impl RulePrinter {
-    /// Returns a rule as `iptables -S` or `nft list` prints it. If neither program can print the rule, returns a text
-    /// with the rule's handle and comment. Call this method in the rule's network namespace.
+    /// Returns a rule as `iptables -S` or `nft list` prints it. If neither program can print the rule, returns "the
+    /// rule with handle N", followed by the rule's comment if it has one. Call this method in the rule's network
+    /// namespace.
     pub fn print(&mut self, rule: &MatchedRule) -> String {
         let Some(handle) = rule.handle else {
             return if rule.action == Action::Drop { "policy drop" } else { "policy accept" }.into();
@@ -88,6 +91,7 @@ fn list_chain(rule: &MatchedRule) -> Result<HashMap<u64, String>, KernelError> {
         return Ok(texts);
     }
 
+    // Neither program could list the chain. Describe the rules that have a comment by their handle and comment.
     rules.retain(|rule| !rule.comment.is_empty());
     let mut texts = HashMap::new();
     for rule in rules {
@@ -96,6 +100,8 @@ fn list_chain(rule: &MatchedRule) -> Result<HashMap<u64, String>, KernelError> {
     Ok(texts)
 }
 
+/// Returns the lines that `iptables -S` prints for the rules in the chain of `rule`. Returns `None` if the table is not
+/// one of iptables' tables, or if iptables fails.
 fn list_with_iptables(rule: &MatchedRule) -> Option<Vec<String>> {
     let name = match rule.table.family {
         _ if !IPTABLES_TABLES.contains(&rule.table.name) => return None,
@@ -103,12 +109,13 @@ fn list_with_iptables(rule: &MatchedRule) -> Option<Vec<String>> {
         TableFamily::Ipv6 => "ip6tables-nft",
         _ => return None,
     };
-    // The last argument of `find` is the program's package, and the last argument of `run` is stdin.
+    // `"iptables"` is the Debian package that provides the program. The `""` passed to `run` is the program's stdin.
     let program = programs::find(name, "iptables").ok()?;
     let output = programs::run(&program, &["-t", rule.table.name, "-S", &rule.chain], "").ok()?;
     Some(output.lines().filter(|line| line.starts_with("-A ")).map(str::to_owned).collect())
 }
 
+/// Returns the text that `nft list` prints for each rule in the chain of `rule`, by handle.
 fn list_with_nft(rule: &MatchedRule) -> Option<HashMap<u64, String>> {
     // Refuse names with special characters, to prevent command injection: nft parses its arguments as a script, and a
     // container can give its own tables and chains any name.

@@ -95,11 +95,11 @@ pub(crate) struct Hook {
 }
 
 impl Hook {
-    /// Filters forwarded packets.
+    /// The hook for a chain that filters forwarded packets.
     pub(crate) const FORWARD: Self = Self::filter(HookPoint::Forward, 0);
-    /// Filters the packets that the host sends.
+    /// The hook for a chain that filters the packets that the host sends.
     pub(crate) const OUTPUT: Self = Self::filter(HookPoint::Output, 0);
-    /// Filters incoming packets before connection tracking.
+    /// The hook for a chain that filters incoming packets before connection tracking.
     pub(crate) const RAW: Self = Self::filter(HookPoint::Prerouting, -300);
 
     /// `type filter hook <point> priority <priority>`.
@@ -117,7 +117,7 @@ impl Hook {
         Self { kind: "route", point, priority }
     }
 
-    /// Writes the attributes that make a chain a base chain. Its policy is accept.
+    /// Writes the netlink attributes that make a chain a base chain: the hook, the type, and the policy `accept`.
     pub(super) fn write(self, batch: &mut Batch) {
         batch.nest(NFTA_CHAIN_HOOK, |hook| {
             hook.be32(NFTA_HOOK_HOOKNUM, self.point as u32);
@@ -128,7 +128,7 @@ impl Hook {
     }
 }
 
-/// What a rule or an element does with a packet.
+/// What a rule, or an element of a verdict map, does with a packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Drop,
@@ -204,10 +204,10 @@ pub(super) fn comment_data(comment: &str) -> Vec<u8> {
     user_data(COMMENT_TYPE, &[comment.as_bytes(), &[0]].concat())
 }
 
-/// The type of an empty user data entry with which cnm marks set elements that it has written.
+/// Marks the set elements that cnm has written. Their user data has an entry with this type number and an empty value.
 ///
-/// nft(8) loses this entry when it saves and restores a ruleset. So cnm recognises a restored element, which may be
-/// outdated, by the missing entry.
+/// The mark is lost when nft(8) saves and restores a ruleset. So an element without the mark is a restored copy, which
+/// may be outdated.
 pub(super) const WRITER_MARK: u8 = 0xc3;
 
 /// Returns the value with the type `wanted` from an nftables object's user data, which is a list of type-length-value

@@ -91,7 +91,8 @@ pub fn default_drop_chains() -> Result<Vec<ChainPorts>, Error> {
     Ok(chains)
 }
 
-/// Returns the addresses of this node's Kubernetes pods. Empty if the saved results cannot be read.
+/// Returns the addresses of this node's Kubernetes pods, from the CNI results that the runtime saved at ADD. The set is
+/// empty if those results cannot be read.
 fn read_pod_addresses() -> BTreeSet<IpAddr> {
     let saved = Cache::new(state_directory()).read_network(pod_routes::NETWORK).unwrap_or_default();
     saved.attachments.iter().flat_map(Attachment::ips).collect()

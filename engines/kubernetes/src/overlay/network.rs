@@ -1,5 +1,7 @@
 //! Builds a node's CNI configuration for the mode `overlay`, in which all pods share one `vxlan-overlay` network. Each
 //! node assigns addresses only from its own `podCIDR`.
+//!
+//! COMPAT(0.2.0): this mode exists for the clusters that were installed with that release.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -77,7 +79,8 @@ fn range(node: &str, settings: &OverlaySettings, pod_cidr: IpNet) -> anyhow::Res
     Ok(json!({"subnet": subnet, "rangeStart": first, "rangeEnd": last}))
 }
 
-/// Whether the links and pods of the `old` configuration can stay when the `new` configuration replaces it.
+/// Whether the CNI configuration `new` can replace `old` while pods are connected. That requires the same address
+/// ranges, MTU and encryption setting. Otherwise, the node's pod network must be removed and created again.
 #[must_use]
 pub fn is_compatible(old: &Value, new: &Value) -> bool {
     conflist::has_same_ranges(old, new) && conflist::has_same_link_settings(old, new)

@@ -23,8 +23,9 @@ use crate::problem::Problem;
 /// How long the agent delays its response to a request to leave the cluster, so that the other hosts learn of the
 /// departure first. In this time, gossip repeats a lost message twice.
 const LEAVE_TIME: Duration = Duration::from_millis(1500);
-/// How long the agent delays its response to `cnm drain` if all hosts are nearby. In this time, the hosts stop sending
-/// new connections to the container, and TCP handshakes that have already begun can finish.
+/// How long the agent delays its response to `cnm drain`, which takes a container out of load balancing. In this time,
+/// all hosts stop sending new connections to that container, and TCP handshakes that have already begun can finish. The
+/// agent extends the delay according to the round-trip time to the most distant host.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 /// The longest time for which the agent delays its response to `cnm drain`. That command times out after five
 /// seconds, so the delay must be shorter.
@@ -38,7 +39,8 @@ impl Agent<'_> {
         }
     }
 
-    /// Answers a request, or queues it until other hosts have answered.
+    /// Handles a request from the plugin or from `cnm`, and sends the response. If the decision needs information that
+    /// other hosts have not sent yet, queues the request for [`Self::respond_to_waiting`].
     pub(super) async fn respond(&mut self, pending: PendingRequest, arrived_at: Instant) {
         let members = self.cluster.members();
         let response = match &pending.request {
@@ -60,10 +62,12 @@ impl Agent<'_> {
             Request::Tunnel { vni } => Response::Tunnel { address: members.default_tunnel_address(*vni) },
             Request::Define(network) => {
                 self.cluster.define_network(network.clone());
+                // `cnm network create` has called the plugin's STATUS just before, and `admit` has kept the plugin's
+                // request. Use it to reserve host subnets now, so that the first ADD does not have to wait for them.
                 if let Some(request) = self.last_status_request.take_if(|request| request.vni == network.vni) {
                     self.cluster.claim_in_advance(&request);
-                    // Write the state file for the reserved host subnets at once. `cnm network rm` releases the subnets
-                    // by deleting that file, so it could not release them before the file exists.
+                    // Save the reserved host subnets in their state file at once. `cnm network rm` releases the subnets
+                    // by deleting that file, which works only if the file exists.
                     self.state.save_claims(&self.cluster);
                     self.state.save_admission(&request, self.cluster.host_subnets(request.vni).as_ref());
                 }
@@ -92,8 +96,11 @@ impl Agent<'_> {
         pending.respond(response);
     }
 
-    /// Returns the cluster's settings for the overlay `name`. In the response, `binding` is true if
-    /// `cnm network create` on this host must use these settings, and may not replace them.
+    /// Returns the cluster's settings for the overlay `name`.
+    ///
+    /// If `binding` is true in the response, `cnm network create` on this host must use these settings. It is false if
+    /// the cluster has no settings for `name`, or if this host may replace them. A host may replace the settings if it
+    /// has had the overlay itself, with settings that do not conflict with the cluster's.
     fn describe_network(&self, name: &str) -> Response {
         Response::Network { network: self.cluster.find_network(name), binding: self.cluster.is_binding(name) }
     }
@@ -109,7 +116,8 @@ impl Agent<'_> {
         self.process.examinations.spawn(async move { (pending, results.await) });
     }
 
-    /// Answers a status request with the current status and the results of its probes.
+    /// Answers a status request. `results` are the outcomes of the pings and port tests that [`Self::examine`] has sent
+    /// to the other hosts for this request.
     pub(super) fn report(&self, pending: PendingRequest, results: examine::Results) {
         let members = self.cluster.members();
         let mut status = status::collect(members, &self.process.config.name, &self.dataplane.local, self.problems());
@@ -146,10 +154,14 @@ impl Agent<'_> {
 
         let admission = self.cluster.admit(request, arrived_at.elapsed()).await;
         if let Admission::Accepted(host_subnets) = &admission {
-            // `cnm network create` first calls the plugin's STATUS, which causes a request with `claim` set to false.
-            // Next, the command sends `Request::Define`. Keep the STATUS request until then: at `Define`, the agent
-            // uses it to claim host subnets, so that the first ADD need not wait for the claim. Host subnets that the
-            // configuration sets (`fixed_subnets`) are not claimed in advance.
+            // Prepare to reserve (claim) host subnets during `cnm network create`, so that the network's first ADD does
+            // not have to wait for them. That command causes two requests:
+            //
+            // 1. It calls the plugin's STATUS, which sends an `AdmitRequest` with `claim` set to false.
+            // 2. It sends `Request::Define`, at which the agent reserves the host subnets.
+            //
+            // Step 2 needs the request from step 1, so keep that request. Host subnets that the configuration sets
+            // explicitly (`fixed_subnets`) are not reserved in advance.
             let can_claim_later = !request.claim && request.fixed_subnets().is_empty();
             self.last_status_request = if can_claim_later { Some(request.clone()) } else { None };
 
@@ -158,11 +170,11 @@ impl Agent<'_> {
         admission
     }
 
-    /// Reserves (*claims*) this host's address ranges in networks whose containers were connected before the agent's
-    /// first start. ADD normally asks the agent for the claim, but could not do so for these containers.
+    /// Reserves address ranges (host subnets) for containers that were connected before the agent's first start. ADD
+    /// normally asks the agent to reserve a range, but for these containers there was no agent to ask.
     ///
-    /// Only networks with `ingress` are handled, because their routing mesh does not work without the claim. Returns
-    /// whether any network needed a claim.
+    /// Handles only the overlays that have a routing mesh (the option `ingress`), because the mesh does not work
+    /// without the reservation. Returns whether any overlay needed a reservation.
     pub(super) fn claim_existing_ingress_networks(&mut self) -> bool {
         // Wait until the agent has read this host's containers from the kernel.
         if !self.cluster.is_published() {

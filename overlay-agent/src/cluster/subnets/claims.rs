@@ -48,7 +48,7 @@ pub(in crate::cluster) struct Claims {
 pub struct OwnClaim {
     /// The claim as it is advertised to the other hosts.
     pub(in crate::cluster) claim: Claim,
-    /// When this host last had a container in the network (Unix time), in steps of an hour.
+    /// The Unix time at which this host last had a container in the network. It is updated at most once an hour.
     pub(in crate::cluster) used: u64,
 }
 
@@ -78,9 +78,10 @@ pub(in crate::cluster) struct Exhausted(pub(in crate::cluster) IpNet);
 pub(in crate::cluster) enum Settled {
     /// No other host has announced a better claim within `CLAIM_TIME`, so this host starts to use the subnet.
     Won,
-    /// Another host has won the subnet before this host began to use it.
+    /// Another host has a better claim to the same host subnet. This host gives the subnet up before having used it.
     Yielded,
-    /// Another host has won the subnet, but both hosts have already used it.
+    /// Another host has a better claim to `subnet`, which this host already uses. So the containers of the two hosts
+    /// may have the same addresses. This host gives `subnet` up, and claims `replacement` if a host subnet is free.
     Lost { network: String, subnet: IpNet, replacement: Option<IpNet> },
 }
 
@@ -108,7 +109,8 @@ impl Claims {
         self.iter().map(|(vni, claim)| (vni, claim.clone())).collect()
     }
 
-    /// Stores a network's settings without claiming addresses. If its VNI has changed, drops the claim for the old VNI.
+    /// Stores an overlay's settings, without reserving any addresses. If an overlay with the same name is stored under
+    /// another VNI, removes that entry and so releases its host subnets.
     pub(in crate::cluster) fn define(&mut self, network: OverlayDefinition, unix_time: u64) -> &mut Claim {
         self.networks.retain(|vni, own_claim| *vni == network.vni || own_claim.claim.network.name != network.name);
         let claim = Claim { network: network.clone(), subnets: BTreeMap::new() };
@@ -117,8 +119,9 @@ impl Claims {
         &mut own_claim.claim
     }
 
-    /// Claims a new address range (host subnet) in each of the overlay's subnets in which this host has few or no free
-    /// addresses. Returns whether this host's claim has changed.
+    /// Reserves (claims) address ranges for this host's containers. Adds one such range (host subnet) in each of the
+    /// overlay's subnets in which this host has few or no free addresses. Returns whether this host's claim has
+    /// changed.
     ///
     /// Also claims the host subnets that the network's configuration sets explicitly (`--ip-range`). This host uses
     /// these at once, without waiting for competing claims.
@@ -147,8 +150,9 @@ impl Claims {
             let claimed = claim.subnets.keys().copied().filter(|host_subnet| subnet.contains(host_subnet));
             let size: u128 = claimed.clone().map(capacity).sum();
             let free: u128 = claimed.map(|host_subnet| usage.count_free(host_subnet)).sum();
-            // Claim a further host subnet when only an eighth of the addresses is free, so that no ADD has to wait
-            // for the claim. `count_pending` counts the addresses that ADDs in progress are about to take.
+            // No further host subnet is needed while more than an eighth of this host's addresses is free. Below that
+            // level, the next one is claimed early, so that no ADD has to wait for it. Addresses that running ADDs are
+            // about to take (`count_pending`) do not count as free.
             if size > 0 && free > size / 8 + usage.count_pending() {
                 continue;
             }
@@ -187,8 +191,11 @@ impl Claims {
         }
     }
 
-    /// Resolves conflicts over host subnets. If another host has the better claim to a subnet, this host picks a
-    /// replacement. A new subnet comes into use if no better claim has arrived within `CLAIM_TIME`.
+    /// Compares this host's claims on host subnets with the other hosts' claims, and returns the outcomes.
+    ///
+    /// If two hosts claim the same host subnet, the host with the lower `Rank` wins: normally the one that began to use
+    /// the subnet first. If this host loses, it claims a replacement. It starts to use a newly claimed host subnet if
+    /// it has not lost the subnet within `CLAIM_TIME`.
     pub(in crate::cluster) fn settle(&mut self, competition: &Competition<'_>, now: Instant) -> Vec<Settled> {
         let mut settled = Vec::new();
         for (&vni, OwnClaim { claim, .. }) in &mut self.networks {
@@ -226,7 +233,8 @@ impl Claims {
         settled
     }
 
-    /// Renews the claims in networks with containers, and frees expired host subnets. Returns whether any has expired.
+    /// Renews this host's reservation of its host subnets in each network that has local containers. Releases the host
+    /// subnets whose reservation has expired, and returns whether any reservation has expired.
     pub(in crate::cluster) fn renew(&mut self, has_containers: impl Fn(Vni) -> bool, unix_time: u64) -> bool {
         let mut has_expired = false;
         self.networks.retain(|vni, own_claim| {
@@ -239,23 +247,28 @@ impl Claims {
             has_expired = true;
             own_claim.claim.subnets.clear();
             own_claim.used = unix_time;
-            // Forget the network, unless the command `network create` has created it. Such a network exists until
-            // `network rm`, so this host must keep advertising its settings.
+            // Keep the network's entry only if the network was created with `network create`. Such a network exists
+            // until `network rm`, so this host must keep advertising its settings.
             own_claim.claim.network.is_from_command()
         });
         has_expired
     }
 
-    /// Postpones the recorded start time of each host subnet to `unix_time` or later. Returns whether any has changed.
+    /// Makes this host lose conflicts over its host subnets against hosts that already use them. Returns whether any
+    /// claim has changed.
     ///
-    /// Call this when this host learns that it was removed from the cluster. Other hosts may have claimed its ranges
-    /// since the removal. The earlier start time wins a conflict, so those hosts then keep the ranges.
+    /// A conflict is won by the host that began to use the subnet first. So this method moves the recorded start of use
+    /// forward to `unix_time`, or slightly later.
+    ///
+    /// Call this when this host learns that it was removed from the cluster. Other hosts may have claimed its host
+    /// subnets since the removal, and should keep them.
     pub(in crate::cluster) fn demote(&mut self, unix_time: u64) -> bool {
         let mut is_changed = false;
         for OwnClaim { claim, .. } in self.networks.values_mut() {
             if claim.subnets.values().flatten().any(|since| *since < unix_time) {
-                // Assign increasing times, so that the oldest host subnet stays the oldest: the gateway address is
-                // taken from it.
+                // Preserve the order of the host subnets, by giving them the start times `unix_time`, `unix_time + 1`
+                // and so on. The order matters because the gateway address comes from the host subnet with the earliest
+                // start time.
                 let in_use = claim.subnets_in_use().into_iter().zip(unix_time..);
                 claim.subnets.extend(in_use.map(|(subnet, since)| (subnet, Some(since))));
                 is_changed = true;
@@ -288,8 +301,8 @@ impl Claims {
 
     /// Whether this host can assign another address in each of the overlay's subnets.
     ///
-    /// A newly claimed host subnet does not count while this host still waits for competing claims. During that wait,
-    /// the addresses that ADDs in progress are about to take count as used.
+    /// A newly claimed host subnet is not usable while this host waits for competing claims. During that wait, the host
+    /// subnets in use must have enough free addresses for all running ADDs, plus one.
     pub(in crate::cluster) fn has_free_address(&self, vni: Vni, usage: &Usage<'_>) -> bool {
         let Some(claim) = self.get(vni) else { return false };
         let in_use = claim.subnets_in_use();
@@ -319,8 +332,9 @@ impl Claims {
 }
 
 impl Competition<'_> {
-    /// Returns the rank of this host's claim on a host subnet. `since` is the Unix time at which this host started to
-    /// use the subnet, or `None` if it does not use the subnet yet.
+    /// Returns this host's rank in a conflict over a host subnet; the host with the lowest rank gets the subnet.
+    /// `since` is the Unix time at which this host started to use the subnet, or `None` if it does not use the subnet
+    /// yet.
     fn own_rank(&self, since: Option<u64>) -> Rank {
         Rank { since: since.unwrap_or(u64::MAX), id: self.own_id, address: self.own_address }
     }
@@ -329,9 +343,10 @@ impl Competition<'_> {
     fn rival_ranks(&self, vni: Vni, subnet: IpNet, host_subnet: IpNet) -> impl Iterator<Item = Rank> {
         self.rivals.iter().filter_map(move |host| {
             let Some(claim) = host.claims.get(&vni).filter(|claim| !claim.subnets.is_empty()) else {
-                // COMPAT(0.1.0-beta): a host that has claimed nothing may still use the host subnet that this old
-                // version derives from the host's IP address. Such a host cannot switch to another range, so it must
-                // win any conflict. Rank it with the start time 0, because the earliest start time wins.
+                // COMPAT(0.1.0-beta): that version does not claim host subnets, but derives one from the host's IP
+                // address. So a host without a claim may still use the derived range. It cannot switch to another
+                // range, so it must win any conflict. The host that has used a range the longest wins, so pretend that
+                // this one has used it since Unix time 0.
                 let selector = upgrade::subnet_selector(host.id, host.address, host.vteps.get(&vni).copied())?;
                 let selected = preferred_host_subnet(subnet, host_subnet.prefix_len(), selector);
                 return (selected == host_subnet).then(|| Rank::of_host(host, 0));
@@ -347,8 +362,10 @@ impl Competition<'_> {
             && self.rival_ranks(claim.network.vni, subnet, host_subnet).next().is_none()
     }
 
-    /// Returns the start time for a new host subnet. It is later than the start times of this host's other subnets,
-    /// because the gateway address is taken from the oldest subnet, and must not move.
+    /// Returns the Unix time to record as the moment at which this host starts to use a new host subnet.
+    ///
+    /// This is the current time, but at least a second after the times recorded for the other host subnets in `claim`.
+    /// The gateway address comes from the host subnet with the earliest time, and must not move to the new subnet.
     fn next_start_time(&self, claim: &Claim) -> u64 {
         claim.subnets.values().flatten().max().map_or(0, |latest| latest + 1).max(self.unix_time)
     }

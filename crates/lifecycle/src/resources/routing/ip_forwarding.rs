@@ -21,7 +21,7 @@ pub fn enable_forwarding(kernel: &mut dyn Kernel, family: Family) -> Result<(), 
     ensure(&mut Session::new(kernel, &mut CallState::default()), family)
 }
 
-/// Enables forwarding if it is off. It is never disabled again.
+/// Enables the host's IP forwarding for `family`, if it is off. cnm never turns forwarding off again.
 pub(crate) fn ensure(session: &mut Session<'_>, family: Family) -> Result<(), Error> {
     let sysctl = sysctl(family);
     if session.kernel.sysctl(Netns::Host, &sysctl.key)?.as_ref() == Some(&sysctl.value) {
@@ -33,11 +33,11 @@ pub(crate) fn ensure(session: &mut Session<'_>, family: Family) -> Result<(), Er
     session.write_sysctl(&sysctl)
 }
 
-/// The link that carries a marker: when cnm enables IPv6 forwarding, it sets this link's `accept_ra` to 2. The value
-/// has no other effect on `lo`.
+/// The link that shows who enabled IPv6 forwarding. When cnm enables forwarding, it sets this link's `accept_ra` to 2
+/// as a marker. The value has no other effect on `lo`.
 ///
-/// When a new uplink appears, `cnm repair` makes it accept router advertisements only if the marker is set. Without the
-/// marker, an administrator has enabled forwarding, and may want uplinks to ignore the advertisements.
+/// `cnm repair` makes a new uplink accept router advertisements only if the marker is set. If forwarding is on but the
+/// marker is missing, then an administrator enabled forwarding, and may want uplinks to ignore the advertisements.
 const MARKED_LINK: &str = "lo";
 
 /// Sets `accept_ra` to 2 on the uplinks, so that the host keeps its IPv6 routes when forwarding is enabled. With
@@ -53,14 +53,15 @@ fn keep_accepting_advertisements(session: &mut Session<'_>) -> Result<(), Error>
 /// Returns the uplinks that have appeared since cnm has enabled IPv6 forwarding. They still have `accept_ra` 1, with
 /// which a forwarding host ignores router advertisements.
 pub fn uplinks_without_advertisements(kernel: &mut dyn Kernel) -> Result<Vec<Link>, Error> {
-    // Return no uplinks unless cnm has enabled IPv6 forwarding (see `MARKED_LINK`), and forwarding is still on.
+    // Continue only if cnm enabled IPv6 forwarding, and forwarding is still on. cnm leaves `accept_ra` 2 on `lo` as a
+    // marker when it enables forwarding.
     for Sysctl { key, value, .. } in [accept_advertisements(MARKED_LINK), sysctl(Family::V6)] {
         if kernel.sysctl(Netns::Host, &key)? != Some(value) {
             return Ok(Vec::new());
         }
     }
-    // Select only physical network cards, whose link kind is empty. A new virtual link may lead to containers, whose
-    // router advertisements the host must not accept.
+    // A link without a default route can count as an uplink only if it is a physical network card, which has an empty
+    // link kind. A virtual link may lead to containers, whose router advertisements the host must not accept.
     find_uplinks(kernel, &|link| link.kind == LinkKind::Other(String::new()))
 }
 
@@ -75,8 +76,8 @@ pub fn accept_advertisements(link: &str) -> Sysctl {
 /// These links count as uplinks:
 ///
 /// - Links with a default route.
-/// - If the host has no IPv4 default route, links that have no master and pass `may_be_uplink`. Such a host may still
-///   be booting.
+/// - While the host has no IPv4 default route: also the links that have no master and pass `may_be_uplink`. Such a host
+///   may still be booting, so its uplink may not have a default route yet.
 ///
 /// Other links may lead to containers, whose router advertisements the host must not accept.
 fn find_uplinks(kernel: &mut dyn Kernel, may_be_uplink: &dyn Fn(&Link) -> bool) -> Result<Vec<Link>, Error> {

@@ -40,8 +40,8 @@ impl Prober<'_> {
         ports.retain(|port| selection == ProbedPorts::All || network_of(port).is_some());
         ports.sort_by_key(|port| (port.port, port.protocol, port.target));
         // Only the first `MAX_PORTS` ports are probed, and they should cover as many networks and containers as
-        // possible. So move each network's first port to the front, followed by each other container's first port. The
-        // sort key is (network seen before, container seen before), and `false` sorts first.
+        // possible. So sort the ports into three groups: one port per network, then one port per remaining container,
+        // then all other ports. The sort key is (network seen before, container seen before), and `false` sorts first.
         let mut seen_networks = HashSet::new();
         let mut seen_containers = HashSet::new();
         ports.sort_by_cached_key(|port| {
@@ -104,8 +104,8 @@ impl Prober<'_> {
         Ok(first_failure)
     }
 
-    /// Evaluates what has happened to the probe of a published port. Returns `None` if the probe was on its way to a
-    /// container, and otherwise the cause of the failure.
+    /// Returns the reason why the probe (test packet) for a published port has failed. Returns `None` if the probe has
+    /// succeeded, which means that the host would deliver it to a container.
     fn find_cause(&self, port: &Redirection, observation: Observation) -> Option<Cause> {
         let (address, nat_rule_text, output) = match observation {
             Observation::Passed { destination, redirection, output } => (destination.ip(), redirection, output),
