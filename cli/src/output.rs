@@ -49,7 +49,7 @@ pub(crate) enum Length {
     Full,
 }
 
-/// Asks a question on stderr, and reads the answer from stdin. Only `y` and `yes` are true.
+/// Asks a yes/no question on stderr, and reads the answer from stdin. Returns `true` if the answer is `y` or `yes`.
 pub(crate) fn confirm(question: &str) -> Result<bool, Error> {
     eprint!("{question} [y/N] ");
     let mut answer = String::new();
@@ -186,7 +186,8 @@ fn width(text: &str) -> usize {
 pub(crate) fn escape_control_characters(text: &str) -> String {
     let escape = |character: char| match character {
         '\n' | '\t' => character.to_string(),
-        // Also escape Unicode's line separators and text direction controls. U+FFFE and U+FFFF are invalid in SVG.
+        // Also escape Unicode's line separators and text direction controls. Escape U+FFFE and U+FFFF because the text
+        // may end up in the image of `cnm graph --svg`, and SVG does not allow these two characters.
         '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{fffe}' | '\u{ffff}' => {
             character.escape_default().to_string()
         }

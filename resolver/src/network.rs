@@ -104,16 +104,17 @@ impl NetworkIndex {
 
     /// Returns the addresses for `NAME`, `NAME.NETWORK` or `tasks.NAME`, or `None` if no container has the name.
     ///
-    /// Docker containers need Swarm's form `tasks.NAME` to find the containers on all hosts. If a local container has
-    /// the plain `NAME`, Docker's embedded DNS server answers itself, with only the local addresses.
+    /// The form `tasks.NAME` comes from Docker Swarm. It lets a Docker container find the containers named `NAME` on
+    /// all hosts. A query for the plain `NAME` cannot do that if a local container has this name: Docker's embedded DNS
+    /// server then responds with only the local addresses, and does not ask this resolver.
     pub(crate) fn resolve(&self, name: &str) -> Option<&[Address]> {
         if let Some(addresses) = self.resolve_container(name) {
             return Some(addresses);
         }
 
         let service = name.strip_prefix("tasks.")?;
-        // If a container has an alias like `example.com`, then `tasks.example.com` may be a real public name. Leave it
-        // to the upstream servers.
+        // A container's alias can be a public domain, like `example.com`. Do not resolve `tasks.example.com` to that
+        // container: the name may really exist in the public DNS, so the upstream servers must get the query.
         if self.is_public_alias(service) { None } else { self.resolve_container(service) }
     }
 

@@ -188,7 +188,7 @@ impl WatchedNetwork {
         Ok(())
     }
 
-    /// Reloads the changed files that list remote containers. The agent replaces these files by rename(2), which
+    /// Reloads the changed files that list remote containers. `overlay-agent` replaces these files by rename(2), which
     /// updates the directory's modification time. So an unchanged directory means that no file has changed.
     fn refresh_hosts(&mut self, directory: &Path) {
         let version = FileVersion::of(directory);

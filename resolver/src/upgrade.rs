@@ -29,7 +29,8 @@ use crate::upstream::DNS_PORT;
 
 /// How long to wait for the running resolver's response to the request `version`.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the inherited sockets on port 53 stay open, to respond to the queries that are already queued.
+/// How long this process keeps the sockets on port 53 that it has taken over from a resolver of 0.1.0. In this time, it
+/// responds to the queries that are already queued in them.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 
 /// Stops a running resolver of 0.1.0, which does not restart itself after an upgrade. Returns duplicates of its file
@@ -40,13 +41,15 @@ const DRAIN_TIME: Duration = Duration::from_secs(1);
 pub(crate) fn replace_0_1_0(directory: &Directory) -> io::Result<Vec<OwnedFd>> {
     let Some(process) = find_0_1_0(directory) else { return Ok(Vec::new()) };
     let numbers = file_names(&process.path("fd")).unwrap_or_default();
-    // Copying descriptors needs ptrace permission. Without it, the new resolver binds new sockets.
+    // Copying another process's descriptors needs ptrace permission. Ignore failures: this process then binds new
+    // sockets instead.
     let descriptors = numbers.iter().filter_map(|number| process.descriptor(number.parse().ok()?).ok()).collect();
     process.end(Signal::SIGTERM)?;
     Ok(descriptors)
 }
 
-/// Returns the running resolver if it is from 0.1.0, the only resolver that does not know the request `version`.
+/// Returns the running resolver's process if it is from release 0.1.0. That release is recognised by its response to
+/// the request `version` on the control socket: unlike later releases, it rejects the request as unknown.
 fn find_0_1_0(directory: &Directory) -> Option<RunningProcess> {
     let stream = UnixStream::connect(directory.socket()).ok()?;
     // `&[]` accepts a process with any command line.
@@ -55,7 +58,8 @@ fn find_0_1_0(directory: &Directory) -> Option<RunningProcess> {
     if response.starts_with(UNKNOWN_REQUEST) { process } else { None }
 }
 
-/// Responds to the queries that are queued in 0.1.0's sockets on port 53 of a gateway, and then closes these sockets.
+/// Closes the sockets on port 53 of `gateway` that this process has taken over from a resolver of 0.1.0. They first
+/// stay open for [`DRAIN_TIME`], so that the queries that are queued in them still get a response.
 pub(crate) fn drain_port_53(gateway: IpAddr, inherited: &mut InheritedSockets, handler: impl FnOnce() -> Rc<Handler>) {
     let address = (gateway, DNS_PORT).into();
     if inherited.has_socket_at(address) {

@@ -50,6 +50,7 @@ impl Batch {
             Some(("0", stdout)) => Some(Ok(stdout.into())),
             Some(("1", stdout)) => Some(Err(Error::from_delegate(stdout.as_bytes(), &[], "exit status 1"))),
             _ => {
+                // The process has failed or sent an invalid reply. Do not use it for later calls.
                 *process = None;
                 None
             }
@@ -69,8 +70,8 @@ fn start(program: &Path) -> Option<Coprocess> {
     }
 
     let call = Call { arguments: &[BATCH_ARGUMENT], ..Call::new(program) };
-    // Find out whether the plugin supports `--batch`: run it once with that argument and no requests. If it does, it
-    // exits successfully.
+    // COMPAT(0.1.0): cnm's plugins up to that release do not support `--batch`. To detect them, run the plugin once
+    // with that argument and no requests. A plugin that supports `--batch` exits successfully.
     let probe = system::process::run(&call).ok()?;
     if !probe.status.success() {
         return None;

@@ -6,8 +6,9 @@ use model::{Kernel, Link, LinkKind, LinkName, Netns};
 /// Returns the host's end of a veth pair whose other end is `sandbox_end`, a link of the sandbox. `None` if
 /// `sandbox_end` is no veth, or its other end is not on the host.
 ///
-/// A veth's `parent` is the index of its peer. Comparing indices is not enough, because root in a container can create
-/// a veth pair with any indices. So the host link's `parent_netns` must also be this sandbox.
+/// Each end of a veth pair has the interface index of its peer in the field `parent`. But matching indices do not prove
+/// that two links are peers: an index is unique only within one namespace, and root in a container can create a veth
+/// pair with any indices. So this function also checks that the host link's peer is in this sandbox (`parent_netns`).
 pub(crate) fn host_end(kernel: &mut dyn Kernel, sandbox_end: &Link) -> Result<Option<Link>, Error> {
     if sandbox_end.kind != LinkKind::Veth {
         return Ok(None);

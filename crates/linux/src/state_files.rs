@@ -43,6 +43,7 @@ fn write_then_rename(directory: &Path, name: &str, path: &Path, text: &str) -> i
     file::replace(path, &temporary_path(directory, name), text.as_bytes(), Access::Private, Durability::Volatile)
 }
 
+/// Atomically creates or replaces the file `name` in `directory`. Creates the directory if it is missing.
 fn write_file(directory: &Path, name: &str, text: &str) -> io::Result<()> {
     let path = directory.join(name);
     write_then_link(directory, &path, text).or_else(|error| {
@@ -74,6 +75,7 @@ impl StateFiles for HostStateFiles {
     }
 
     fn remove(&mut self, directory: &str, name: &str) -> Result<(), KernelError> {
+        // Also remove the temporary file, which an interrupted write may have left behind.
         let removed = file::remove(&temporary_path(&run_path(directory), name))
             .and_then(|()| file::remove(&run_path(directory).join(name)));
         removed.map_err(|error| KernelError::io(format!("remove {directory}/{name}"), &error))

@@ -3,8 +3,8 @@
 /// The format version of the nftables sets that `overlay-agent` writes, such as the set of hosts that may send VXLAN
 /// packets.
 ///
-/// The plugin's firewall rules read these sets, so the plugin and the agent must use the same format. After an upgrade,
-/// an old agent may still run. The agent therefore reports its number to the plugin.
+/// The firewall rules of the plugin `vxlan-overlay` read these sets, so the plugin and the agent must use the same
+/// format. After an upgrade, an old agent may still run. The agent therefore reports its format version to the plugin.
 ///
 /// Do not confuse this number with the layout version of cnm's nftables tables, which is in `nftables/definition.rs` of
 /// the crate `netfilter`.

@@ -21,10 +21,11 @@ use crate::report::{Cause, CauseKind};
 
 const DNS_PORT: u16 = 53;
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of `nameserver` lines that are used. glibc and musl have the same limit.
+/// Only this many `nameserver` lines of `resolv.conf` are used. glibc and musl have the same limit.
 const MAX_SERVERS: usize = 3;
-/// The number of search domains that are used. Kubernetes has the same limit.
+/// Only this many search domains of `resolv.conf` are used. Kubernetes has the same limit.
 const MAX_DOMAINS: usize = 32;
+/// The maximum number of bytes that are read from `hosts` or `resolv.conf`.
 const MAX_FILE_SIZE: u64 = 64 << 20;
 
 /// The result of [`resolve`].
@@ -86,8 +87,8 @@ fn read_etc(client: Option<&Container>, file: &str) -> Option<String> {
     let path = format!("etc/{file}");
     let Some(Container { name, netns, .. }) = client else { return read_below("/", &path) };
 
-    // The container may be a namespace of `ip netns`. Then do as `ip netns exec` does: prefer the file in
-    // /etc/netns/NAME, and fall back to the host's file.
+    // If the client is a named network namespace (as from `ip netns add`), choose the file as `ip netns exec` does:
+    // prefer the file in /etc/netns/NAME, and fall back to the host's file.
     if Path::new(netns) == linux::named_netns::path(name) && !name.contains('/') {
         return read_below("/", &format!("etc/netns/{name}/{file}")).or_else(|| read_below("/", &path));
     }
@@ -100,9 +101,11 @@ fn read_etc(client: Option<&Container>, file: &str) -> Option<String> {
     processes.iter().find_map(|id| read_below(&format!("/proc/{id}/root"), &path))
 }
 
-/// Reads a regular file as if `root` were the root directory. A container's symbolic links cannot lead to the host.
+/// Reads the regular file `path` as if `root` were the root directory. Symbolic links are resolved within `root`, too,
+/// so a container cannot use a link to make cnm read a file of the host.
 fn read_below(root: &str, path: &str) -> Option<String> {
-    // Open only the path first: opening a FIFO would block, and opening a device could have side effects.
+    // Check the file's type through an `O_PATH` descriptor, which does not really open the file. Opening a FIFO would
+    // block, and opening a device could have side effects.
     let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_IN_ROOT);
     let handle = File::from(openat2(File::open(root).ok()?, path, how).ok()?);
     if !handle.metadata().ok()?.is_file() {
@@ -147,8 +150,10 @@ fn search(namespace: &Namespace, server: IpAddr, names: &[String]) -> io::Result
         for kind in [TYPE::A, TYPE::AAAA] {
             match query(namespace, server, name, kind) {
                 Ok(answers) => addresses.extend(answers),
-                // `query` reports a DNS error response as `Other`. Continue then: the name may exist in the next search
-                // domain. Also continue if the A query has found addresses, and only the AAAA query has failed.
+                // Two errors do not end the search:
+                // - The server has responded with an error such as SERVFAIL (`ErrorKind::Other`). The name may still
+                //   exist in the next search domain.
+                // - The AAAA query has failed, but the A query has found addresses.
                 Err(error) if error.kind() == io::ErrorKind::Other || !addresses.is_empty() => result = Err(error),
                 Err(error) => return Err(error),
             }

@@ -1,9 +1,10 @@
-//! Removes the endpoints that Docker has deleted without telling the driver, after a crash or while the driver was
-//! unreachable.
+//! Removes the endpoints that Docker has deleted without telling cnm's network driver. That happens after a crash, or
+//! while the driver is unreachable. An *endpoint* is a container's connection to a network.
 //!
-//! Docker sends the driver the requests `CreateEndpoint` and `Join` for each endpoint, and the driver saves one file
-//! for each. For `CreateEndpoint`, it saves the request itself (`saved::endpoint_path`). For `Join`, it saves the CNI
-//! attachment, whose `container_id` is Docker's endpoint id.
+//! Docker sets up an endpoint with two requests, and the driver saves a file for each request:
+//! - For `CreateEndpoint`, it saves the request itself (`saved::endpoint_path`).
+//! - For `Join`, it runs the CNI plugins and saves the CNI attachment. The attachment's `container_id` is Docker's
+//!   endpoint id.
 
 use std::path::Path;
 
@@ -23,8 +24,10 @@ use networks::store::docker as saved;
 use crate::api::{self, NetworkInfo};
 use crate::before_27;
 
-/// Disconnects deleted containers from Docker's networks, and releases their addresses. Call this only while Docker is
-/// not starting containers. Errors are only logged, so that one damaged network does not disable the driver.
+/// Disconnects deleted containers from Docker's networks, and releases their addresses.
+///
+/// Call this only while Docker is not starting containers, because a half-started container can look like a deleted
+/// one. Errors are logged instead of returned, so that Docker can still activate the driver if one network is damaged.
 pub(crate) fn clean_up(runtime: &Runtime) {
     if let Err(error) = clean_networks(runtime) {
         eprintln!("cannot disconnect deleted containers from Docker's networks: {error}");
@@ -36,12 +39,14 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
     let networks = multi_engine::descriptions(runtime)?;
     let attachments = runtime.attachments()?;
     for network in networks.iter().filter(|network| network.metadata.origin == Origin::Docker) {
-        // Disconnect stopped containers before calling `prune`. The kernel destroys a deleted namespace with a delay,
-        // and until then `prune` would treat the container as running.
+        // First disconnect the stopped containers, and then let `prune` remove the network's other stale state. `prune`
+        // alone could miss a stopped container: the kernel destroys a deleted namespace with a delay, and until then
+        // `prune` treats the container as running.
         let has_ended = |attachment: &&Attachment| {
-            // An endpoint has ended if the container's namespace is deleted, or if the driver was killed during
-            // Docker's `Join` request. With Docker before version 27, an interrupted `Join` leaves the endpoint in a
-            // temporary namespace, which `is_unfinished` detects.
+            // Disconnect an endpoint in two cases:
+            // - The container's network namespace is deleted.
+            // - The driver was killed during Docker's `Join` request. With Docker before version 27, this leaves the
+            //   endpoint in a temporary namespace, which `is_unfinished` detects.
             !named_netns::is_namespace(Path::new(&attachment.netns)) || before_27::is_unfinished(attachment)
         };
         let mut ended = attached_to(&attachments, &network.name).filter(has_ended);
@@ -62,8 +67,8 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
 /// starts containers.
 pub(crate) fn disconnect_ended(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     for attachment in runtime.attachments_to(&network.name)? {
-        // Skip starting containers (`STARTING_UNTIL`): with Docker before version 27, their namespace is missing
-        // because it is not created yet.
+        // Skip containers that are still starting, which the driver marks with the key `STARTING_UNTIL`. Docker before
+        // version 27 creates the namespace only after `Join`, so such a container may not have one yet.
         if is_docker_endpoint(network, &attachment)
             && !attachment.capabilities.contains_key(STARTING_UNTIL)
             && !named_netns::is_namespace(Path::new(&attachment.netns))
@@ -74,8 +79,11 @@ pub(crate) fn disconnect_ended(runtime: &Runtime, network: &NetworkConfig) -> Re
     Ok(())
 }
 
-/// Disconnects the endpoints that are missing in `info`, the network's description from Docker's API. The caller must
-/// read `attachments` before `info`, or a container that starts in between would be disconnected.
+/// Disconnects the network's endpoints that cnm has in `attachments`, but that Docker does not list in `info`. `info`
+/// is the response of Docker's API for this network.
+///
+/// The caller must read `attachments` before it requests `info`. In the opposite order, a container that starts between
+/// the two steps would be missing from `info`, and would be disconnected.
 pub(crate) fn disconnect_forgotten(
     runtime: &Runtime,
     network: &NetworkConfig,

@@ -39,18 +39,21 @@ impl Members {
     /// Whether `address` leads to this host, either directly or as a public address that NAT translates.
     pub(super) fn is_own_address(&self, address: SocketAddr) -> bool {
         let statistics = self.socket.statistics();
-        // If this host sends to its own public address, NAT returns the datagram, and `translated` lists this host.
+        // If this host sends a datagram to its own public address, the NAT router may send it back (hairpin NAT). The
+        // socket then records this host like any other host behind NAT: `translated` maps this host's advertised
+        // address to its public address.
         let reaches_itself = statistics.translated.get(&self.this.address) == Some(&address);
         address == self.addresses.underlay || reaches_itself || statistics.public_addresses.contains(&address.ip())
     }
 
-    /// Returns the public address of `host`, which is the source address of its datagrams after NAT.
+    /// Returns the public address of `host` if that host is a seed behind NAT. The public address is the source address
+    /// with which the host's datagrams arrive, and it must be listed in the setting `seeds`.
     ///
-    /// Returns `None` if the setting `seeds` does not list that address, or if `host` can also be reached without NAT.
+    /// Returns `None` for other hosts, and for a seed that can also be reached without NAT.
     pub(super) fn public_address(&self, host: &Member) -> Option<IpAddr> {
         let source = *self.socket.statistics().translated.get(&host.address)?;
-        // If datagrams also arrive from the address that `host` advertises, there is a path without NAT. That does not
-        // hold for a WireGuard address, because the tunnel itself may pass through NAT.
+        // If datagrams also arrive from the address that `host` advertises, there is a path without NAT. But datagrams
+        // from a WireGuard address prove no such path, because the WireGuard tunnel itself may pass through NAT.
         let is_direct =
             self.socket.statistics().authenticated.contains(&host.address) && !is_wireguard_address(host.address.ip());
         (!is_direct && self.seed_addresses().contains(&source)).then(|| source.ip())

@@ -23,8 +23,9 @@ pub struct DnsName {
     pub(crate) domain: Option<String>,
     /// The key `internal`, if it is set: whether queries must not be forwarded to upstream servers.
     pub(crate) internal: Option<bool>,
-    /// Whether the container runtime has its own DNS server at 127.0.0.11, as Docker does. This is the value of
-    /// `runtimeConfig.gatewayOnly`.
+    /// The value of `runtimeConfig.gatewayOnly`. It is set if the container runtime has its own DNS server at
+    /// 127.0.0.11, as Docker does. `cnm-resolver` then leaves that address to the runtime, and answers only at the
+    /// gateway addresses and at 169.254.53.53.
     pub(crate) gateway_only: bool,
     /// Whether the command is ADD. Only then can prevResult name the upstream DNS servers: other commands get a result
     /// in which this plugin has already replaced them.
@@ -104,8 +105,8 @@ fn with_domain(mut names: Vec<String>, domain: Option<&str>) -> Vec<String> {
 /// - `JOB-GROUP`, which is also how Nomad names its services;
 /// - the short allocation id.
 fn nomad_names(request: &Request) -> Result<Vec<String>, Error> {
-    // `cni_args` returns all keys of `CNI_ARGS`, including `NOMAD_*`. Without `IgnoreUnknown=1`, it accepts only the
-    // keys listed here.
+    // `cni_args` also returns keys that are not listed here, such as `NOMAD_*`. The list is only for validation: an
+    // unlisted key is an error unless `CNI_ARGS` contains `IgnoreUnknown=1`.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_NAME"])?;
     let [Some(job), Some(group), Some(id)] =
         ["NOMAD_JOB_ID", "NOMAD_GROUP_NAME", "NOMAD_ALLOC_ID"].map(|key| arguments.get(key))
@@ -113,8 +114,8 @@ fn nomad_names(request: &Request) -> Result<Vec<String>, Error> {
         return Ok(Vec::new());
     };
     let id = id.get(..NOMAD_SHORT_ID).unwrap_or(id).to_owned();
-    // If the Nomad job sets `K8S_POD_NAME` in `cni.args`, that is the container's DNS name. Then omit the names that
-    // are derived from the job and the group.
+    // A Nomad job can choose the container's DNS name by setting `K8S_POD_NAME` in `cni.args`. The chosen name, which
+    // `collect_names` has already added, replaces the names `JOB` and `JOB-GROUP`.
     Ok(if arguments.get("K8S_POD_NAME").is_some() { vec![id] } else { vec![job.into(), format!("{job}-{group}"), id] })
 }
 

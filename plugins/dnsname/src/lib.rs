@@ -59,8 +59,9 @@ cnm-resolver answers only at 169.254.53.53 and at the host's gateway address.";
         // only the gateway addresses.
         let nameservers: Vec<String> = std::iter::once(&RESOLVER).chain(&gateways).map(IpAddr::to_string).collect();
         let previous_nameservers = std::mem::replace(&mut result.dns.nameservers, nameservers);
-        // In the container's first ADD, prevResult lists the upstream name servers. A later call, such as CHECK, gets
-        // the final result of that ADD, in which this plugin has replaced them with 127.0.0.11 and the gateways.
+        // prevResult lists the upstream name servers only during the container's first ADD. A later call, such as
+        // CHECK, gets the final result of that ADD. In that result, this plugin has already replaced the upstream
+        // servers with 127.0.0.11 and the gateways.
         let knows_upstream = self.is_add && !previous_nameservers.contains(&RESOLVER.to_string());
         let upstream = previous_nameservers.iter().filter_map(|server| server.parse().ok());
 

@@ -62,6 +62,7 @@ Keys: ipam (required), dns";
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
         let interface = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..lease };
+        // All addresses belong to entry 0 of `result.interfaces`.
         assign_interface(&mut result, self.ipam.as_deref(), 0)?;
 
         // Skip IPv6 duplicate address detection: a dummy interface has no neighbours that could have the address.

@@ -4,21 +4,22 @@ use cni::json::Node;
 use ipnet::IpNet;
 use model::{Context, FIREWALL_LAYOUT, LinkKind, Vxlan, preferred_host_subnet};
 
-/// Returns whether a response comes from an older agent, such as 0.1.0-beta. Such an agent lists the allowed VXLAN
-/// senders in nftables sets that this plugin's rules do not read.
+/// Returns whether `response` comes from an `overlay-agent` of an old release, such as 0.1.0-beta. Such an agent writes
+/// the allowed VXLAN senders to nftables sets that this plugin's firewall rules do not read.
 pub(crate) fn has_old_firewall_layout(response: &Node<'_>) -> bool {
     response.number("firewallLayout", 0..=u32::MAX).ok().flatten() < Some(FIREWALL_LAYOUT)
 }
 
-/// Returns whether this host still uses the host subnets that 0.1.0-beta has chosen for it. That is the case if the
-/// overlay's bridge has an address in each of them.
+/// Returns whether this host still uses host subnets that were chosen by cnm 0.1.0-beta. A *host subnet* is the range
+/// of an overlay's subnet from which one host assigns addresses.
 ///
-/// A host subnet is the range of an overlay's subnet from which one host assigns addresses. 0.1.0-beta derives it from
-/// the host's tunnel address, without claiming it through `overlay-agent`: for example, the host 192.0.2.7 gets
-/// 10.94.7.0/24 out of 10.94.0.0/16. The other hosts still treat such a range as taken, so this host can keep it.
+/// 0.1.0-beta does not reserve (claim) a host subnet through `overlay-agent`, but computes it from the host's tunnel
+/// address. For example, the host 192.0.2.7 gets 10.94.7.0/24 out of 10.94.0.0/16. The other hosts still treat such a
+/// range as taken, so this host can keep it.
 ///
-/// `divided` lists the overlay's subnets that are divided into host subnets, each with the prefix length of its host
-/// subnets.
+/// Each entry of `divided` is a subnet of the overlay and the prefix length of its host subnets, such as 10.94.0.0/16
+/// and 24. This function repeats the computation of 0.1.0-beta for each entry, and returns `true` if the overlay's
+/// bridge has an address in every resulting host subnet.
 pub(crate) fn uses_unclaimed_subnets(context: &Context<'_>, vxlan: &Vxlan, divided: &[(IpNet, u8)]) -> bool {
     let links = context.host.links().unwrap_or_default();
     let device = links.iter().find(|link| matches!(link.kind, LinkKind::Vxlan(existing) if existing.vni == vxlan.vni));

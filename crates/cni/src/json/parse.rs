@@ -1,4 +1,5 @@
-//! Parses JSON text.
+//! Parses JSON text into a [`Json`] value, with `serde_json`. For common mistakes in hand-written files, such as a
+//! comment or a typographic quotation mark, the error names the mistake and says how to correct it.
 
 use std::fmt;
 
@@ -84,7 +85,8 @@ impl<'de> Deserialize<'de> for Json {
     }
 }
 
-/// Builds a [`Json`]. serde_json limits the depth of the recursion.
+/// The serde visitor that builds a [`Json`] value. It recurses into arrays and objects, but needs no depth limit of its
+/// own, because `serde_json` rejects input that is nested too deeply.
 struct JsonVisitor;
 
 impl<'de> Visitor<'de> for JsonVisitor {

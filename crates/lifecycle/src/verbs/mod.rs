@@ -29,8 +29,9 @@ impl<'a, D> Verbs<'a, D> {
         Self { driver, ipam, request: None, scope: Scope::All }
     }
 
-    /// Gives the commands access to the CNI request. From the request they learn, for example, whether this network's
-    /// default route may override the default route of another network ([`model::configuration::may_replace_gateway`]).
+    /// Makes the CNI request available to ADD and the other verbs. For example, the request determines whether this
+    /// network's default route may override the default route of another network
+    /// ([`model::configuration::may_replace_gateway`]).
     ///
     /// Without a request, the container keeps using the default route of its first network.
     #[must_use]

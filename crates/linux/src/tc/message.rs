@@ -64,24 +64,27 @@ pub(super) fn header(link: u32, handle: u32, parent: u32, info: u32) -> [u8; HEA
 
 /// Requests the queueing discipline at `parent` of a link.
 ///
-/// The kernel replies with the qdisc only with `NLM_F_ECHO`. For the default queueing discipline it sends just an
-/// acknowledgement.
+/// The request needs the flag `NLM_F_ECHO`, or the kernel would not send the qdisc back. If the link has only the
+/// kernel's default qdisc, the reply is just an acknowledgement.
 pub(super) fn request_qdisc(batch: &mut Batch, link: u32, parent: u32) {
     batch.message(RTM_GETQDISC, flags::ECHO | flags::ACK, &header(link, 0, parent, 0));
 }
 
 /// Probes for a qdisc kind, by asking the kernel to create such a qdisc on `lo` without its required options.
 ///
-/// The request always fails: with `EINVAL` if the kernel has this kind, and with `ENOENT` if not. So it never replaces
-/// an existing qdisc of `lo`. `REPLACE` and `EXCL` together make the kernel look up the kind even if `lo` has a qdisc.
+/// The request always fails, so it never replaces an existing qdisc of `lo`. The error is `EINVAL` if the kernel
+/// supports the kind, and `ENOENT` if it does not.
 pub(crate) fn request_qdisc_without_options(batch: &mut Batch, kind: &str) {
+    // With both `REPLACE` and `EXCL`, the kernel tries to create a new qdisc even if `lo` already has one. That attempt
+    // is what makes the kernel look up `kind`.
     let create = flags::ACK | flags::CREATE | flags::REPLACE | flags::EXCL;
     batch.message(RTM_NEWQDISC, create, &header(LOOPBACK, 0, TC_H_ROOT, 0));
     batch.text(TCA_KIND, kind);
 }
 
-/// Probes for a tc action, by asking the kernel to create it without its required options. The kernel refuses it with
-/// `EINVAL` if it has this kind, and with `ENOENT` if not.
+/// Probes for a kind of tc action, by asking the kernel to create such an action without its required options.
+///
+/// The request always fails. The error is `EINVAL` if the kernel supports the kind, and `ENOENT` if it does not.
 pub(crate) fn request_action_without_options(batch: &mut Batch, kind: &str) {
     batch.message(RTM_NEWACTION, flags::ACK | flags::CREATE | flags::EXCL, &[0; ACTION_HEADER]);
     // An action's attribute type is its position in the list, counted from 1.

@@ -11,7 +11,8 @@ use crate::{
     RoutingRule, Shaping, SourceRouting, Tuning, VlanRange, VrfPort,
 };
 
-/// An object of the host that the endpoints of a network share. ADD creates it if it is missing.
+/// An object of the host that the endpoints of a network share. ADD creates a missing object, unless the administrator
+/// has to provide it (see `Unmanaged` and `Parent`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SharedResource {
     /// A link that cnm creates, for example a bridge.
@@ -23,8 +24,8 @@ pub enum SharedResource {
         /// The kind that the link must have (`IFLA_INFO_KIND`).
         kind: &'static str,
     },
-    /// The interface on top of which the containers' macvlan or ipvlan links are created. It usually exists before the
-    /// first ADD.
+    /// The interface on top of which the containers' macvlan, ipvlan or VLAN links are created. It usually exists
+    /// before the first ADD.
     Parent {
         /// The network namespace that contains the parent.
         netns: Netns,
@@ -180,8 +181,10 @@ pub enum Resource {
     Shaping(Shaping),
     /// Source-based routing for a link in the sandbox.
     SourceRouting(SourceRouting),
-    /// NAT rules in the sandbox for an overlay's routing mesh, which publishes a port on every host. The hosts forward
-    /// the port's connections to a stand-in address, and these rules redirect them to the container's own address.
+    /// NAT rules in the sandbox for an overlay's routing mesh, which publishes a container's port on every host. Other
+    /// hosts forward the clients' packets to the container with a special destination address
+    /// ([`ingress_addresses`](crate::ingress_addresses)). These rules translate that address to the container's own
+    /// address.
     IngressTarget(IngressTarget),
     /// A link in the sandbox must belong to a VRF.
     VrfPort(VrfPort),

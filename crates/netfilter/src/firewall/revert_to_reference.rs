@@ -12,7 +12,7 @@ use crate::iptables::masquerade::{self, Masqueraded};
 use crate::nftables::ports;
 
 impl HostFirewall {
-    /// Whether `table inet cnm` has published ports of an attachment.
+    /// Whether any port of the attachment `owner` is published through `table inet cnm`.
     pub fn has_ports_in_nftables(&mut self, owner: &Owner) -> Result<bool, KernelError> {
         // If an older cnm release has written the table, first convert it to the current layout.
         self.upgrade()?;

@@ -7,8 +7,9 @@
 //! overlay, which matches the overlay's port and VNI and jumps to a chain like `vxlan-4789-42`. There, the packet's
 //! sender is looked up in the overlay's sets.
 //!
-//! One verdict map cannot replace the rules in `vxlan-overlays`, because its key would have to contain the VNI. nft(8)
-//! has no data type for that packet field, and nft versions before 1.0.6 crash on a look-up with such a key.
+//! `vxlan-overlays` uses a rule per overlay instead of a single verdict map, because the map's key would have to
+//! contain the VNI. nft(8) has no data type for that packet field, and nft versions before 1.0.6 crash on a look-up
+//! with such a key.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -68,8 +69,10 @@ pub(super) struct Senders {
 }
 
 impl Senders {
-    /// Returns the sets of an overlay. An `Element` refers to its set by a `&'static Set`, so the definitions are
-    /// leaked, once per overlay.
+    /// Returns the definitions of an overlay's sets.
+    ///
+    /// The definitions must be `'static`, because the type [`Element`] holds a `&'static Set`. So the first call for an
+    /// overlay allocates and leaks them, and later calls return the same definitions.
     pub(super) fn of(overlay: Overlay) -> &'static Self {
         static ALL: Mutex<BTreeMap<Overlay, &'static Senders>> = Mutex::new(BTreeMap::new());
         let new = || {
@@ -112,12 +115,14 @@ impl Overlay {
                 "from a host of the overlay, by the usual interface",
             ),
             (from_host(Family::V6, hosts6).by_reverse_path(), "from a host of the overlay"),
-            // While the overlay's hosts are unknown, accept any sender on the interfaces in `devices`.
+            // Accept any sender on the interfaces in the set `devices`. That set is for overlays whose hosts are not
+            // known, for example with multicast.
             (Rule::default().lookup(&[Selector::IIFNAME], devices), "from any host behind the interface"),
         ];
 
         let mut rules = accepted.map(|(rule, reason)| rule.verdict(Verdict::Return).comment(reason)).to_vec();
-        // The remaining packets are not from an allowed sender. Drop them if they are addressed to this host.
+        // The remaining packets are not from an allowed sender. Drop them if they are addressed to this host, because
+        // they would inject frames into the overlay.
         let to_this_host = Rule::default().daddr_local().verdict(Verdict::Drop);
         rules.push(to_this_host.comment("others would send frames into the overlay"));
         // Drop the VXLAN packets that this host would forward to the overlay's other hosts, for example from a

@@ -34,7 +34,7 @@ pub(crate) fn check_host_ports(
         let port = mapping.host_port;
         let protocol = mapping.protocol.as_str();
         let host_ip = match &mapping.host_ip {
-            // An invalid address becomes `None` here, and `portmap` reports it.
+            // Treat an invalid `hostIP` as "all addresses" (`None`). The plugin `portmap` reports the error later.
             Some(address) => address.parse().ok(),
             None => default_host_ip,
         };
@@ -62,8 +62,8 @@ pub(crate) fn check_host_ports(
 /// Looks for a process whose socket conflicts with publishing `port` at `host_ip`. Returns the address at which the
 /// port is in use.
 ///
-/// If `host_ip` is `None` or a wildcard, all [`published_addresses`] are tested. In that case, port 53 does not count
-/// as used at `resolver_addresses`, where the listener may be cnm's own DNS server.
+/// If `host_ip` is `None` or a wildcard, all [`published_addresses`] are tested. This test ignores listeners on port 53
+/// of the `resolver_addresses`, because they may belong to cnm's own DNS server.
 fn find_listener(
     protocol: &str,
     host_ip: Option<IpAddr>,
@@ -76,13 +76,16 @@ fn find_listener(
         return Ok(is_port_in_use(protocol, ip, port).then_some(ip));
     }
 
-    // Binding the wildcard address fails if a process listens on the port at any address. But a listener at an address
-    // like 127.0.0.53 is no conflict. So if the bind fails, test each address at which the port will be published.
+    // First try the wildcard addresses: if they can be bound, no process listens on the port at all. Otherwise the
+    // listener may still be harmless, because ports are not published at every address (not at 127.0.0.53, for
+    // example). So in that case, test each address at which the port will be published.
     let wildcards = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     if !wildcards.into_iter().any(|ip| is_port_in_use(protocol, ip, port)) {
         return Ok(None);
     }
     for ip in published_addresses()? {
+        // COMPAT(0.1.0-beta): `cnm-resolver` listens on port 53 at the gateways of containers that that release has
+        // connected. Those sockets are not a conflict.
         let is_resolver = port == DNS_PORT && resolver_addresses.contains(&ip);
         if !is_resolver && is_port_in_use(protocol, ip, port) {
             return Ok(Some(ip));

@@ -33,7 +33,8 @@ pub struct TraceOptions {
     pub from: String,
     /// The server.
     pub to: Target,
-    /// The address family to use if the client and the server both have IPv4 and IPv6. The default is IPv4.
+    /// The address family that the user has chosen with `-4` or `-6`. Without either option, IPv4 is preferred if the
+    /// client and the server can use both families.
     pub family: Option<Family>,
     /// The host's interface at which a packet from another machine arrives.
     pub interface: Option<String>,
@@ -43,10 +44,13 @@ pub struct TraceOptions {
     pub lists_rules: bool,
 }
 
-/// Traces a connection. `engine_containers` lists Docker's running containers, which may have no saved CNI result.
+/// Traces a connection from the client to the server that `options` names.
 ///
-/// If the test packet has left for another host of the cluster and the connection has failed, also returns the
-/// `cnm trace` command to run on that host.
+/// cnm finds most containers through their saved CNI results. Docker's containers may have no such result, so the
+/// caller lists the running ones in `engine_containers`.
+///
+/// A trace sees only this host. If the connection fails after this host has sent the test packet to another host of the
+/// cluster, the returned [`Continuation`] has the `cnm trace` command to run on that other host.
 ///
 /// # Errors
 /// If the client or the server does not exist, or the kernel cannot trace. A connection that fails is no error.
@@ -200,7 +204,8 @@ impl ArgumentResolver<'_> {
                 .with_details("both ends need IPv4, or both need IPv6; with -4 or -6, both need that family"));
         };
 
-        // Refuse a trace between two other machines: the host would send out a probe with a forged source address.
+        // Refuse the trace if neither the client nor the server is on this host. The probe has the client's source
+        // address, so this host would send a packet with a forged source address to another machine.
         let is_on_this_host = self.is_host_address(address) || self.containers.with_address(address).is_some();
         if matches!(source, Source::Elsewhere { .. }) && !is_on_this_host {
             return Err(Error::config(format!("neither {from} nor {address} is on this host")).with_details(

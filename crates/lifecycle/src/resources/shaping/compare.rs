@@ -42,8 +42,9 @@ pub(in crate::resources) fn check(kernel: &mut dyn Kernel, shaping: &Shaping) ->
 
 /// Checks that the root qdisc of the link `name` enforces the configured rate limit.
 ///
-/// `limited` can restrict the limit to some subnets, or exempt some. The qdisc's filters must then match these subnets
-/// against the packet's source or destination address, as the parameter `address` specifies.
+/// The parameter `limited` says which traffic the limit applies to: all traffic, only some subnets, or all except some
+/// subnets. If it names subnets, the qdisc must have a filter for each of them. `address` says which address of a
+/// packet these filters compare with the subnet: the source or the destination.
 fn check_root(
     name: &str,
     qdiscs: &Qdiscs,
@@ -73,8 +74,8 @@ fn check_root(
 /// Whether an htb qdisc has a filter that sorts the packets of `subnet` into `class`. The parameter `address` specifies
 /// whether the filter should match the source or the destination address.
 ///
-/// A filter that matches the destination is accepted in either case, because the reference plugin matches the
-/// destination in both directions of traffic.
+/// Even if `address` is `Source`, a filter on the destination address is accepted. The reference plugin creates such
+/// filters for both directions of traffic.
 fn has_filter(filters: &[SubnetFilter], subnet: IpNet, class: u16, address: PacketAddress) -> bool {
     filters.iter().any(|filter| {
         let matches_address = filter.address == address || filter.address == PacketAddress::Destination;
@@ -82,7 +83,7 @@ fn has_filter(filters: &[SubnetFilter], subnet: IpNet, class: u16, address: Pack
     })
 }
 
-/// Checks that an htb qdisc has the expected default class, and that its rate-limited class has the configured rate.
+/// Checks that an htb qdisc's default class is `wanted`, and that its rate-limited class has the configured rate.
 fn check_classes(qdiscs: &Qdiscs, limit: RateLimit, wanted: u16) -> Result<(), String> {
     let RootQdisc::Htb { default, classes, .. } = &qdiscs.root else { return Ok(()) };
     if *default != wanted {
