@@ -1,7 +1,7 @@
 //! The control plane of overlay networks: one daemon on each host.
 //!
-//! The agent reads this host's containers from the kernel, advertises them to the other hosts by gossip, and writes the
-//! containers of the other hosts to the kernel. The plugin `vxlan-overlay` creates the networks.
+//! The agent reads this host's containers from the kernel, advertises them to the other hosts by gossip, and writes
+//! forwarding and neighbour entries for the other hosts' containers. The plugin `vxlan-overlay` creates the networks.
 //!
 //! The modules use these terms:
 //!

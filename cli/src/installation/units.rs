@@ -23,7 +23,8 @@ pub(crate) fn systemctl(arguments: &[&str]) -> io::Result<String> {
     programs::systemctl(arguments).map_err(io::Error::other)
 }
 
-/// Starts the units that are enabled and do not run. Returns a line for each.
+/// Starts each of cnm's units that is enabled but not running. Returns the text to print, with a line `started UNIT`
+/// for each unit that was started.
 pub(crate) fn start_enabled() -> String {
     let mut text = String::new();
     for unit in [AGENT_UNIT, REPAIR_UNIT, DOCKER_UNIT] {

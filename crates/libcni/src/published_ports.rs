@@ -9,7 +9,7 @@
 //! So the value is taken from the network's configuration file. If cnm finds no valid file, it uses the *last known
 //! value*. That is the newer of these two:
 //!
-//! - The value with which the network's newest container was connected.
+//! - The value in the configuration that was saved at the network's most recent ADD.
 //! - The value that a repair has applied and recorded in `APPLIED_VALUES_DIRECTORY`.
 
 use std::collections::HashMap;
@@ -40,13 +40,15 @@ pub fn accept_published_ports_of(network: &NetworkConfig) -> Option<Json> {
 pub enum Certainty {
     /// The value was just read from the network's file.
     Current,
-    /// The value was saved earlier. The network's file is missing, invalid or in another directory.
+    /// The value stems from an earlier ADD or repair, because cnm has found no valid configuration file for the
+    /// network. The file may be missing or invalid, or the runtime may keep it in a directory that cnm does not read.
     MayBeOutdated,
 }
 
-/// The current configurations of networks, which are read when they are first needed.
+/// Looks up the current `acceptPublishedPorts` of networks. Reads the necessary files on first use, and caches them.
 #[derive(Debug, Default)]
 pub(crate) struct CurrentNetworks {
+    /// The content of the directory with the networks' configuration files. `None` until it is first needed.
     files: Option<Directory>,
     /// For each network name, the configurations with which its containers were connected, the newest first.
     saved: HashMap<String, Vec<SavedConfig>>,
@@ -84,8 +86,8 @@ impl CurrentNetworks {
         certainty
     }
 
-    /// Returns a network's last known `acceptPublishedPorts`: the value with which its newest container was connected,
-    /// or the value that a repair has applied since then.
+    /// Returns a network's last known `acceptPublishedPorts`. This is the value that was saved at the network's most
+    /// recent ADD, unless a repair has applied a value since then.
     fn last_known_value(&mut self, network: &NetworkConfig, directory: &Path, cache: &Cache) -> Option<Json> {
         let saved = self.saved.entry(network.name.clone());
         let saved = saved.or_insert_with_key(|name| read_saved(name, directory, cache));
@@ -95,8 +97,8 @@ impl CurrentNetworks {
 
         let applied_file = applied_value_path(network);
         let applied_at = fs::metadata(&applied_file).and_then(|metadata| metadata.modified()).ok();
-        // Use the newest container's value, unless a repair has recorded a value later. Without such a record,
-        // `applied_at` is `None`, which is less than any time.
+        // Use the value from the most recent ADD, unless a repair has written `applied_file` later. If that file does
+        // not exist, `applied_at` is `None`, which is less than any time.
         if applied_at <= newest.saved_at {
             return accept_published_ports_of(&newest.network);
         }
@@ -110,8 +112,8 @@ impl CurrentNetworks {
 
 /// Saves the value of `acceptPublishedPorts` that a repair has applied, in a file in [`APPLIED_VALUES_DIRECTORY`].
 ///
-/// `network` has the applied value, and `saved_value` is the value with which the repaired container was connected. If
-/// the two are equal, no file is created, but an existing file is still updated.
+/// The applied value is read from `network`. `saved_value` is the value that the key had at the repaired container's
+/// ADD. If the two values are equal, no new file is created, but an existing file is still updated.
 pub(crate) fn record_applied_value(network: &NetworkConfig, saved_value: Option<&Json>) {
     let value = accept_published_ports_of(network);
     let applied_file = applied_value_path(network);

@@ -1,13 +1,13 @@
 //! The DHCP daemon's table of leases, and the requests that read and change it.
 //!
-//! The table has a `Slot` for each *attachment*, which is one container's interface in one network. The slot holds a
-//! `Renewal`: the lease together with its renewal schedule. Two kinds of threads change a slot: threads that handle the
-//! plugin's requests (ADD, DEL, …), and worker threads that renew leases in the background. A request interrupts a
-//! worker that waits for a DHCP server.
+//! The table has a `Slot` for each *attachment* (`LeaseOwner`), which is one container's interface in one network. The
+//! slot holds a `Renewal`: the lease together with its renewal schedule. Two kinds of threads change a slot: threads
+//! that handle the plugin's requests (ADD, DEL, …), and worker threads that renew leases in the background. A request
+//! interrupts a worker that waits for a DHCP server.
 //!
-//! Each lease is also saved in a file, from which a restarted daemon fills the table. If the file is damaged, the
-//! container still has its address, but the table has no lease for it. cnm's own command REPAIR then recreates the
-//! lease.
+//! Each lease is also saved in a file, in a directory that is named after the daemon's socket. A restarted daemon fills
+//! the table from these files. If a file is damaged, the container still has its address, but the table has no lease
+//! for it. REPAIR, a command that cnm adds to CNI's commands, then recreates the lease.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -232,7 +232,8 @@ impl Leases {
     pub(crate) fn check(&self, attachment: &LeaseOwner) -> Result<Ipv4Addr, Error> {
         let Some(renewal) = self.get(attachment) else {
             let msg = format!("dhcp: there is no lease for {} of {}", attachment.ifname, attachment.container);
-            // The lease may be missing because its file is damaged. If so, add the read error to the message.
+            // The daemon skips damaged lease files when it starts. If that is why the lease is missing, reading the
+            // file fails again. Add that error to the message.
             let damage = store::read(&store::path(&self.settings.socket, attachment)).err();
             let cause = damage.map(|error| format!(": {error}")).unwrap_or_default();
             return Err(Error::new(DRIFT, msg + &cause)
@@ -249,11 +250,12 @@ impl Leases {
         locked(&self.slots).get(attachment)?.get()
     }
 
-    /// REPAIR: requests a container's address from the DHCP server again.
+    /// REPAIR: requests a container's address from the DHCP server again, if the container has no valid lease.
     ///
-    /// - With `request.wait`: if the lease is unknown to the daemon, has expired or was refused, this call contacts the
-    ///   server.
-    /// - Without `request.wait`: if the lease is unknown, a worker thread contacts the server in the background.
+    /// - With `request.wait`, this call contacts the server itself. It does so for a lease that is missing from the
+    ///   table, has expired or was refused.
+    /// - Without `request.wait`, this call only recreates a lease that is missing from the table. A worker thread then
+    ///   contacts the server in the background.
     pub(crate) fn repair(&self, request: &RepairRequest) -> Result<Ipv4Addr, Error> {
         let attachment = &request.lease.attachment;
         if request.wait || self.get(attachment).is_none() {

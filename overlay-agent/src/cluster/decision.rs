@@ -1,15 +1,16 @@
 //! Decides which subnets and options of an overlay are valid for the whole cluster. These settings are the overlay's
 //! *definition*. ADD, `network create` and `cnm status` compare this host's settings with the definition.
 //!
-//! The definition has two possible sources:
+//! The cluster stores an overlay's settings in two places:
 //!
-//! - The *catalog* is the list of networks that all hosts replicate. If `network create` has written the overlay's
-//!   entry in the catalog, that entry is the definition.
-//! - Each host also advertises its own settings for the overlay, called its *copy*. If the catalog's entry may be
-//!   outdated, a vote among the copies chooses the definition. That happens if the entry stems from a hand-written
-//!   configuration file or from an older version of cnm, or if it says that the overlay was removed.
+//! - The *catalog* is the list of networks that all hosts replicate. It has one *entry* for the overlay.
+//! - Each host that has the overlay advertises its own settings, called its *copy* (`HostDefinition`).
 //!
-//! Two copies *conflict* if they differ in a setting that forbids traffic between their containers, such as the VNI,
+//! If `network create` has written the entry, the entry is the definition. Otherwise the entry may be outdated: it
+//! stems from a hand-written configuration file or from an older version of cnm, or it says that the overlay was
+//! removed. A vote among the copies then chooses the definition.
+//!
+//! Two sets of settings *conflict* if they differ in a way that forbids traffic between containers, such as in the VNI,
 //! the subnet or `internal`. Other differences are reported, but do not make ADD fail.
 //!
 //! For example, host A has created `shop` with the subnet 10.94.0.0/16. Host B then joins the cluster with its own
@@ -19,8 +20,9 @@
 //! 2. B's copy conflicts with the definition. ADD fails on B, and `cnm status` reports the difference on both hosts.
 //! 3. After `network rm shop` on B, `cnm connect` creates the network there from the definition.
 //!
-//! A host may replace the definition only if its own copy did not conflict with the definition (`may_replace`). So A,
-//! unlike B, can change the definition by removing `shop` and creating it with other options.
+//! A user changes the definition by removing the overlay on one host and creating it there with other options. This
+//! works only on a host whose old copy did not conflict with the definition (`may_replace`). In the example, it works
+//! on A, but not on B.
 
 use std::cmp::Reverse;
 
@@ -40,8 +42,9 @@ pub(super) struct Decision<'a> {
     /// Each other host's settings for the overlay, even if the host is down. Omits a host that only has a leftover of
     /// an overlay that the cluster has removed.
     pub(super) others: Vec<HostDefinition<'a>>,
-    /// Whether this host may replace `definition` with other settings. That requires that the host's previous settings
-    /// do not conflict with `definition`. If the host has removed the overlay, its settings before the removal count.
+    /// Whether this host may change the overlay's settings for the whole cluster. It may if the settings that it has
+    /// used so far do not conflict with `definition`. If this host has removed the overlay, the settings that it had
+    /// before the removal are compared instead.
     pub(super) may_replace: bool,
     /// The overlay's entry in the catalog (the list of networks that all hosts replicate). Empty if there is no entry.
     pub(super) entry: Entry,
@@ -70,18 +73,20 @@ impl Members {
     }
 }
 
-/// Chooses an overlay's definition among `copies`, the settings that the individual hosts advertise. Used if `entry`,
-/// the overlay's entry in the cluster's list of networks, may be outdated.
+/// Chooses an overlay's definition by a vote among `copies`, the settings that the individual hosts advertise. `entry`
+/// is the overlay's entry in the cluster's list of networks. The vote is held if that entry may be outdated.
 ///
-/// Each host that certainly still has the overlay has one vote. Copies that do not conflict with each other pool their
-/// votes. The winner is chosen by these criteria, in order:
+/// A host votes for its own copy, but only if there is [evidence](HostDefinition::exists) that the host still has the
+/// overlay. Copies that do not conflict with each other count as one candidate. These criteria decide, in order:
 ///
-/// 1. The copy does not conflict with `entry`. This keeps a new host from changing the overlay.
-/// 2. The copy has the most votes.
-/// 3. The copy is internal, is encrypted, has a higher `version`, or has more of its optional fields set.
+/// 1. Prefer a candidate that does not conflict with `entry`. This keeps a new host from changing the overlay.
+/// 2. Prefer the candidate with the most votes.
+/// 3. Prefer a candidate that is internal, is encrypted, has a higher `version`, or has more of its optional fields
+///    set.
 ///
-/// If no host has a vote, the result is the definition in `entry`, or else the best copy by criterion 3.
+/// If no host votes, the result is the definition in `entry`. If `entry` has none, it is the best copy by criterion 3.
 fn vote<'a>(mut copies: Vec<&'a HostDefinition<'_>>, entry: &'a Entry) -> Option<&'a OverlayDefinition> {
+    // Sort by criterion 3, the best copy first. In a tie, `min_by_key` below returns the first candidate.
     copies.sort_by_key(|HostDefinition { network, .. }| {
         let completeness = [network.created.is_some(), network.creator.is_some(), network.options.is_some()];
         let safety = (network.is_internal() == Some(true), network.encrypted);
@@ -107,7 +112,8 @@ fn vote<'a>(mut copies: Vec<&'a HostDefinition<'_>>, entry: &'a Entry) -> Option
 }
 
 impl Decision<'_> {
-    /// Checks the settings in the plugin's request against the cluster's definition.
+    /// Checks whether this host may use the overlay settings in `request`. Settings that conflict with the cluster's
+    /// definition are normally refused.
     pub(super) fn check(&self, request: &AdmitRequest) -> Result<(), Problem> {
         if let Some(problem) = self.removal_problem() {
             return Err(problem);
@@ -119,22 +125,24 @@ impl Decision<'_> {
         let mut agreeing_hosts =
             self.others.iter().filter(|copy| copy.exists() && copy.network.conflict(current).is_none());
         let blocking_host = if self.may_replace {
-            // This host wants to change the cluster's definition, and is entitled to. But a host that still uses the
-            // current definition blocks the change in each of these cases:
+            // The request would change the cluster's definition. Another host that still uses the current definition
+            // blocks the change in each of these cases:
             // - The change turns off `internal` or `encrypted`.
-            // - The other host runs containers (it has `links`), and the change would break the traffic between the two
+            // - The other host runs containers in the overlay, and the change would break the traffic between the two
             //   hosts.
-            // - The other host runs containers, and this host is about to connect a container (`request.claim`).
+            // - The other host runs containers in the overlay, and this host is about to connect one (`request.claim`).
+            //
+            // `copy.links` is set while a host runs containers in the overlay.
             let containers_block_change = request.claim || new.link_conflict(current).is_some();
             agreeing_hosts
                 .find(|copy| new.lacks_protection_of(current) || (containers_block_change && copy.links.is_some()))
         } else {
+            // Any host that uses the current definition blocks the request.
             agreeing_hosts.next()
         };
-        // The settings differ from the definition, but are accepted if no other host blocks them and one of these
-        // holds:
-        // - This host may replace the definition.
-        // - The definition is only the result of a vote among the hosts.
+        // If no host blocks the conflicting settings, accept them in two cases:
+        // - This host is allowed to change the definition.
+        // - The definition was chosen by a vote, because the catalog has no trustworthy entry for the overlay.
         if blocking_host.is_none() && (self.may_replace || self.entry.authoritative().is_none()) {
             return Ok(());
         }
@@ -154,8 +162,9 @@ impl Decision<'_> {
     /// is no such host, compares this host's settings with the cluster's definition. Also reports if the cluster has
     /// removed the overlay.
     pub(super) fn problems(&self) -> Vec<Problem> {
-        // Compare only hosts that certainly still have the overlay. podman removes networks without notifying the
-        // agent, so a network that podman has created is known to exist only while it has containers (`links`).
+        // Compare only hosts that certainly still have the overlay. That is the case while a host has the overlay's
+        // bridge and VXLAN device (`links`). Without these links, do not trust a network that podman has created,
+        // because podman removes networks without notifying the agent.
         let certainly_exists = |copy: &&HostDefinition<'_>| {
             copy.links.is_some() || (copy.exists() && !copy.is_down && copy.network.creator != Some(Creator::Podman))
         };
@@ -178,7 +187,8 @@ impl Decision<'_> {
     }
 }
 
-/// Takes the place of a host's name in a message if no reachable host has the cluster's definition.
+/// Takes the place of the other host's name in a message about a difference from the cluster's definition, if there is
+/// no particular host to name.
 const CLUSTER: &str = "the cluster";
 
 /// Returns a problem if this host's settings for an overlay (`own`) differ from another host's. The cluster's
@@ -190,10 +200,11 @@ fn compare(own: &HostDefinition<'_>, other: &HostDefinition<'_>, current: &Overl
     let mtu = own.links.zip(other.links).and_then(|(here, there)| Difference::of_values("MTU", &here.mtu, &there.mtu));
     let difference = conflict.clone().or(mtu).or_else(|| here.difference(there))?;
 
-    // The wrong host is the host that differs from the cluster's definition. In two cases, that host cannot be
-    // identified:
+    // Choose the host on which the user should correct the setting. Normally, this is the host that differs from the
+    // cluster's definition. In two cases, the definition cannot tell which host is right, so the user must choose:
     // - Only the MTUs differ.
-    // - The difference does not disturb the traffic, and the definition stems from a hand-written configuration file.
+    // - The two hosts differ without a conflict, and the definition may be outdated, for example because it stems from
+    //   a hand-written configuration file.
     let wrong_host = if conflict.is_none() && (!current.is_from_command() || here.difference(there).is_none()) {
         "the host whose value you want to change"
     } else if here.difference(current).is_some() {

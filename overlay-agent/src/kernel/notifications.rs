@@ -56,19 +56,21 @@ fn without_remote_entries() -> [SockFilter; 7] {
     ]
 }
 
-/// Whether a netlink datagram can concern an overlay. Updates of dynamic ARP entries, which occur every few seconds,
-/// are irrelevant.
+/// Whether a netlink datagram has a notification that may affect an overlay. Only one kind of notification is ignored:
+/// the creation or update of a dynamic neighbour (ARP or NDP) entry, which occurs every few seconds.
 fn is_relevant(datagram: &[u8]) -> bool {
     messages(datagram).any(|Message { kind, payload, .. }| {
         let is_entry = [RTM_NEWNEIGH, RTM_DELNEIGH].contains(&kind);
+        // The first byte of `ndmsg` is the address family. Forwarding entries have the family `AF_BRIDGE`.
         let is_forwarding = payload.first().copied().map(i32::from) == Some(AF_BRIDGE);
         let is_permanent = payload.get(NDM_STATE_OFFSET..).map_or(0, read_u16) & NUD_PERMANENT != 0;
         !is_entry || is_forwarding || is_permanent || kind == RTM_DELNEIGH
     })
 }
 
-/// Whether a netlink datagram announces a neighbour entry, such as ADD writes for a new container. That is urgent:
-/// other hosts cannot reply to the container until they know its address.
+/// Whether a netlink datagram announces a new or changed neighbour entry. ADD writes such an entry for each new
+/// container. This notification is urgent, because other hosts cannot reply to the container until they know its
+/// address.
 fn has_new_address(datagram: &[u8]) -> bool {
     messages(datagram).any(|Message { kind, payload, .. }| {
         kind == RTM_NEWNEIGH && payload.first().copied().map(i32::from) != Some(AF_BRIDGE)

@@ -68,9 +68,9 @@ impl Device {
 
         let name = LinkName::Name(NAME.to_owned());
         let link = self.linux.link(Netns::Host, &name)?.unwrap_or_default();
-        // These routing rules let only the cluster's hosts send packets into the WireGuard tunnels. Without them, a
-        // container or a machine on the LAN could route forged VXLAN packets through this host, and the receiver would
-        // trust the packets because they arrive through WireGuard.
+        // These routing rules let a packet enter a WireGuard tunnel only if this host has sent it, or if it has arrived
+        // through another tunnel. Without them, a container or a machine on the LAN could route forged VXLAN packets
+        // through this host. The receiver would trust these packets, because they arrive through WireGuard.
         let rules = RoutingRule::of_tunnels(NAME, self.address.trunc());
         let mut changes: Vec<Change> = rules.into_iter().map(Change::AddRule).collect();
         if let Some(mtu) = self.mtu()?
@@ -83,7 +83,8 @@ impl Device {
         }
 
         let addresses = self.linux.addresses(Netns::Host, link.index)?;
-        // The WireGuard address is derived from the host's id. Delete the addresses of earlier ids.
+        // This host's address inside the tunnels is derived from its host id. If the id has changed, the device may
+        // still have an old address. Delete it.
         let old = addresses.iter().filter(|net| **net != self.address && is_wireguard_address(net.addr()));
         changes.extend(old.map(|net| Change::DeleteAddress(name.clone(), Address::without_dad(*net))));
         if !addresses.contains(&self.address) {
@@ -93,6 +94,7 @@ impl Device {
         let route = Route { link: link.index, priority: PREFIX_METRIC, ..Route::new(self.address.trunc(), None) };
         changes.push(Change::AddRoute(route));
 
+        // Ignore EEXIST: the rules and the route are added without checking whether they exist.
         let answers = self.linux.apply(Netns::Host, &changes).into_iter();
         answers.filter(|answer| !matches!(answer, Err(error) if error.errno == EEXIST)).collect::<Result<(), _>>()?;
         Ok((public_key, settings.peers))

@@ -1,7 +1,7 @@
 //! The CNI plugins that cnm recognises by the key `type` of a plugin's configuration.
 //!
-//! A network's *main plugin*, such as `bridge`, connects the container. Its kind shows, for example, whether the
-//! network gives its containers a link.
+//! A network's *main plugin*, such as `bridge`, is the plugin that connects the container. From the kind of the main
+//! plugin, cnm knows whether to expect a link (a network interface) in each of the network's containers.
 
 /// A known plugin or IPAM plugin, identified by the key `type`. The executable may be cnm's or another project's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,7 +97,7 @@ impl PluginKind {
         }
     }
 
-    /// Whether this is a main plugin that gives every container a link.
+    /// Whether this plugin always gives a container a network interface, as `bridge` and `macvlan` do.
     #[must_use]
     pub const fn always_creates_link(self) -> bool {
         matches!(
@@ -114,7 +114,7 @@ impl PluginKind {
         )
     }
 
-    /// Whether this is a main plugin that creates no link.
+    /// Whether this plugin can be a network's main plugin, but creates no network interface for a container.
     #[must_use]
     pub const fn never_creates_link(self) -> bool {
         matches!(self, Self::Host | Self::Loopback | Self::Null)

@@ -1,8 +1,8 @@
 //! Redirects a container's DNS queries to cnm's DNS server, `cnm-resolver`.
 //!
-//! The resolver has sockets in each container's network namespace (the *sandbox*). They do not listen on port 53, so
-//! that this port stays free for a DNS server in the container. The nftables table `inet cnm-resolver` in the sandbox
-//! redirects the queries from port 53 to these sockets.
+//! The resolver has sockets in each container's network namespace (the *sandbox*). They normally do not listen on port
+//! 53, so that this port stays free for a DNS server in the container. The nftables table `inet cnm-resolver` in the
+//! sandbox redirects the queries from port 53 to these sockets.
 //!
 //! The table uses one of two methods (`DnsMethod`): DNAT, or *stateless* rules, which rewrite each query and each
 //! response without conntrack.

@@ -1,16 +1,23 @@
 //! Creates, compares and deletes the chains and set elements in cnm's nftables tables. A plugin lists the objects that
-//! it needs in `RequiredObjects`.
+//! it needs in `RequiredObjects`, and `install` creates the missing ones.
 //!
-//! The rules for one interface or subnet are in a *shared chain*, which several containers may need. So cnm records
-//! each chain's *owners*: the networks and endpoints (containers' interfaces) that need it. The map `CHAIN_OWNERS`,
-//! named `chain_users` in the kernel, has one element for each pair of a chain and an owner.
+//! # Shared chains and their owners
 //!
-//! If an element belongs to an owner, its comment begins with the owner's *tag*: a hash of the network and a hash of
-//! the endpoint.
+//! The rules for one interface or subnet are in a *shared chain*, which several containers may need. To know when a
+//! chain can be deleted, cnm records its *owners*: the networks and endpoints (containers' interfaces) that need it.
+//! The map `CHAIN_OWNERS`, named `chain_users` in the kernel, has one element for each pair of a chain and an owner.
 //!
-//! This module also creates and compares the *accept rules*, which cnm adds to other programs' nftables tables to let
-//! the containers' packets through. For each subnet that needs accept rules, cnm has an empty shared chain whose name
-//! describes them, such as `accept-cni0-10.1.2.0/24`.
+//! A set element can have an owner, too. The element's comment then begins with the owner's *tag*, which consists of a
+//! hash of the network and a hash of the endpoint.
+//!
+//! # Accept rules
+//!
+//! If another program's nftables table would drop the containers' packets, cnm adds *accept rules* to that table. To
+//! remember which accept rules a subnet needs, cnm creates an empty shared chain in its own table as a marker. For
+//! example, the chain `accept-cni0-10.1.2.0/24` stands for the accept rules of the subnet 10.1.2.0/24 on `cni0`. This
+//! module creates and compares the accept rules together with the chains.
+//!
+//! # Transactions
 //!
 //! Every change is one transaction, and a *step* is one of its netlink messages. A transaction is planned from a
 //! snapshot of the kernel's objects. It normally carries the snapshot's generation id, so the kernel refuses it if
@@ -42,12 +49,13 @@ pub(crate) type PlanMore<'a> = &'a mut dyn FnMut(&mut Nft, &[Reply]) -> Result<V
 /// The state that [`install`] found before it made its changes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct InstallFindings {
-    /// Whether one of the required chains for an interface or subnet was missing.
+    /// Whether `install` had to create a shared chain, which holds the rules for one interface or subnet.
     pub(crate) has_new_chains: bool,
-    /// Whether a network or endpoint was newly registered in `CHAIN_OWNERS` as an owner of a shared chain.
+    /// Whether `install` had to add an element to `CHAIN_OWNERS`, the map that records which networks and containers
+    /// need each chain.
     pub(crate) has_new_owners: bool,
-    /// Whether cnm's rules seem to have been [restored from a saved ruleset](owners::is_loaded) with `nft -f`. This is
-    /// judged by the required elements of the map `CHAIN_OWNERS` that already existed.
+    /// Whether cnm's rules seem to have been restored from a saved ruleset with `nft -f`. To find out, `install` calls
+    /// [`owners::is_loaded`] on the required elements that it finds in the map `CHAIN_OWNERS`.
     pub(crate) had_loaded_owners: bool,
 }
 
@@ -77,9 +85,10 @@ pub(crate) fn install_with(
             findings.has_new_owners |= existing.is_none();
             findings.had_loaded_owners |= existing.as_ref().is_some_and(owners::is_loaded);
         }
-        // Below, the accept rules in other programs' firewalls are corrected only for the subnets in `new_chains`. If
-        // cnm's chain for a subnet exists, its accept rules normally exist, too. But `nft -f` can restore cnm's chains
-        // without the accept rules. In that case, correct the accept rules of all required subnets.
+        // The transaction also corrects the accept rules in other programs' tables, but only for the subnets in
+        // `new_chains`. That is normally enough, because a subnet's accept rules are created together with its chain.
+        // But `nft -f` can restore cnm's chains without the accept rules. After such a restore, treat all required
+        // chains as new.
         if findings.had_loaded_owners {
             new_chains.clone_from(&required.chains);
         }
@@ -118,14 +127,15 @@ pub(crate) fn find_conflicts(
             Err(error) => return Err(error),
         };
 
-        // The conflicting element jumps to a chain, which may have several owners (networks or endpoints). Report one
-        // conflict per owner, because the caller ignores a conflict if its owner has been deleted.
+        // The conflicting element jumps to a chain, which several networks or containers may need. Report one conflict
+        // for each of these owners, because the caller ignores a conflict whose owner has been deleted.
         let mut chain_owners = nft.elements(&[&CHAIN_OWNERS])?;
         chain_owners.retain(|chain_owner| chain_owner.target() == existing.target());
+        // Skip the owners for which the chain is only a leftover of this network's earlier configuration.
         let contradicting = owners::find_contradicting(&chain_owners, owner, intents);
         for chain_owner in chain_owners.iter().filter(|chain_owner| !contradicting.contains(chain_owner)) {
-            // Read the owner's id from the element's comment. The other two arguments, an interface and an address, do
-            // not affect the id.
+            // Parse the owner's id from the element's comment. `of_comment` also takes an interface and an address, but
+            // the id does not depend on them, so leave them empty.
             let holder = RuleOwner::of_comment(&chain_owner.comment, "", None).map(|holder| holder.id);
             conflicts.push(RuleConflict { error: error.clone(), holder });
         }
@@ -143,6 +153,7 @@ fn plan_element(
     mut existing: Option<Element>,
     steps: &[Step],
 ) -> Result<Vec<Step>, KernelError> {
+    // A plain range is an element such as a subnet, in a set whose elements do not jump to chains.
     let is_plain_range = wanted.end.is_some() && wanted.verdict.is_none();
     if is_plain_range && !existing.as_ref().is_some_and(|existing| has_same_range_and_verdict(existing, &wanted)) {
         // COMPAT(0.2.0): in cnm 0.2.0, DEL leaves a network's subnet in the set `ipmasq_subnets4` or `ipmasq_subnets6`.
@@ -160,8 +171,9 @@ fn plan_element(
         Some(existing) if OwnerTag::read(&existing.comment) != OwnerTag::read(&wanted.comment) => {
             Err(owner_conflict(&wanted, &existing))
         }
-        // Keep a correct element. The exception is an element of `CHAIN_OWNERS` that `nft -f` has restored. It is
-        // written again below, so that it does not count as restored next time.
+        // Keep a correct element, unless it is an element of `CHAIN_OWNERS` that `nft -f` has restored. Such an element
+        // lacks the mark that cnm puts on the elements that it writes. The last arm rewrites it with the mark, so that
+        // the next call does not detect the same restore again.
         //
         // COMPAT(0.1.0-beta): the element's comment must be correct, too. The upgrade from 0.1.0-beta puts a flag into
         // the comment, which says that the network lacks some rules. ADD creates these rules, so it must replace the
@@ -172,9 +184,9 @@ fn plan_element(
         {
             Ok(Vec::new())
         }
-        // Elements without a comment have no single owner: they direct all packets of an interface or subnet to a
-        // chain. Here, `existing` jumps to a different chain than `wanted`. Report a conflict instead of replacing
-        // `existing`, because another network may need it.
+        // An element without a comment sends all packets of an interface or subnet to a chain, and several networks may
+        // rely on it. Here, `existing` jumps to a different chain than `wanted`. Report a conflict, because replacing
+        // `existing` could break another network.
         Some(existing) if wanted.comment.is_empty() => Err(chain_conflict(nft, &wanted, &existing)?),
         Some(_) => Ok(vec![Step::DeleteElement(wanted.clone()), Step::AddElement(wanted)]),
     }

@@ -42,8 +42,8 @@ pub(crate) struct ResolvedSelector<'a> {
     pub container_id: String,
     /// The name of the sandbox or container. `None` if the user has given the path of a namespace outside `/run/netns`.
     pub container_name: Option<String>,
-    /// The name of an interface that the container has according to its saved attachment. It serves to check that the
-    /// container still runs. `None` if the user has named a network namespace instead of a runtime's container.
+    /// One of the container's interfaces, taken from a saved attachment. `check_container_is_running` looks for this
+    /// interface in the network namespace. `None` if the user has named a network namespace instead of a container.
     container_ifname: Option<String>,
 }
 
@@ -75,7 +75,7 @@ impl<'a> ResolvedSelector<'a> {
         Ok(Self { selector, network, sandbox, container_id, container_name, container_ifname })
     }
 
-    /// Whether the command line names a network namespace, and not a runtime's container.
+    /// Whether the user has named a network namespace directly. False if the user has given a container's name or id.
     pub(crate) const fn is_sandbox(&self) -> bool {
         self.container_ifname.is_none()
     }
@@ -153,7 +153,7 @@ impl<'a> ResolvedSelector<'a> {
     ) -> Result<Option<Attachment>, Error> {
         let Selector { sandbox, ifname, id, args, capabilities, .. } = self.selector;
         let saved = self.find_attachments(attachments);
-        // Without `--ifname`, the choice is clear only if all saved attachments have the same interface.
+        // Without `--ifname`, the choice is clear only if all saved attachments have the same interface name.
         let index = saved.iter().position(|attachment| match ifname {
             Some(ifname) => attachment.ifname == *ifname,
             None => saved.iter().all(|other| other.ifname == attachment.ifname),

@@ -25,8 +25,8 @@ const WITHOUT_INTERFACE: [&str; 12] = [
 /// true for macvlan and ipvlan, which have their own [`Driver`] variants.
 const NOT_ROUTED_BY_HOST: [&str; 9] =
     ["vlan", "host-device", "tap", "dummy", "sriov", "ib-sriov", "ipoib", "macvtap", "ovs"];
-/// The remaining plugins that can be a network's driver, in addition to [`NOT_ROUTED_BY_HOST`]. They are listed so that
-/// `--ipam-driver` can refuse them.
+/// The known drivers that are not in [`NOT_ROUTED_BY_HOST`]. This list exists only so that `--ipam-driver` can refuse
+/// these names.
 const OTHER_DRIVERS: [&str; 7] = ["bridge", "macvlan", "ipvlan", "vxlan-overlay", "ptp", "host", "none"];
 
 /// A network driver.

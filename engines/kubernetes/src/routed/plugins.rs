@@ -2,8 +2,8 @@
 //!
 //! Two cases are reported:
 //! - cnm's `ptp` was overwritten, for example by the reference plugin. This matters after a boot, while the routes to
-//!   other nodes are still missing. cnm's `ptp` then adds `unreachable` routes for the pod subnets. With another `ptp`,
-//!   packets for other nodes' pods take the default route.
+//!   other nodes are still missing. During that time, cnm's `ptp` adds `unreachable` routes for the pod subnets.
+//!   Another `ptp` does not, so packets for other nodes' pods take the default route.
 //! - Another program, such as a service mesh, has added its plugin to the configuration, but the plugin's binary is
 //!   missing. This happens when that program is uninstalled.
 
@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::conflist::plugin_types;
 use crate::files::{self, INSTALLED_CONFLIST};
 
-/// Where the manifest mounts the node's plugins.
+/// The path at which cnm's DaemonSet mounts the node's directory of CNI plugins.
 const DIRECTORY: &str = "/opt/cni/bin";
 
 /// Reports replaced or missing plugin binaries. `configuration` is the CNI configuration that cnm generates, without
@@ -30,7 +30,8 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
     if let Some(driver) =
         generated_types.first().filter(|name| runtime.has_plugin(name) && !runtime.is_own_plugin(name))
     {
-        // If this node uses WireGuard, packets that take the default route bypass the encryption.
+        // With another `ptp`, packets for other nodes' pods can take the default route after a boot. In the mode
+        // `wireguard`, this is critical, because the packets would bypass the encryption.
         let severity = if advertisement.mode == Mode::Wireguard { Severity::Critical } else { Severity::Warning };
         let msg = format!(
             "another program has replaced the plugin {driver} on this node; after a reboot, traffic to pods on \
@@ -39,7 +40,8 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
         problems.push(Problem::new(severity, msg, "delete cnm's pod on this node; the new pod installs the plugins"));
     }
 
-    // A plugin that is missing in /opt/cni/bin is only a warning, because the runtime may search further directories.
+    // Check the plugins that other programs have added to the configuration. If a binary is not in /opt/cni/bin, only
+    // warn, because the runtime may find it in another directory.
     for name in plugin_types(&files::read_installed_conflist().unwrap_or_default()) {
         if !generated_types.contains(&name) && !runtime.has_plugin(name) {
             let msg = format!(

@@ -1,13 +1,13 @@
-//! One iteration ("round") of the reconciliation loop in cnm's Kubernetes daemon: correct the routes, write the CNI
-//! configuration, ping the other nodes, and update cnm's annotation on this Node.
+//! One iteration ("round") of the reconciliation loop in cnm's Kubernetes daemon. A round corrects the routes, writes
+//! the CNI configuration, pings the other nodes, and updates cnm's annotation on this node's Node object.
 //!
 //! The terms in this file:
 //! - A *routed node* runs in the mode `vxlan`, `direct` or `wireguard`. It has a route to each other node's podCIDR,
-//!   and `Router` maintains these routes.
-//! - The *advertisement* is the content of the annotation: the node's mode, and the data that other nodes need to reach
-//!   the node.
-//! - The *wiring* describes what `Router` has configured in the kernel. `Router::wiring` returns `None` until
-//!   `Router::synchronize` has succeeded with the current nodes and settings.
+//!   and `Router` maintains these routes. (The remaining mode, `overlay`, puts all pods into one overlay network.)
+//! - A node's *advertisement* is the content of cnm's annotation: the node's mode, and the data that other nodes need
+//!   to reach the node.
+//! - The *wiring* is `Router`'s summary of what it has configured in the kernel, such as the pods' MTU and the path to
+//!   each other node. It is `None` until `Router::synchronize` has succeeded with the current nodes and settings.
 //! - A *critical* problem makes cnm's pod unready.
 
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ use crate::policy::Enforcement;
 use crate::settings::Settings;
 use crate::{files, network_file};
 
-/// How often the pods are checked for a wrong MTU or a deleted sandbox.
+/// How often the daemon looks for pods that have a wrong MTU, or whose network namespace was deleted without DEL.
 const PODS_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval between two checks of all routes in the kernel, as a multiple of the time that the last check took.
 /// With 200, the daemon spends 0.5 % of its time on these checks.
@@ -60,7 +60,7 @@ pub struct RoutedNode {
     settings: Settings,
     router: Router,
     enforcement: Enforcement,
-    /// Whether the API has listed the nodes since the daemon started.
+    /// Whether the daemon has received the first complete list of nodes from the Kubernetes API.
     has_nodes: bool,
     /// Whether `run_round` has written the node's CNI configuration.
     has_network: bool,
@@ -71,7 +71,7 @@ pub struct RoutedNode {
     pods: Pods,
     /// The periodic check of the pods, the plugin binaries and the firewall.
     pod_visit: PeriodicStep,
-    /// The pings to the other nodes.
+    /// Pings the other nodes, to find out whether their pods can be reached.
     probes: Probes,
     /// One check for IPv4 and one for IPv6. Each tests whether this node's firewall forwards the pods' packets.
     forwarding: [Forwarding; 2],
@@ -129,7 +129,8 @@ impl RoutedNode {
         }
     }
 
-    /// Reconciles the node once, and returns its problems. `patch_node` patches this node's object in the API.
+    /// Reconciles the node once, and returns its problems. `patch_node` must send the given patch for this node's Node
+    /// object to the Kubernetes API.
     pub async fn run_round(
         &mut self,
         patch_node: impl AsyncFnOnce(NodePatch<'_>) -> anyhow::Result<()>,
@@ -154,8 +155,9 @@ impl RoutedNode {
                 Err(error) => problems.push(critical(&error)),
             }
         } else {
-            // Skip the pings until this node's annotation is written. Other nodes create their routes to this node from
-            // the annotation, so the pings would only time out and delay the patch below.
+            // The annotation on this node's Node object is missing or outdated. Other nodes need it to create their
+            // routes to this node, so pings would only time out. Skip them, so that the annotation is written without
+            // delay.
             problems.push(Problem::critical(
                 "the other nodes do not know this node's mode (MODE) yet, so they cannot reach its pods",
                 "wait: cnm keeps trying to publish the mode in an annotation of this Node",
@@ -173,7 +175,8 @@ impl RoutedNode {
 
     /// Gives the node its routes and its CNI configuration.
     async fn connect(&mut self) -> anyhow::Result<Vec<Problem>> {
-        // The installed configuration is still an overlay if the operator has just switched to a routed mode.
+        // If the administrator has just switched from the mode `overlay` to a routed mode, the installed CNI
+        // configuration still describes the overlay network. Remove that network first.
         let has_overlay = files::read_installed_conflist().as_ref().and_then(parse_overlay_settings).is_some();
         if has_overlay {
             run_command("cnm", &["network", "rm", "--force", NETWORK]).await.context("cannot remove the overlay")?;
@@ -187,16 +190,16 @@ impl RoutedNode {
 
         let start = Instant::now();
         if self.router.wiring().is_none() || start >= self.route_comparison.due {
-            // COMPAT(0.3.0): that release accepted a podCIDR that lies inside the larger subnet of the node's LAN.
-            // `synchronize` refuses such a podCIDR, unless the node already has it; then a warning is enough. So pass
-            // `Router` the podCIDRs from the installed CNI configuration.
+            // COMPAT(0.3.0): that release accepted a podCIDR that lies inside the subnet of the node's LAN.
+            // `synchronize` refuses a new podCIDR of that kind, but only warns about one that is already in use. To
+            // tell the two cases apart, it needs the podCIDRs from the installed CNI configuration.
             let installed = files::read_installed_conflist().unwrap_or_default();
             self.router.set_installed_pod_cidrs(valid_subnets(&installed).unwrap_or_default());
             let outcome = self.router.synchronize();
             if outcome.as_ref().is_err_and(anyhow::Error::is::<PodCidrOverlap>) {
-                // The podCIDR overlaps the LAN that connects the nodes, so delete any installed CNI configuration.
-                // Otherwise the next ADD would give this node the podCIDR's first address, which may belong to the
-                // LAN's gateway.
+                // The podCIDR overlaps the LAN that connects the nodes. ADD assigns the podCIDR's first address to this
+                // node, as the pods' gateway, but the LAN's router may have the same address. Delete any installed CNI
+                // configuration to prevent ADD.
                 network_file::remove()?;
             }
             let problems = outcome?;
@@ -225,13 +228,15 @@ impl RoutedNode {
             self.pod_visit = PeriodicStep { problems, due: Instant::now() + PODS_INTERVAL };
         }
 
+        // Check whether another CNI configuration file sorts before cnm's file, and so takes precedence.
         let mut problems = Vec::from_iter(preceding_file::examine(&configuration)?);
         problems.extend_from_slice(&self.route_comparison.problems);
         problems.extend_from_slice(&self.pod_visit.problems);
         Ok(problems)
     }
 
-    /// Reports each address family whose packets this node's firewall does not forward for pods.
+    /// Tests whether this node's firewall forwards the pods' packets. Returns at most one problem for IPv4 and one for
+    /// IPv6.
     fn check_forwarding(&mut self) -> Vec<Problem> {
         for (check, family) in self.forwarding.iter_mut().zip(Family::BOTH) {
             let pods = Vec::from_iter(self.pods.running.iter().filter(|pod| Family::of(pod.address) == family));
@@ -265,7 +270,7 @@ impl RoutedNode {
         gateways
     }
 
-    /// Returns this node's address in the API. `None` if no interface has that address any more.
+    /// Returns the first address in this node's Node object. `None` if no local interface has that address any more.
     #[must_use]
     pub fn address(&self) -> Option<IpAddr> {
         let address = *self.router.nodes().get(&self.settings.node)?.addresses.first()?;
@@ -286,9 +291,10 @@ impl RoutedNode {
     }
 }
 
-/// Decides whether this node enforces NetworkPolicies if neither `NETWORK_POLICY` nor a Node annotation settles it. The
-/// result is true on a new node, which has no CNI configuration from cnm yet, and on a node that has enforced policies
-/// before.
+/// Returns whether this node should enforce NetworkPolicies by default. It should if it is new (it has no CNI
+/// configuration from cnm yet), or if it has enforced policies before.
+///
+/// This default applies only if neither the variable `NETWORK_POLICY` nor a Node annotation decides the matter.
 fn is_new_or_enforcing() -> bool {
     files::read_installed_conflist().is_none() || policies::has_namespace_list()
 }

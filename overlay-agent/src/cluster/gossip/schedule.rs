@@ -17,7 +17,8 @@ pub(in crate::cluster) const CHECK_INTERVAL: Duration = Duration::from_millis(20
 /// How often the data that the live hosts advertise is copied to the list of known hosts. That list remembers a host
 /// while it is down.
 pub(in crate::cluster) const REMEMBER_INTERVAL: Duration = Duration::from_secs(1);
-/// The shortest time between two writes. A write sends this host's changes to the other hosts in a gossip message.
+/// The normal minimum pause between two gossip messages with this host's changes. The pauses before and after a message
+/// with a container's new address are shorter.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// The minimum pause before a gossip message that announces a new container address. The pause is short, because the
 /// container's packets get no answer until the other hosts know the address.
@@ -30,6 +31,7 @@ pub(in crate::cluster) const CHAINED_PLUGINS_DELAY: Duration = Duration::from_mi
 pub(in crate::cluster) struct Schedule {
     /// Notified to make [`Schedule::wait`] return early.
     pub(in crate::cluster) wake: Arc<Notify>,
+    /// Ticks whenever the heartbeats are due to be checked.
     ticks: Interval,
     /// When the agent last read everything that the hosts advertise by gossip. `None` requests an immediate read.
     pub(in crate::cluster) last_full_read: Option<Instant>,
@@ -39,6 +41,7 @@ pub(in crate::cluster) struct Schedule {
     pub(in crate::cluster) last_reconnect: Instant,
     /// Whether this host has changes that it has not yet sent to the other hosts.
     pub(in crate::cluster) needs_write: bool,
+    /// The earliest time at which this host may send its changes.
     next_write: Instant,
     last_write: Instant,
     /// Whether the unsent changes include a container's new address.

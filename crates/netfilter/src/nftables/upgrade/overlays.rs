@@ -73,8 +73,8 @@ pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> 
         // string "overlay-agent" in its comment.
         let agent_hash = OwnerTag::short_hash(vxlan::control_plane_label(ControlPlane::OverlayAgent));
         let needs_agent = overlays.iter().any(|overlay| OwnerTag::read_hash(&overlay.comment) == Some(&agent_hash));
-        let exists = snapshot.replies.iter().any(Reply::exists) || !overlays.is_empty();
-        if !exists || (needs_agent && caller != Caller::OverlayAgent) {
+        let has_old_rules = snapshot.replies.iter().any(Reply::exists) || !overlays.is_empty();
+        if !has_old_rules || (needs_agent && caller != Caller::OverlayAgent) {
             return Ok((None, Vec::new()));
         }
 
@@ -97,6 +97,7 @@ pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> 
                     }
                 }
             }
+            // List the overlay in the set that replaces `NETWORKS`, with the old element's comment.
             steps.push(Step::AddElement(overlay.registration(comment)));
         }
 
