@@ -65,6 +65,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
     spawn_local(close_unmounted(Rc::clone(&sandboxes)));
     spawn_local(close_abandoned(Rc::clone(&sandboxes)));
     let (notify, mut upgrades) = mpsc::unbounded_channel();
+    // Get a message on `upgrades` when the resolver's binary is replaced on disk.
     watch_binary(move |binary| drop(notify.send(binary)));
 
     while !sandboxes.borrow().are_unused() {
@@ -90,6 +91,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
         // that has sent the request then gets no response, and reports that itself.
         let _ = timeout(REQUEST_TIMEOUT, handle_request(stream, &sandboxes)).await;
     }
+    // No container is left, so clean up and exit.
     let _ = fs::remove_file(log);
     fs::remove_file(&socket)
 }
@@ -105,6 +107,8 @@ async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) 
     // container's connection to a network. The file `/run/cnm-dns/sandboxes/TAG` holds the path of that container's
     // network namespace.
     let line = request.trim();
+    // COMPAT(0.1.0): `add` is a synonym of `update`, and `version` is a synonym of `ready`. The resolver of 0.1.0
+    // rejects both synonyms, so callers use them to detect that old resolver.
     let error = match line.split_once(' ') {
         Some(("add" | "update", tag)) => sandboxes.borrow_mut().update(tag, plugin_pid).err(),
         None if matches!(line, "ready" | "version") => None,
@@ -114,8 +118,9 @@ async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) 
         None if line == "check" => sandboxes.borrow_mut().check_gateways().err(),
         _ => Some(format!("{UNKNOWN_REQUEST} {request:?}")),
     };
-    // To close a DNS socket, the resolver aborts the task that owns it, but tokio drops that task only later. Yield, so
-    // that this happens before the response is sent: an open socket keeps its network namespace alive.
+    // Let the DNS sockets close before responding, because an open socket keeps its network namespace alive. The
+    // resolver closes a socket by aborting the task that owns it. Tokio drops an aborted task, and with it the socket,
+    // only after the current task has yielded.
     for _ in 0..2 {
         yield_now().await;
     }

@@ -52,8 +52,8 @@ pub(crate) fn disconnect(runtime: &Runtime, arguments: DisconnectArguments, styl
     run_disconnect(runtime, &arguments.attachment.into(), options, style)
 }
 
-/// Runs `cnm del`, which imitates `cnitool del`. Unlike [`disconnect`], it accepts an unknown network or sandbox even
-/// without `--force`.
+/// Runs `cnm del`, the counterpart of `cnitool del`. It works like [`disconnect`], but does not require the network and
+/// the sandbox to exist, even without `--force`.
 pub(crate) fn del(runtime: &Runtime, arguments: DisconnectArguments, style: Style) -> Result<Output, Error> {
     let options = DisconnectOptions { force: arguments.force, may_be_deleted: true };
     run_disconnect(runtime, &arguments.attachment.into(), options, style)

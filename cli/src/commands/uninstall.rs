@@ -26,7 +26,8 @@ use crate::output::{Output, confirm};
 /// The directories with the plugins of the Debian package and of the RPM package.
 const PACKAGED_PLUGINS: [&str; 2] = ["/usr/lib/cni", "/usr/libexec/cni"];
 
-/// Removes cnm's networks, services and state, and then the installed files. With `--root`, removes only the files.
+/// Removes cnm's networks, services and state, and then the installed files. With `--root DIR`, only removes the files
+/// that were installed below `DIR`, and leaves the running host alone.
 ///
 /// # Errors
 /// If cnm is in use, or something cannot be removed. The command can then be repeated.
@@ -45,6 +46,7 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
              or installed version 0.1.0, run `cnm install` first: it records which files to remove",
         ));
     }
+    // Reuse running plugin processes, because the steps below visit many networks and containers.
     let mut runtime = runtime.batched();
     // Put this installation's directories first in the search path for plugins.
     for directory in installation.plugin_directories() {
@@ -176,8 +178,8 @@ fn clear_host(runtime: &Runtime, installation: &mut Installation) -> Result<Clea
     // remove.
     if has_systemd() {
         if installation.exists() {
-            // If uninstalling fails halfway and the user runs `cnm install` again, that command must enable the units
-            // again. It enables only units that are new or in the saved list `pending_units`, so add them to that list.
+            // Record the units as "still to be enabled" before disabling them. If uninstalling fails halfway, the user
+            // can then get them back with `cnm install`, which enables only new units and the units in this list.
             // Ignore a write error, so that a full disk does not prevent uninstalling.
             installation.pending_units().extend(DEFAULT_UNITS.map(String::from));
             let _ = installation.save();
@@ -199,7 +201,8 @@ fn clear_host(runtime: &Runtime, installation: &mut Installation) -> Result<Clea
     }
 
     let cleared = uninstall::clear_host(runtime)?;
-    // Update the `resolv.conf` and `nsswitch.conf` that `cnm connect` has written for sandboxes.
+    // `cnm connect` may have written a `resolv.conf` and an `nsswitch.conf` for named network namespaces, in
+    // `/etc/netns`. Update or delete these files, because the networks that they refer to have just been removed.
     name_files::update_all(runtime);
     Ok(cleared)
 }

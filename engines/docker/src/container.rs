@@ -68,7 +68,7 @@ pub enum Containers {
 pub fn catch_up(runtime: &Runtime, containers: Containers) {
     let is_selected =
         |attachment: &Attachment| containers == Containers::All || attachment.capabilities.contains_key(STARTING_UNTIL);
-    // `descriptions` returns the configurations of all networks: Docker's, podman's and cnm's own.
+    // Read the configurations of all networks, including podman's and cnm's own, and update only Docker's networks.
     let networks = multi_engine::descriptions(runtime).unwrap_or_default();
     for network in networks.iter().filter(|network| network.metadata.origin == Origin::Docker) {
         if let Err(error) = update_attachments(runtime, network, is_selected, api::TIMEOUT) {
@@ -77,7 +77,10 @@ pub fn catch_up(runtime: &Runtime, containers: Containers) {
     }
 }
 
-/// Updates the selected attachments of a network from Docker's API, and disconnects the endpoints that Docker has
+/// Fetches the containers' names and ports from Docker's API, for each attachment of `network` that `is_selected`
+/// accepts, and passes them to the plugins.
+///
+/// If any attachment is selected, this also disconnects the network's stale endpoints, which Docker has already
 /// deleted.
 fn update_attachments(
     runtime: &Runtime,
@@ -86,7 +89,7 @@ fn update_attachments(
     timeout: Duration,
 ) -> Result<(), Error> {
     let attachments = runtime.attachments()?;
-    // `is_docker_endpoint` skips the attachments that `cnm connect` has created, which Docker does not know.
+    // Skip the attachments that `cnm connect` has created. Docker's API has no information about them.
     let selected = attached_to(&attachments, &network.name)
         .filter(|attachment| is_selected(attachment) && is_docker_endpoint(network, attachment));
     let selected: Vec<&Attachment> = selected.collect();
@@ -125,8 +128,9 @@ fn apply_container_info(
     listed_attachment: &Attachment,
     container: &ContainerInfo,
 ) -> Result<(), Error> {
-    // Keep `DeleteEndpoint` from running during this update. Locking the namespace is not enough, because a deleted
-    // namespace cannot be locked. So lock the network, too.
+    // Docker's request `DeleteEndpoint` must not be handled during this update. Its handler takes the same two locks:
+    // the network's and the namespace's. The namespace's lock alone would not be enough, because the namespace may
+    // already be deleted, and then cannot be locked.
     let _locks = (lock_network(&listed_attachment.network, LockMode::Shared)?, lock(&listed_attachment.netns)?);
     // The container may have been disconnected while this process waited for the locks.
     let Some(saved_attachment) = runtime.cache.read_again(listed_attachment) else { return Ok(()) };
@@ -146,9 +150,9 @@ fn apply_container_info(
     let repaired = repair(runtime, &Locator::default(), &attachment, RepairMode::Everything)
         .and_then(|report| if report.errors.is_empty() { Ok(()) } else { Err(join_errors(&report.errors)) });
     let repaired = repaired.and(add_link_local_addresses(&attachment, container));
-    // Save the attachment last, because saving removes the marker `STARTING_UNTIL` from the attachment's file. The
-    // marker shows `cnm check` that this update is unfinished. `cnm check` then waits for the update, or repeats it if
-    // this process has been killed.
+    // Save the attachment only after the plugins have run. Until then, the saved file still has the key
+    // `STARTING_UNTIL`, from which `cnm check` can tell that this update is unfinished. `cnm check` then waits for the
+    // update, or repeats it if this process has been killed.
     runtime.cache.write(&attachment).and(repaired).and(remembered)
 }
 
@@ -169,6 +173,7 @@ fn add_link_local_addresses(attachment: &Attachment, container: &ContainerInfo) 
     }
 
     let results = Sandbox::at(&attachment.netns).open()?.apply(Netns::Sandbox, &changes);
+    // Ignore EEXIST: an earlier update may have added the address.
     let error = results.into_iter().filter_map(Result::err).find(|error| error.errno != EEXIST);
     error.map_or(Ok(()), |error| Err(error.into()))
 }
@@ -192,8 +197,8 @@ pub(crate) fn copy_container_info(attachment: &mut Attachment, container: &Conta
     capabilities.remove(STARTING_UNTIL);
     capabilities.insert("aliases".into(), json!({&attachment.network: names}));
     capabilities.insert(PORT_MAPPINGS.into(), json!(cluster_ports));
-    // The ports that `ingress` cannot publish are left to Docker, which publishes them on this host only. Save them so
-    // that `cnm graph` can show them. No plugin receives this key.
+    // `local_ports` are the ports that cnm's routing mesh (`ingress`) cannot publish, such as UDP ports. Docker
+    // publishes them itself, on this host only. They are saved only for `cnm graph` to show; no plugin receives them.
     capabilities.insert(DOCKERS_PORTS.into(), json!(local_ports));
 }
 

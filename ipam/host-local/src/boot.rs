@@ -17,7 +17,8 @@ use nix::time::{ClockId, clock_gettime};
 /// previous boot's files are still recognized, because a reboot takes longer than the margin.
 const TIMESTAMP_TOLERANCE: i64 = 10_000_000_000;
 
-/// How many nanoseconds two calculations of the same boot time may differ, because NTP adjusts the clock.
+/// Two calculated boot times count as the same boot if they differ by at most this many nanoseconds. The results vary
+/// slightly, because NTP adjusts the clock.
 const BOOT_TIME_TOLERANCE: u64 = 1_000_000_000;
 
 /// The search for the oldest file of a tmpfs examines at most this many files.
@@ -64,8 +65,9 @@ impl Boot {
     /// Whether the host has rebooted since an earlier process saved its boot id (`id`) and boot time (`time`).
     /// `saved_at` is the wall-clock time at which that process saved them.
     ///
-    /// The boot id must have changed, but that alone is no proof: an LXC container sees a fake id, while containers
-    /// nested in it see the real id. So one of these conditions must hold, too:
+    /// A different boot id is required, but does not prove a reboot: processes of the same boot can see different ids.
+    /// An LXC container sees a fake id, whereas the containers nested in it see the kernel's real id. So one of these
+    /// conditions must hold, too:
     ///
     /// - The boot time has changed.
     /// - The wall clock shows a time before `saved_at`. This covers a host whose clock starts from the same date at

@@ -76,11 +76,14 @@ pub struct PersistentState {
 /// is only read and written inside that future.
 pub struct Cluster {
     members: Members,
-    /// The networks whose endpoints this host receives, each with its gossip instance.
+    /// The networks whose endpoints (container interfaces) this host receives from the other hosts. Each network has
+    /// its own key-value store for them, which is replicated by gossip.
     subscriptions: Subscriptions,
+    /// The address ranges (host subnets) that this host has reserved for its containers.
     claims: Claims,
     /// The endpoints of all hosts, merged into the form that is written to the kernel.
     view: View,
+    /// When to read the other hosts' states next, and when to send this host's changes.
     schedule: Schedule,
     /// If this host is removed from the cluster while it is down, other hosts keep advertising the removal. This field
     /// has the timestamp of the removal that the agent has handled last, so that it handles each removal only once.
@@ -118,10 +121,10 @@ impl Cluster {
         members.this.claims = claims.advertised();
         members.catalog = state.catalog;
         if state.hosts.is_empty() {
-            // COMPAT(0.3.0): when two hosts have different catalog entries for a network, the higher revision wins. A
-            // host that knows no other host must use revision 0, or it would overwrite the networks of a cluster that
-            // it joins. But 0.3.0 saved the Unix time as the revision, so reset the revision of that release's entries.
-            // They are recognised by the missing field `written`.
+            // COMPAT(0.3.0): when two hosts have different catalog entries for a network, the higher revision wins.
+            // This host has not met any other host yet, so its revisions must be 0. Otherwise it would overwrite the
+            // networks of a cluster that it joins. But 0.3.0 saved the Unix time as the revision. So reset the revision
+            // in the entries from 0.3.0, which lack the field `written`.
             members.catalog.0.values_mut().filter(|entry| entry.written.is_none()).for_each(|entry| entry.revision = 0);
         }
         members.proven_seeds = state.proven_seeds;
@@ -148,19 +151,20 @@ impl Cluster {
         }
     }
 
-    /// Returns the changes since the last call, and resets them.
+    /// Returns what has changed in the cluster's hosts and endpoints since the last call, without waiting.
     pub fn take_changes(&mut self) -> Changes {
         std::mem::replace(&mut self.view.changes, Changes::Endpoints(EndpointChanges::new()))
     }
 
-    /// Reads and writes the gossip state. If the future is cancelled, the next call completes the work.
+    /// Reads what the other hosts have advertised by gossip, updates the view of their endpoints, and sends this host's
+    /// own changes if they are due. If the future is cancelled, the next call completes the work.
     async fn update(&mut self) {
-        // `last_full_read` is the time at which the gossip states of all hosts were last read. Leave the field at
-        // `None` until the end of this function: if this future is cancelled midway, the next call then reads all
-        // states.
+        // `schedule.last_full_read` is the time at which the gossip states of all hosts were last read. `take` clears
+        // it, and only the last line of this function sets it again. So if this future is cancelled midway, the next
+        // call reads all states.
         let last_full_read = self.schedule.last_full_read.take().filter(|time| time.elapsed() < CHECK_INTERVAL);
-        // Most changes concern only endpoints. Then it is enough to read the changed endpoints, rather than the states
-        // of all hosts.
+        // Decide whether to read the gossip states of all hosts. Most calls can skip that: if only endpoints have
+        // changed, it is enough to read these endpoints.
         let reads_all = self.subscriptions.is_joining()
             || last_full_read.is_none()
             || !self.members.gossip.take_changed_hosts().is_empty()
@@ -173,8 +177,11 @@ impl Cluster {
         if reads_all {
             if self.members.read().await {
                 self.view.is_outdated = true;
+                // Make `remember_and_expire` run below, without waiting for its interval.
                 self.schedule.last_known_hosts_update = None;
             }
+            // The epoch is a restart counter. It must exceed the previous agent process's epoch, so that the other
+            // hosts prefer this process's state.
             self.schedule.needs_write |= self.members.raise_epoch();
         }
         let scope = if reads_all { ReadScope::AllHosts } else { ReadScope::ChangedHosts };
@@ -218,7 +225,8 @@ impl Cluster {
     /// Does the periodic housekeeping:
     ///
     /// - Updates the lists of the cluster's hosts and networks that the agent keeps across restarts.
-    /// - Stops receiving a network's endpoints if the first local container was expected, but not connected in time.
+    /// - Unsubscribes from a network if the ADD of its first local container has not finished in time. The agent
+    ///   subscribes at the start of that ADD, to learn which addresses the other hosts use.
     /// - Frees this host's address ranges (host subnets) in networks that have long had no local container.
     fn remember_and_expire(&mut self) {
         self.accept_own_removal();
@@ -228,6 +236,7 @@ impl Cluster {
         members.note_proven_seeds();
         view.is_outdated |= members.forget_previous_addresses(|host| subscriptions.has_all_endpoints_of(host));
 
+        // A receive-only network still waits for its first local container. `retain` drops it only after a timeout.
         subscriptions.retain(members, |_, network| !network.is_receive_only);
         if claims.renew(|vni| subscriptions.local().any(|(local, _)| *local == vni), unix_time()) {
             self.advertise_claims();
@@ -282,8 +291,9 @@ impl Cluster {
     /// If the UDP port is closed.
     pub async fn publish(&mut self, networks: &LocalNetworks) -> anyhow::Result<()> {
         let has_same_networks = self.subscriptions.local().map(|(vni, _)| vni).eq(networks.keys());
-        // Send a new container address at once. Delay other changes of containers briefly, so that one message carries
-        // the names and ports that chained plugins add.
+        // `subscriptions.publish` returns `true` if a container has gained an address. The other hosts get that change
+        // at once. Other changes of containers are delayed briefly, so that the same message can carry the names and
+        // ports that chained plugins are about to add.
         if self.subscriptions.publish(networks, &mut self.members).await? {
             self.schedule.expedite_write();
         } else if has_same_networks {
@@ -302,6 +312,7 @@ impl Cluster {
     /// host.
     pub fn release(&mut self, vni: Vni) {
         if let Some(own) = self.claims.networks.remove(&vni) {
+            // Keep the network's settings for the next step of `cnm network rm`, the request `Forget`.
             self.members.being_removed.insert(own.claim.network.name.clone(), own.claim.network);
         }
         self.advertise_claims();
@@ -338,8 +349,8 @@ impl Cluster {
     /// Returns the endpoints of the other hosts, from which the agent writes the kernel's FDB and neighbour entries.
     /// The endpoints of unreachable hosts are included.
     ///
-    /// If an endpoint of this host has the same address as a newer endpoint on another host, the newer endpoint is
-    /// listed here, and [`Cluster::problems`] names both.
+    /// A container on this host and a container on another host may have the same address. If the other host's
+    /// container is newer, its endpoint is included. [`Cluster::problems`] reports the conflict.
     pub const fn remote(&self) -> &RemoteNetworks {
         &self.view.remote
     }
@@ -354,35 +365,42 @@ impl Cluster {
         self.claims.host_subnets(vni, &self.subscriptions.usage(vni, &self.members, &self.view), self.members.id)
     }
 
-    /// Returns this host's networks with `ingress` (the routing mesh), each with this host's range of ingress
-    /// addresses.
+    /// Returns this host's networks with `ingress` (the routing mesh), each with the range of *ingress addresses* that
+    /// this host uses in the network.
     ///
-    /// An ingress address stands for a container on another host. This host forwards a load-balanced connection to such
-    /// a container by DNAT to its ingress address.
+    /// When this host forwards a published port's connection to a container on another host, it does not DNAT to the
+    /// container's own address. It uses a stand-in from this range, the ingress address. From that address, the
+    /// container's host can tell that the replies must return through this host.
     pub(crate) fn ingress_networks(&self) -> IngressNetworks {
         let claims = self.claims.iter().filter(|(_, claim)| claim.network.ingress);
         claims.map(|(vni, claim)| (vni, subnets::ingress::ingress_subnet(claim))).collect()
     }
 
-    /// Returns the other hosts with WireGuard, including unreachable hosts.
+    /// Returns the other hosts that advertise a WireGuard public key, including unreachable hosts.
     pub(crate) fn tunnel_hosts(&self) -> Vec<TunnelHost> {
         self.members.tunnel_hosts(|vni| self.subscriptions.networks.contains_key(&vni))
     }
 
-    /// Whether this host is behind NAT and has an encrypted network. The main loop must then restart and advertise the
-    /// host's WireGuard address. Until that restart, the host advertises nothing.
+    /// Whether this host must switch from advertising its underlay address to advertising its WireGuard address. That
+    /// is the case if it has detected that it is behind NAT, and has an encrypted network. The agent switches by
+    /// restarting its main loop, and advertises nothing until then.
     ///
-    /// NAT alone is not enough. Without an encrypted network, the administrator had no reason to open WireGuard's port.
-    /// Besides, cloud hosts see NAT when they contact a public address, but still reach each other directly at their
-    /// private addresses.
+    /// A host without an encrypted network does not switch, even behind NAT, for two reasons:
+    ///
+    /// - The administrator had no reason to open WireGuard's port in the firewall.
+    /// - A cloud host detects NAT when it contacts a public address, although the other hosts can reach it directly at
+    ///   its private address.
     pub fn needs_wireguard_address(&self) -> bool {
         let has_encrypted_network = self.claims.iter().any(|(_, claim)| claim.network.encrypted)
             || self.subscriptions.networks.values().any(|network| network.local.definition.encrypted);
         has_encrypted_network && self.members.has_discovered_nat()
     }
 
-    /// Returns the VXLAN addresses (VTEPs) of the hosts whose endpoints are all in [`Cluster::remote`]. The set is
-    /// empty until this host has published its networks.
+    /// Returns the VXLAN tunnel addresses (VTEPs) of the hosts from which this host has received all endpoints. If a
+    /// kernel entry points to such a host, but its endpoint is not in [`Cluster::remote`], the entry is stale.
+    ///
+    /// The set is empty until this host's networks have been passed to [`Cluster::publish`], and whenever
+    /// [`Cluster::remote`] is out of date.
     pub(crate) fn complete_hosts(&self) -> BTreeSet<IpAddr> {
         let is_merged = self.subscriptions.is_published && self.has_merged_all_networks() && !self.view.is_outdated;
         if !is_merged {
@@ -391,8 +409,8 @@ impl Cluster {
 
         let complete = self.members.others().filter(|host| self.subscriptions.has_all_endpoints_of(host));
         // The caller deletes the stale kernel entries that point to the returned addresses. A host that has left its
-        // last network advertises no VTEP, but entries may still point to its former VTEP. So also return each agent's
-        // address, which usually was that VTEP.
+        // last network advertises no VTEP, but entries may still point to its former VTEP. A host's VTEP is usually the
+        // same as its agent's IP address, so return that address, too.
         complete
             .flat_map(|host| host.networks.values().map(|network| network.vtep).chain([host.address.ip()]))
             .collect()
@@ -405,8 +423,8 @@ impl Cluster {
         self.has_merged_all_networks() && (has_joined || !self.members.is_starting())
     }
 
-    /// Whether [`Cluster::remote`] has an entry for each of this host's networks. A network gets its entry only after
-    /// this host has advertised the network.
+    /// Whether the other hosts' endpoints have been merged into [`Cluster::remote`] for each of this host's networks. A
+    /// network appears there only after this host has advertised the network.
     fn has_merged_all_networks(&self) -> bool {
         self.subscriptions.local().all(|(vni, _)| self.view.remote.contains_key(vni))
     }

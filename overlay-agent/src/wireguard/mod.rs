@@ -6,6 +6,8 @@
 //!
 //! The device is never deleted, because the kernel would delete the VXLAN devices on it, too. The private key is stored
 //! only in the device, and in no file.
+//!
+//! In this module, an *endpoint* is WireGuard's term: the IP address and UDP port at which a peer is reached.
 
 mod device;
 mod host;
@@ -27,6 +29,7 @@ use plan::{OwnHost, Planner, UnknownPeers};
 
 /// The WireGuard device of this host, and its peers.
 pub(crate) struct Tunnels {
+    /// The id of this host.
     id: HostId,
     device: Device,
     planner: Planner,
@@ -34,8 +37,8 @@ pub(crate) struct Tunnels {
 }
 
 impl Tunnels {
-    /// Opens the WireGuard device, and creates it if necessary. Peers with a keepalive get a packet at once, so that
-    /// they learn this host's current address.
+    /// Opens the WireGuard device, and creates it if necessary. Then sends a packet to each existing peer that has a
+    /// persistent keepalive configured, so that the peer learns this host's current address at once.
     ///
     /// `underlay` is this host's underlay address, and `port` the UDP port of the agent. The device uses `port + 1`.
     pub(crate) fn open(id: HostId, underlay: IpAddr, port: u16) -> Result<Self, KernelError> {
@@ -50,7 +53,8 @@ impl Tunnels {
     /// public key.
     ///
     /// `is_seed` says whether other hosts contact this host to join the cluster. If so, the result also lists the
-    /// public endpoints at which this host sees the hosts that are behind NAT.
+    /// public IP address and port of each connected peer that is behind NAT. Two hosts behind NAT need this information
+    /// to connect to each other directly.
     pub(crate) fn update(
         &mut self,
         hosts: &[TunnelHost],
@@ -61,13 +65,17 @@ impl Tunnels {
         let (public_key, peers) = self.device.restore()?;
         let age = self.started.elapsed();
         let this = OwnHost { id: self.id, endpoint: self.device.endpoint(), is_behind_nat, keys };
-        // Just after the start, `hosts` may be incomplete, so keep the previous agent process's peers.
+        // Just after the agent has started, `hosts` may still be incomplete. So keep the peers that the previous agent
+        // process has added, even if they are not in `hosts`.
         let unknown_peers = if age < RESTART_GRACE_PERIOD { UnknownPeers::Keep } else { UnknownPeers::Remove };
         let plan = self.planner.plan(&this, hosts, &peers, unknown_peers, age);
         self.device.change_peers(plan.changes, &peers)?;
-        // Hosts behind NAT may reach each other through this host, their relay, which then needs IPv6 forwarding. Do
-        // not enable forwarding while Docker is starting: Docker sets the policy of `FORWARD` to drop only if it finds
-        // forwarding off.
+        // Hosts behind NAT that cannot reach each other directly may use this host as a relay. A relay needs IPv6
+        // forwarding.
+        //
+        // Do not enable forwarding while Docker is starting. Docker protects the host by setting the policy of the
+        // `FORWARD` chain to drop, but only if it finds forwarding off. Enabling forwarding first would leave the host
+        // without that protection.
         if plan::is_relay(self.id, hosts) && !system::docker_start::must_delay_ipv6_forwarding() {
             self.device.enable_forwarding()?;
         }

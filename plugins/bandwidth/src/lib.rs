@@ -2,9 +2,9 @@
 //!
 //! This crate parses the configuration. `model::Shaping` computes the parameters of the kernel's queueing disciplines.
 //!
-//! The plugin does not change the kernel itself. Its method `adjust` returns a description of what ADD must set up for
-//! the container's interface (`owner`), and `cleanups` lists what DEL and GC must remove. The crate `lifecycle` makes
-//! these changes.
+//! The plugin does not change the kernel itself. Its method `adjust` returns a description of what ADD must set up,
+//! `cleanups` lists what DEL and GC must remove, and `needs` lists the kernel features that STATUS checks. The crate
+//! `lifecycle` does that work. The parameter `owner` identifies the container's interface in the network.
 
 #![forbid(unsafe_code)]
 
@@ -71,8 +71,9 @@ same keys in runtimeConfig.bandwidth, but limits and subnets in the configuratio
             features.push(KernelFeature::U32);
         }
         let need = Need::KernelFeatures(features);
-        // If the runtime passes the limits, containers without limits can start even if a kernel feature is missing.
-        // `ForSome` then makes STATUS report code 51 (limited connectivity) instead of 50 (not available).
+        // If the runtime passes the limits, a missing kernel feature affects only the containers that have limits. Wrap
+        // the need in `Need::ForSome`, so that STATUS reports code 51 (limited connectivity) instead of code 50 (not
+        // available).
         vec![if runtime_passes_limits { Need::ForSome(Box::new(need)) } else { need }]
     }
 

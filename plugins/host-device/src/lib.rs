@@ -14,13 +14,15 @@ use device::Device;
 use model::interface::{Dad, assign_interface, link_resources};
 use model::{Context, Driver, Endpoint, Join, LinkKind, LinkSpec, Mac, Netns, Owner, Resource};
 
-/// A parsed `host-device` configuration, which selects the host interface to move into the container.
+/// The plugin `host-device`, with its parsed configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostDevice {
-    /// The interface's name on the host. Only ADD looks it up. It is empty for other commands, and with DPDK.
+    /// The name of the host interface that ADD moves into the container. Empty if the command is not ADD, or if the
+    /// device uses DPDK and therefore has no interface.
     name: String,
     /// A program in the container drives the card (DPDK), so the kernel has no interface for it.
     uses_dpdk: bool,
+    /// The type of the IPAM plugin, if the configuration has one.
     ipam: Option<String>,
     dns: Dns,
 }

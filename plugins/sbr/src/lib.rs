@@ -22,7 +22,8 @@ pub struct SourceRouter {
     table: Option<u32>,
     /// The key `gateways`: at most one next hop for each address family.
     gateways: Vec<IpAddr>,
-    /// The interface's routes that stay in the main table (the key `addSourceHints`).
+    /// Which of the interface's routes stay in the main table. With `"addSourceHints": true`, the routes to the
+    /// interface's subnets stay; otherwise none do.
     kept: KeptRoutes,
 }
 
@@ -75,8 +76,11 @@ Keys:
 }
 
 impl SourceRouter {
-    /// Returns the next hop for packets from `ip`. In order of preference: an entry of the key `gateways`, the default
-    /// route's gateway, or the gateway listed with `ip`.
+    /// Returns the next hop for packets from the container's address `ip`. It is the first of these that exists:
+    ///
+    /// 1. The address of the same family in the configuration key `gateways`.
+    /// 2. The gateway of a default route in prevResult (`previous`), if that gateway is in the address's subnet.
+    /// 3. The gateway that prevResult lists together with the address.
     fn gateway(&self, ip: &Ip, previous: &AddResult) -> Option<IpAddr> {
         let configured = self.gateways.iter().find(|gateway| gateway.is_ipv4() == ip.address.addr().is_ipv4());
         // Consider only default routes of the main table that have no metric (`priority`).

@@ -1,4 +1,7 @@
-//! A value in a JSON document together with its path, so that errors can name the path.
+//! Defines [`Node`], with which the plugins read configurations and results.
+//!
+//! A node is a value in a JSON document together with its *path*, such as `ipam.ranges[0][1].subnet`. Error messages
+//! begin with that path, so that the user can find the wrong value.
 
 use std::collections::HashSet;
 use std::fmt::Display;

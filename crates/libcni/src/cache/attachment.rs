@@ -36,7 +36,8 @@ pub struct Attachment {
     pub config: Vec<u8>,
     /// The keys and values of `CNI_ARGS`.
     pub args: Vec<(String, String)>,
-    /// The values for capabilities, such as port mappings.
+    /// The runtime's capability arguments, such as `portMappings`. A plugin that declares a capability receives its
+    /// value in `runtimeConfig`.
     pub capabilities: Object,
     /// The result of ADD. `None` while ADD is running, or if it was interrupted.
     pub result: Option<Object>,
@@ -165,7 +166,7 @@ impl Attachment {
         self.network == "cni-loopback"
     }
 
-    /// Whether the runtime has called Multus for this attachment.
+    /// Whether the attachment's network configuration uses the plugin Multus, which delegates to other networks.
     pub(super) fn is_from_multus(&self) -> bool {
         saved_plugin_kinds(&self.config).contains(&PluginKind::Multus)
     }

@@ -169,8 +169,8 @@ impl LinkCache {
         let payload = &bytes[NLMSG_HEADER..];
         let message_type = read_u16(&bytes[4..]);
         if [RTM_NEWLINK, RTM_DELLINK].contains(&message_type) {
-            // Invalidate the host's link with this index even if the notification has a netns ID. The ID usually means
-            // another namespace, but the host's namespace may have an ID, too.
+            // Invalidate the host's link with this index, whichever namespace the notification is from. A netns ID in
+            // the notification does not rule out the host, because the host's own namespace may have an ID, too.
             let link_index = read_u32(&payload[4..]);
             self.changed.insert(link_index);
         } else {

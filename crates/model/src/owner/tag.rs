@@ -28,8 +28,10 @@ pub(crate) const TAG_LENGTH: usize = 2 * HASH_DIGITS + 1;
 /// `foreign:br0` says that the bridge `br0` was created by an administrator or another program.
 pub(super) const FOREIGN_PREFIX: &str = "foreign:";
 
-/// Identifies an attachment at the beginning of firewall comments and link aliases:
-/// `<hash of the network>-<hash of the endpoint>`, 16 hexadecimal digits each.
+/// Says which network and which container interface (*endpoint*) a link or firewall rule belongs to. cnm writes the tag
+/// at the beginning of the link's alias or the rule's comment.
+///
+/// The format is `<hash of the network>-<hash of the endpoint>`, with 16 hexadecimal digits in each hash.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct OwnerTag {
     /// Hash of the network's name.
@@ -74,19 +76,21 @@ impl OwnerTag {
         Self { network: hex_of_sha512(network, HASH_DIGITS), endpoint: "0".repeat(HASH_DIGITS) }
     }
 
-    /// Returns the comment of a firewall rule or set element that the endpoints of `network` share.
+    /// Returns the comment `TAG, net: NETWORK` for a firewall rule or set element that belongs to the whole network
+    /// instead of one container.
     #[must_use]
     pub fn shared_comment(network: &str) -> String {
         truncate(format!("{}, net: {network}", Self::shared(network)).replace('"', ""), MAX_COMMENT)
     }
 
-    /// Returns the comment `TAG HASH, net: NETWORK` for a firewall rule or set element that all endpoints of `network`
-    /// share. `HASH` is the hash of `hashed_text`.
+    /// Returns the comment `TAG HASH, net: NETWORK` for a firewall rule or set element that belongs to the whole
+    /// network. `HASH` is the hash of `hashed_text`.
     ///
-    /// An overlay uses the hash to record which hosts may send VXLAN packets:
+    /// An overlay uses such a comment to record from which hosts the firewall accepts its VXLAN packets:
     ///
-    /// - If the hosts are configured, `hashed_text` lists them. ADD can then compare one hash instead of each host.
-    /// - If a control plane such as `overlay-agent` finds the hosts, `hashed_text` is the control plane's name.
+    /// - If the network's configuration lists the hosts, `hashed_text` is that list. To check whether the firewall is
+    ///   up to date, ADD then compares one hash instead of each host.
+    /// - If a control plane such as `overlay-agent` discovers the hosts, `hashed_text` is the control plane's name.
     #[must_use]
     pub fn shared_comment_with_hash(network: &str, hashed_text: &str) -> String {
         truncate(

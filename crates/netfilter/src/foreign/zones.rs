@@ -1,8 +1,11 @@
-//! Keeps the subnets of networks in a firewalld zone. Otherwise firewalld would drop their forwarded packets. A
-//! *member* of a zone is such a subnet, or an interface (an overlay's bridge).
+//! Keeps the subnets of cnm's networks in a firewalld zone (`trusted` by default). Otherwise firewalld would drop the
+//! containers' forwarded packets. A *member* of a zone is such a subnet, or an interface (an overlay's bridge).
 //!
-//! Even a normal call to firewalld takes longer than the rest of an ADD, so cnm avoids repeating it. For each member
-//! that it has added, cnm keeps an element in its own nftables set `firewalld_subnets`. ADD calls firewalld only if the
+//! The members are derived from cnm's *accept rules* (`ForwardAccept`), which let a subnet's packets through other
+//! programs' firewalls. A subnet belongs in the zone for as long as cnm has accept rules for it.
+//!
+//! One call to firewalld takes longer than all the rest of an ADD, so cnm remembers which members it has already added.
+//! It stores one element for each of them in its own nftables set `firewalld_subnets`. ADD calls firewalld only if the
 //! member's element is missing.
 //!
 //! An element's key is the handle of firewalld's nftables table (4 bytes), followed by a hash of the member. When
@@ -36,19 +39,26 @@ use crate::wire::{Element, Nft, Reply, Request, Step};
 
 /// The default firewalld zone for the subnets of containers.
 const DEFAULT_ZONE: &str = "trusted";
-/// The prefix of the comment `zone <name>`, which records the firewalld zone on an element of the set
-/// `firewalld_subnets`. cnm 0.1.0 wrote no such comment.
+/// The prefix of the comment `zone <name>` on an element of the nftables set `firewalld_subnets`. The comment names the
+/// firewalld zone to which cnm has added the subnet or interface.
+///
+/// COMPAT(0.1.0): that release wrote its elements without this comment.
 const ZONE_COMMENT: &str = "zone ";
 /// The prefix of the comment `leaving <network hash> <member> <zone>` on an element of `firewalld_subnets`. The comment
 /// means that the subnet or interface still has to be removed from its firewalld zone.
 const LEAVING_COMMENT: &str = "leaving ";
-/// Marks a subnet or interface that still has to be removed from its firewalld zone. The bit is set in the key of its
-/// element in the nftables set `firewalld_subnets`. ADD looks up only keys without this bit, so it treats the subnet or
-/// interface as absent from the zone.
+/// A flag in the key of an element of the nftables set `firewalld_subnets`. It means that the element's subnet or
+/// interface still has to be removed from its firewalld zone.
+///
+/// ADD looks up only keys without this flag. So an ADD that runs during the removal treats the subnet or interface as
+/// absent from the zone, and adds it again.
 const LEAVING_BIT: u32 = 1 << 31;
 
-/// Caches which subnets and interfaces firewalld has reported as missing from their zone. The cache is valid until the
-/// nftables ruleset changes. That is enough, because firewalld changes its nftables table whenever a zone changes.
+/// Caches the results of `firewalld::compare`. The key is a zone's name and the subnets and interfaces that should be
+/// in the zone. The cached messages say which of them are missing.
+///
+/// A result stays valid until the nftables ruleset changes, because firewalld changes its nftables table whenever a
+/// zone changes.
 static DIFFERENCES: Cache<(String, Vec<Member>), String> = Cache::new();
 
 /// The firewalld zone for a network's subnets and interfaces.
@@ -58,7 +68,8 @@ struct ZoneSetting<'a> {
     requires_firewalld: bool,
 }
 
-/// Returns the zone from the `firewall` plugin's request, or the default zone if `intents` has no such request.
+/// Returns the firewalld zone that the `firewall` plugin asks for with its `Intent::Forward`. If `intents` has no such
+/// entry, returns the default zone.
 fn zone_setting(intents: &[Intent]) -> ZoneSetting<'_> {
     for intent in intents.iter().rev() {
         if let Intent::Forward(forwarding) = intent {
@@ -76,7 +87,8 @@ fn zone_setting(intents: &[Intent]) -> ZoneSetting<'_> {
 /// none of the subnets. If `bridge-nf-call-iptables` is on, firewalld filters these packets as they cross the overlay's
 /// bridge. So the bridge itself must be in the zone.
 fn required_members(accepts: &[ForwardAccept]) -> Vec<Member> {
-    // An overlay with `ingress` is recognised by its accept rule for the routing mesh's fixed address range.
+    // Find the bridges of the overlays with `ingress`. Only such an overlay has accept rules for the address range that
+    // the routing mesh uses (240.0.0.0/4 in IPv4), and these rules name the overlay's bridge.
     let with_ingress = accepts.iter().filter(|accept| accept.subnet == ingress_addresses(accept.family()));
     let bridges: BTreeSet<String> = with_ingress.filter_map(|accept| accept.device.clone()).collect();
     let subnets = accepts.iter().map(|accept| Member::Source(accept.subnet));
@@ -95,7 +107,8 @@ impl HostFirewall {
     /// Queues a network's subnets and interfaces to be added to their firewalld zone. Calls to firewalld are slow, so
     /// `add_planned_members` makes them later, after the host-wide lock has been released.
     ///
-    /// `table` is the kernel's reply to the look-up of firewalld's nftables table.
+    /// `table` is the kernel's reply to a query for firewalld's nftables table. If that table does not exist, nothing
+    /// is queued, unless the network's configuration demands firewalld.
     pub(crate) fn plan_zone(
         &mut self,
         network: &str,
@@ -119,18 +132,18 @@ impl HostFirewall {
         });
     }
 
-    /// Adds the subnets and interfaces that `plan_zone` has queued to their firewalld zone.
+    /// Calls firewalld to add the queued subnets and interfaces (see `plan_zone`) to their zone.
     ///
-    /// Skips the ones that cnm has recorded as added, unless `compare_zone` has found something missing from a zone.
+    /// Normally, this skips the ones that the nftables set `firewalld_subnets` records as added. But if `compare_zone`
+    /// has found something missing from a zone, these records are unreliable, and nothing is skipped.
     pub(crate) fn add_planned_members(&mut self) -> Result<(), KernelError> {
-        // If `compare_zone` has found a subnet or interface missing from its firewalld zone, cnm cannot trust its
-        // records of what it has added. In that case, call firewalld for every subnet and interface.
-        let is_missing_from_zone = self.is_missing_from_zone;
+        let distrusts_records = self.is_missing_from_zone;
         for ZoneMembers { network, zone, handle, members } in std::mem::take(&mut self.planned_members) {
             let nft = self.required_nft()?;
             let comment = format!("{ZONE_COMMENT}{zone}");
-            // `has_writer_mark` attaches private user data to the element. `nft list` does not print that data, so cnm
-            // can tell its own element from a copy that `nft -f` has restored from a saved ruleset.
+            // If `nft -f` restores an element from a saved ruleset, the element does not prove that the subnet or
+            // interface is in the zone. So cnm marks the elements that it writes itself (`has_writer_mark`). The mark
+            // is user data that `nft list` does not print, so a restored element lacks it.
             let element = |member| Element {
                 comment: comment.clone(),
                 has_writer_mark: true,
@@ -140,13 +153,13 @@ impl HostFirewall {
             let replies = nft.ask(&elements.iter().map(Request::Element).collect::<Vec<_>>())?.replies;
 
             for ((member, element), reply) in members.iter().zip(&elements).zip(replies) {
-                if is_added(&reply) && !is_missing_from_zone {
+                if is_added(&reply) && !distrusts_records {
                     continue;
                 }
                 let _lock = lock_zone_member(&member.name())?;
                 // Look again: another process may have added the subnet or interface while this process waited for the
                 // lock.
-                if is_missing_from_zone || !is_added(&nft.ask(&[Request::Element(element)])?.replies[0]) {
+                if distrusts_records || !is_added(&nft.ask(&[Request::Element(element)])?.replies[0]) {
                     add_member(nft, &network, member, element)?;
                 }
             }
@@ -154,7 +167,8 @@ impl HostFirewall {
         Ok(())
     }
 
-    /// Returns a message for each subnet or bridge of `accepts` that is missing from its firewalld zone.
+    /// Asks firewalld whether a network's subnets and bridges are in their zone, and returns a message for each missing
+    /// one. `accepts` are the network's accept rules, which name these subnets and bridges.
     pub(crate) fn compare_zone(
         &mut self,
         intents: &[Intent],
@@ -215,9 +229,10 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
         is_needed = required_members(&existing_accepts(nft)?).contains(member);
         let wanted = if is_needed { element.clone() } else { leaving_element(element, network, member) };
 
-        // Add the element `wanted` to the set `firewalld_subnets` if it is missing. Delete two kinds of old elements:
-        // - An element with the same key that `nft -f` has restored. ADD trusts only elements that cnm has written.
-        // - The pending removals of this subnet or interface, if a network still needs it in the zone.
+        // Make sure that the set `firewalld_subnets` contains `wanted`:
+        // - If the set has a copy of `wanted` that `nft -f` has restored, replace the copy. ADD trusts only the
+        //   elements that cnm has written itself.
+        // - If the subnet or interface stays in the zone, also delete the elements that record its pending removal.
         let is_restored = |other: &Element| other.key == wanted.key && other.has_writer_mark != wanted.has_writer_mark;
         let must_add = elements.iter().all(|other| other.key != wanted.key || is_restored(other));
         elements.retain(|other| is_restored(other) || (is_needed && PendingRemoval::parse(other).is_some()));
@@ -292,27 +307,29 @@ impl<'a> PendingRemoval<'a> {
     }
 }
 
-/// Returns the firewalld zones from which a subnet or interface still has to be removed, according to these elements of
-/// the set `firewalld_subnets`.
+/// Collects the pending removals among these elements of the set `firewalld_subnets`, and returns the firewalld zone of
+/// each removal.
 fn leaving_zones(elements: &[Element]) -> BTreeSet<&str> {
     elements.iter().filter_map(PendingRemoval::parse).map(|leaving| leaving.zone).collect()
 }
 
-/// Returns the nftables steps that mark a network's subnets and interfaces for removal from their firewalld zone. The
-/// marks are stored in the set `firewalld_subnets`. `accepts` are the accept rules that are about to be deleted.
+/// Prepares the removal of a network's subnets and interfaces from their firewalld zone, without calling firewalld.
+/// Returns the nftables steps that record each pending removal in the set `firewalld_subnets`.
 ///
-/// Commit the steps in the transaction that deletes these rules. Then a later [`remove_leaving`] can finish the removal
-/// even if this process is killed.
+/// `accepts` are the network's accept rules that the caller is about to delete. The caller must commit the steps in the
+/// same transaction as that deletion, and then call [`remove_leaving`]. If the process is killed in between, the
+/// pending removals stay recorded, and a later call can carry them out.
 pub(crate) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let elements = nft.elements(&[&FIREWALLD_SUBNETS])?;
     let mut leaving = BTreeSet::from_iter(required_members(accepts));
+    // Remove only the subnets and interfaces that cnm has recorded in the set.
     leaving.retain(|member| elements.iter().any(|element| is_for_member(element, member)));
     if leaving.is_empty() {
         return Ok(Vec::new());
     }
 
-    // Keep a subnet in the zone while another network needs it. That network may use the same subnet on another bridge,
-    // or with another backend.
+    // Keep a subnet in the zone if other accept rules for it remain. For example, another network may use the same
+    // subnet on another bridge, or with another backend of the `firewall` plugin.
     let mut remaining_accepts = existing_accepts(nft)?;
     remaining_accepts.retain(|other| accepts.iter().all(|accept| accept.comment != other.comment));
     let staying = required_members(&remaining_accepts);
@@ -350,8 +367,9 @@ pub(crate) fn remove_leaving(nft: &mut Nft, network: &str) -> Result<(), KernelE
 /// `firewalld_subnets` that recorded these removals. The caller must hold `lock_zone_member` for `member`.
 fn remove_member(nft: &mut Nft, member: &Member) -> Result<(), KernelError> {
     let elements = elements_of(nft, member)?;
-    // A subnet can be recorded both as "to be removed" and as "added to the zone". That happens if an older cnm or a
-    // restored ruleset writes "added" while a removal is pending. Keep such a subnet in the zone if a network needs it.
+    // Besides the pending removal, the set `firewalld_subnets` may have an element that records the subnet as added.
+    // This happens if an earlier release of cnm adds the subnet while the removal is pending, or if `nft -f` restores a
+    // saved ruleset. In that case, leave the subnet in the zone if a network needs it.
     let is_added = elements.iter().any(|element| PendingRemoval::parse(element).is_none());
     let is_needed = is_added && required_members(&existing_accepts(nft)?).contains(member);
 
@@ -360,7 +378,8 @@ fn remove_member(nft: &mut Nft, member: &Member) -> Result<(), KernelError> {
         zones.into_iter().try_for_each(|zone| firewalld::remove(zone, member))?;
     }
     nft.transact(|nft| {
-        // Delete only the pending removals that were read at the start of this function.
+        // Delete only the pending removals that this call has handled (`elements`). Another process may have recorded a
+        // new one in the meantime, which still has to be carried out.
         let mut leaving = elements_of(nft, member)?;
         leaving.retain(|element| {
             PendingRemoval::parse(element).is_some() && elements.iter().any(|old| old.key == element.key)

@@ -116,7 +116,7 @@ impl HostRouting<'_> {
     fn examine_forwarding(&mut self, routed: &RoutedAddress<'_>) -> Result<Option<Error>, Error> {
         let address = routed.address.addr();
         let gateway_link = routed.gateway_link;
-        // Normally, only the default route matches this address.
+        // Represent the Internet by an address that normally matches only the default route.
         let internet_address = outside_address(Family::of(address));
         let packet = Packet {
             to: internet_address,
@@ -124,7 +124,9 @@ impl HostRouting<'_> {
             mark: 0,
         };
         let Some(route) = self.table.route(packet)? else {
-            // A missing route is no fault in a VRF, or if the host itself has no route to the Internet.
+            // The host has no route for the container's packet. Do not report that as a fault in two cases: if the link
+            // with the container's gateway address is in a VRF (it then has a master), or if the host's own packets
+            // have no route to the Internet either.
             if gateway_link.master != 0 {
                 return Ok(None);
             }
@@ -155,6 +157,7 @@ impl HostRouting<'_> {
         if uplink.index == gateway_link.index {
             return Ok(None);
         }
+        // Check the way back, for a reply from the Internet that arrives on the uplink.
         self.examine_inbound(
             routed,
             Packet { to: address, from: Some(Source::on_link(internet_address, uplink.index, &uplink.name)), mark: 0 },

@@ -3,8 +3,11 @@
 //! An *event* is a kernel notification of a change that may have broken containers' networking. Its *kind* is a short
 //! description, like `nft changed the firewall`.
 //!
-//! A round is due shortly after an event, when a failed repair is retried, and periodically. If one kind of event keeps
-//! starting rounds that repair nothing, the rounds for that kind are delayed with an exponential back-off.
+//! A round is due shortly after an event, when a failed repair is retried, and periodically.
+//!
+//! Some programs cause a steady stream of harmless events. So if a round finds nothing to repair after an event, the
+//! watcher pauses before it reacts to that kind of event again. This pause is the *back-off*. It doubles with each such
+//! round, up to a limit.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,8 +17,9 @@ use super::events::CheckScope;
 /// How long the watcher waits after the most recent event before it begins a round. Programs change the firewall in
 /// several steps, and the round should begin after the last step.
 const QUIET_TIME: Duration = Duration::from_millis(100);
-/// The longest wait for `QUIET_TIME` to pass without an event, counted from the first event. It keeps a steady stream
-/// of events from postponing the round forever.
+/// The longest time from the first event to the round of checks, unless a back-off or a recent repair delays the round.
+/// Without this limit, a steady stream of events would restart `QUIET_TIME` again and again, and the round would never
+/// begin.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
 /// The minimum time from the start of a round that repairs something to the next round. It limits the CPU time that the
 /// watcher uses if another program keeps deleting the rules.
@@ -23,10 +27,12 @@ const PAUSE_AFTER_REPAIR: Duration = Duration::from_secs(1);
 /// If the watcher finds nothing to repair after an event, it waits this long before it reacts to the same kind of event
 /// again. The wait doubles each time it finds nothing.
 const FIRST_BACK_OFF: Duration = Duration::from_millis(250);
-/// The longest back-off. If rounds are slow, `BACK_OFF_PER_ROUND_DURATION` raises this limit.
+/// The limit for a back-off, the growing pause before the watcher reacts again to a kind of event that needed no
+/// repair. If checking the containers is slow, `BACK_OFF_PER_ROUND_DURATION` raises this limit.
 const BACK_OFF_LIMIT: Duration = Duration::from_secs(8);
-/// A back-off may grow to this multiple of a round's duration. With a pause of 50 times the duration, the watcher
-/// spends about 2 % of its time on rounds that find nothing to repair.
+/// Raises `BACK_OFF_LIMIT` on hosts where a round of checks is slow: the pause before the next round may grow to this
+/// many times the round's duration, but not beyond `SAMPLE_INTERVAL`. With 50, the watcher spends about 2 % of its time
+/// on rounds that find nothing to repair.
 const BACK_OFF_PER_ROUND_DURATION: u32 = 50;
 /// How often one container of each network is checked even without an event. This finds changes by the legacy iptables,
 /// which sends no notifications.
@@ -45,7 +51,8 @@ pub(super) enum RoundOutcome {
     Repaired,
 }
 
-/// Delays the watcher's reaction to a kind of event, like `nft changed the firewall`, that was harmless last time.
+/// A pause during which one kind of event, like `nft changed the firewall`, starts no round of checks. It is set when
+/// the watcher has found nothing to repair after such an event.
 struct BackOff {
     /// The end of the last round that handled this kind of event.
     since: Instant,
@@ -57,7 +64,8 @@ pub(super) struct Schedule {
     /// The kinds of events that occurred since the last round, each with the time of its first occurrence.
     events: BTreeMap<String, Instant>,
     last_event: Instant,
-    /// The back-off for each kind of event whose last round repaired nothing.
+    /// The kinds of events after which the watcher last found nothing to repair. Each has a back-off, which delays the
+    /// watcher's next reaction to that kind.
     back_offs: BTreeMap<String, BackOff>,
     next_sample_check: Instant,
     pub(super) next_full_check: Instant,
@@ -84,8 +92,8 @@ impl Schedule {
         self.last_event = now;
     }
 
-    /// Returns the time at which the watcher must next check the containers. `retry` is the time of the next retry of a
-    /// failed repair.
+    /// Returns the time at which the watcher must next check the containers. If a repair has failed, `retry` is the
+    /// time at which to try it again.
     pub(super) fn next_round(&self, retry: Option<Instant>) -> Instant {
         let mut next_round = self.next_sample_check.min(self.next_full_check);
         if let Some(retry) = retry {
@@ -116,10 +124,10 @@ impl Schedule {
         }
     }
 
-    /// Clears the events that a round has handled, and updates the back-off for each kind of event among them.
+    /// Records that a round of checks has ended. The pending events count as handled, and are cleared.
     ///
-    /// If the outcome is `NothingRepaired`, the back-off is doubled, or starts at `FIRST_BACK_OFF`. After any other
-    /// outcome, the back-off is removed.
+    /// If the outcome is `NothingRepaired`, the watcher will react more slowly to these kinds of events: the pause for
+    /// each kind (its back-off) starts at `FIRST_BACK_OFF`, or is doubled. Any other outcome removes their back-offs.
     pub(super) fn end_round(&mut self, start: Instant, end: Instant, outcome: RoundOutcome) {
         // Forget the back-off for a kind of event that has not occurred for a while.
         self.back_offs.retain(|_, back_off| start < back_off.since + back_off.pause * 2 + BACK_OFF_LIMIT);

@@ -79,11 +79,12 @@ pub(crate) fn is_index_used(data_dir: &Path) -> bool {
     let Ok(directory) = store.files.stat(&store.paths.directory) else { return false };
     let index = Index::open(&store.files, &store.paths.index, &directory, &store.boot);
     let Some(mut index) = index else { return false };
-    let (mut new, errors) = store.retain(&mut |_, _| true).expect("readable");
+    // Build a second index from the reservation files, for comparison. The closure keeps every reservation.
+    let (mut rebuilt, errors) = store.retain(&mut |_, _| true).expect("readable");
     assert!(errors.is_empty(), "{errors:?}");
-    let is_same = index.entries() == new.entries();
-    // Only a damaged index may differ from the files. `Index::open` does not read the whole index, so `is_damaged` is
-    // reliable only after the call of `entries` above.
+    let is_same = index.entries() == rebuilt.entries();
+    // The saved index must match the reservation files, unless it has detected that it is damaged. It detects damage
+    // only while it is being read, so `is_damaged` must be checked after the call of `entries` above.
     assert!(is_same || index.is_damaged, "the index differs from the files");
     !index.is_damaged
 }
