@@ -17,11 +17,14 @@ pub type LocalNetworks = BTreeMap<Vni, LocalNetwork>;
 pub type RemoteNetworks = BTreeMap<Vni, RemoteNetwork>;
 /// The endpoints of other hosts that have changed, with their previous values. `None`: the endpoint is new.
 pub type EndpointChanges = BTreeMap<(Vni, Mac), Option<RemoteEndpoint>>;
-/// This host's *ingress range* in each network that uses the routing mesh (`ingress`).
+/// This host's *ingress range* in each network that has a routing mesh (the option `ingress`).
 ///
-/// When this host forwards a connection to a container on another host, it uses an address from this range as the DNAT
-/// target, instead of the container's real address. The range is computed from this host's share of the overlay's
-/// subnet (its host subnet). It is `None` if this host has no host subnet.
+/// In a routing mesh, this host may forward a client's connection to a container on another host. The DNAT target is
+/// then not the container's real address, but a stand-in address from this host's ingress range. NAT rules in the
+/// container translate that address, and the source address of the responses shows through which host they must return.
+///
+/// The range is computed from this host's share of the overlay's subnet (its host subnet). It is `None` if this host
+/// has no host subnet.
 pub(crate) type IngressNetworks = BTreeMap<Vni, Option<Ipv4Net>>;
 
 /// A network of this host, as the kernel shows it.
@@ -52,8 +55,9 @@ pub struct RemoteNetwork {
     pub vteps: BTreeSet<IpAddr>,
     /// The endpoints of the other hosts.
     pub endpoints: BTreeMap<Mac, RemoteEndpoint>,
-    /// Maps each host's tunnel address to its ingress range: the addresses that the host uses as DNAT targets when it
-    /// forwards connections for the routing mesh (see `IngressNetworks`).
+    /// Each host's ingress range, by the host's tunnel address. When a host forwards a connection of the routing mesh
+    /// to a container on another host, it addresses the container by a stand-in address from this range. See
+    /// `IngressNetworks`.
     pub ingress: BTreeMap<IpAddr, Ipv4Net>,
 }
 

@@ -24,8 +24,8 @@ pub use attachment::{Attachment, Object, SavedInterface, attached_to};
 /// deleted. The key is not passed to plugins.
 pub const STARTING_UNTIL: &str = "dockerStartingUntil";
 
-/// How long cnm waits for Docker to continue starting a container, for example to create its network namespace. For
-/// this long, the addresses and the attachment of a half-started container do not count as stale.
+/// The time that Docker may take to start a container. A half-started container can have addresses and a saved
+/// attachment, but no network namespace yet. Within this time, cnm does not treat them as stale.
 pub const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the current Unix time in seconds.
@@ -44,8 +44,11 @@ pub struct Cache {
 pub struct CacheContent {
     /// The valid attachments, sorted by the paths of their files.
     pub attachments: Vec<Attachment>,
-    /// The duplicates that Multus causes. A pod's first interface is saved twice: by the runtime under Multus's
-    /// network, and by Multus under the real network. This list has the runtime's copies.
+    /// The duplicate attachments of pods that Multus has connected.
+    ///
+    /// The runtime calls Multus, and Multus delegates the work to the plugins of another network. Both the runtime and
+    /// Multus save a result, so the pod's first interface is saved twice. This list has the runtime's copies, and
+    /// `attachments` has Multus's copies.
     pub delegated: Vec<Attachment>,
     /// Files that cannot be read, and the reasons.
     pub invalid_files: Vec<(PathBuf, String)>,
@@ -106,6 +109,7 @@ impl Cache {
     pub fn read_network(&self, network: &str) -> Result<CacheContent, Error> {
         let prefix = format!("{network}-");
         let mut content = self.read_files(|name| name.starts_with(&prefix))?;
+        // The file name alone is ambiguous: the prefix `web-` also matches the files of a network `web-2`.
         content.attachments.retain(|attachment| attachment.network == network);
         Ok(content.separate_delegated())
     }

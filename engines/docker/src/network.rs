@@ -100,15 +100,17 @@ fn is_any_used_by_docker(subnets: &[IpNet]) -> bool {
     docker_networks.flat_map(|network| network.subnets).any(|subnet| subnets.contains(&subnet))
 }
 
-/// Finds the overlay with exactly these subnets that `cnm` or podman has created.
+/// Finds an overlay that `cnm` or podman has created, and that has exactly these subnets.
 fn find_overlay_with<'a>(networks: &'a [NetworkConfig], subnets: &[IpNet]) -> Option<&'a NetworkConfig> {
     let subnets = BTreeSet::from_iter(subnets.iter().copied());
     let mut overlays = networks.iter().filter(|network| multi_engine::is_joinable(network, Origin::Docker));
     overlays.find(|network| BTreeSet::from_iter(network.ip_subnets()) == subnets)
 }
 
-/// Advertises a new overlay and its settings to the other hosts of the cluster. If the overlay has a routing mesh
-/// (`ingress`), also creates its links and rules on this host, so that the host publishes the mesh's ports.
+/// Advertises a new overlay and its settings to the other hosts of the cluster.
+///
+/// With the option `ingress`, every host must publish the ports of the overlay's containers. In that case, the function
+/// also creates the overlay's links and rules on this host.
 ///
 /// Call this after responding to `CreateNetwork`: until then, Docker's API does not report the network's name.
 ///
@@ -204,7 +206,8 @@ fn forget_deleted_networks(runtime: &Runtime) {
 /// Finds the saved Docker network that has this subnet. Subnets are unique on a host.
 ///
 /// # Errors
-/// If no network matches and a network file is damaged, because that file may describe the wanted network.
+/// Fails if no network has the subnet, but one of the networks' files is damaged. The damaged file may describe the
+/// wanted network, so `None` could be wrong.
 pub(crate) fn find_by_subnet(subnet: IpNet) -> Result<Option<DockerNetwork>, Error> {
     let mut damaged = None;
     for (file, network) in saved::read_all() {
@@ -282,8 +285,9 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
     // Fail if another network uses the same bridge.
     check_bridge(&cni, &networks)?;
     definitions::check_against_cluster(runtime, &cni)?;
-    // Repeat the check of `CreateNetwork`, which did not know the network's name. Given the name, `overlay-agent` can
-    // also detect a conflict with the settings of the overlay's running containers.
+    // `CreateNetwork` has run this check with the network's short id in place of its name. Repeat the check with the
+    // real name, so that `overlay-agent` can compare the new settings with the settings that the overlay's running
+    // containers use.
     check_configuration(runtime, &cni)?;
     network.write()?;
     // Advertise the new network's settings to the other hosts of the cluster.

@@ -1,18 +1,19 @@
 //! Parses and edits the JSON of a CNI configuration list (conflist) and of its saved results, so that other modules
 //! need not know the keys. The main plugin is the first in the list.
 //!
-//! Other programs edit these files, so a file may be incomplete or invalid. This module works on the raw JSON, whereas
-//! [`libcni::views`] needs a successfully parsed network. Another difference is that this module treats keys as
-//! case-sensitive.
+//! Other programs edit these files, so a file may be incomplete or invalid. This module therefore works on the raw
+//! JSON, unlike [`libcni::views`], which needs a successfully parsed network. Also unlike `libcni::views`, this module
+//! treats keys as case-sensitive.
 
 use ipnet::IpNet;
 use libcni::plugin_kind::PluginKind;
 use pod_routes::{NETWORK, OverlaySettings};
 use serde_json::{Map, Value};
 
-/// The keys that [`merge`] deletes from the installed CNI configuration when cnm's newly generated configuration does
-/// not have them. Other additional keys are kept. Each entry is the JSON pointer of an object, and a key in that
-/// object.
+/// The keys that [`merge`] deletes from the installed CNI configuration if cnm's newly generated configuration lacks
+/// them. `merge` deletes no other keys.
+///
+/// Each entry is a JSON pointer and a key. For example, `("/plugins/0", "mtu")` is the first plugin's key `mtu`.
 ///
 /// COMPAT(0.3.0): that release wrote `cniVersions`. With that key, Multus returns a result that containerd 1.6 refuses.
 const OPTIONAL_KEYS: [(&str, &str); 2] = [("", "cniVersions"), ("/plugins/0", "mtu")];
@@ -71,8 +72,8 @@ pub(crate) fn set_resolv_conf(configuration: &mut Value, path: &str) {
     configuration["plugins"][0]["ipam"]["resolvConf"] = path.into();
 }
 
-/// Returns the first subnet of each IPAM range set, or an empty string where it is missing. `None` if the main plugin
-/// has no list of range sets.
+/// Returns one subnet for each range set in the main plugin's `ipam.ranges`: the `subnet` of the set's first range. A
+/// set without such a subnet yields an empty string. Returns `None` if `ipam.ranges` is not a list.
 pub(crate) fn subnets(configuration: &Value) -> Option<Vec<&str>> {
     let range_sets = configuration["plugins"][0]["ipam"]["ranges"].as_array()?;
     Some(range_sets.iter().map(|set| set[0]["subnet"].as_str().unwrap_or_default()).collect())

@@ -48,7 +48,8 @@ struct LanState {
     interfaces: HashMap<SocketAddr, Arc<Inbox>>,
     /// The paths that pass no packets.
     cut: HashSet<(IpAddr, IpAddr)>,
-    /// The hosts whose agent gets no CPU time, each with the time at which the agent runs again.
+    /// The hosts on which [`Lan::stall`] simulates a frozen agent, and the time at which each freeze ends. The agent's
+    /// packets are held back until then.
     stalled: HashMap<IpAddr, Instant>,
     /// The datagrams that were sent since `Lan::record` was called. `None` while no recording runs.
     recorded: Option<Vec<Recorded>>,
@@ -61,6 +62,7 @@ pub(crate) struct Inbox {
     added: Notify,
 }
 
+/// A packet's content, and its sender's address.
 type Packet = (Vec<u8>, SocketAddr);
 
 /// An agent's interface to the simulated network, which the agent uses in place of a UDP socket.

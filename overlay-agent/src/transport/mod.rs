@@ -122,12 +122,13 @@ impl GossipSocket {
 
     /// Sends an encoded message directly to a gossip instance on another host, bypassing the local gossip library.
     pub(crate) fn send(&self, to: SocketAddr, instance: u32, message: Vec<u8>) {
-        // Sending fails only if the task that owns the socket has ended. Ignore that here, because the gossip instances
-        // get the same error and report it.
+        // Sending fails only if the task that owns the socket has ended. Ignore the error: chitchat's next call of
+        // `InstanceSocket::send` fails for the same reason, and reports the problem.
         let _ = self.outbox.send(Outgoing::Message { to, instance, message });
     }
 
-    /// Asks another host to answer the probes of the port test with the id `test`.
+    /// Asks another host to take part in a port test, which checks that UDP packets pass between the two hosts' VXLAN
+    /// ports. The other host then answers the test packets that have the id `test`.
     pub(crate) fn request_port_test(&self, to: SocketAddr, test: u64) {
         self.send(to, PORT_TEST, test.to_be_bytes().into());
     }
@@ -137,10 +138,11 @@ impl GossipSocket {
         self.port_tests.subscribe()
     }
 
-    /// Sends a handshake to another agent, whose answer proves that it has a valid key.
+    /// Sends a handshake to the agent at `to`. If that agent answers, this host knows that the agent has a valid
+    /// cluster key.
     pub(crate) fn send_handshake(&self, to: SocketAddr) {
-        // Sending fails only if the task that owns the socket has ended. Ignore that here, because the gossip instances
-        // get the same error and report it.
+        // Sending fails only if the task that owns the socket has ended. Ignore the error: chitchat's next call of
+        // `InstanceSocket::send` fails for the same reason, and reports the problem.
         let _ = self.outbox.send(Outgoing::Handshake(to));
     }
 
@@ -177,8 +179,9 @@ struct InstanceSocket {
     instance: u32,
     inbox: mpsc::Receiver<Received>,
     outbox: mpsc::UnboundedSender<Outgoing>,
-    /// The agent processes that this chitchat instance knows, tracked in order to limit their number. chitchat lists
-    /// them in its outgoing messages, so `send` updates this field from those messages.
+    /// A copy of chitchat's list of cluster members, in which each start of an agent counts as a new member. `recv`
+    /// uses the copy to drop messages that would make the list too long. chitchat includes the list in its outgoing
+    /// messages, so `send` updates the copy from them.
     processes: ProcessList,
     statistics: Arc<Mutex<Statistics>>,
 }
@@ -217,8 +220,8 @@ struct Worker<D> {
     /// The sequence number of the last datagram that was sent.
     counter: u64,
     peers: HashMap<SocketAddr, PeerState>,
-    /// The replay window of each sender, by its session id. Entries are never removed, so that no datagram can be
-    /// replayed while this process runs.
+    /// Which sequence numbers have arrived from each sender, and the parts of its incomplete message. The key is the
+    /// sender's session id. Entries are never removed, so that no datagram can be replayed while this process runs.
     sessions: HashMap<u64, Session>,
     inboxes: Inboxes,
     statistics: Arc<Mutex<Statistics>>,
@@ -237,8 +240,8 @@ struct PeerState {
     /// The format version of datagrams to this peer. Until the peer's handshake arrives, the field is 0, and datagrams
     /// are sent with [`OLDEST_VERSION`].
     version: u8,
-    /// The latest unsent message from each gossip instance. It is sent once the handshake has delivered the peer's
-    /// session id.
+    /// The messages that cannot be sent until a handshake has delivered the peer's session id. The key is the id of the
+    /// gossip instance that has sent the message. Only the latest message of each instance is kept.
     waiting: BTreeMap<u32, Vec<u8>>,
 }
 
@@ -273,6 +276,8 @@ impl<D: Datagrams> Worker<D> {
         }
     }
 
+    /// Compresses a message, and sends it in one or more datagrams. If the peer's session id is unknown, stores the
+    /// message and sends a handshake instead.
     async fn send(&mut self, to: SocketAddr, instance: u32, message: Vec<u8>) {
         let peer = self.peers.entry(to).or_default();
         let session = peer.session;
@@ -312,6 +317,7 @@ impl<D: Datagrams> Worker<D> {
         Header { from: self.session, to: UNKNOWN_SESSION, counter: 0, instance: 0, part: 0, parts: 0 }
     }
 
+    /// Gives a datagram the next sequence number, encrypts it, and sends it.
     async fn transmit(&mut self, to: SocketAddr, header: Header, payload: &[u8]) {
         self.counter += 1;
         let version = self.peers.get(&to).map_or(0, |peer| peer.version).max(OLDEST_VERSION);
@@ -322,12 +328,13 @@ impl<D: Datagrams> Worker<D> {
         }
     }
 
+    /// Decrypts and checks one datagram, and delivers its message once all parts of the message have arrived.
     async fn receive(&mut self, datagram: &[u8], from: SocketAddr) -> Result<(), Rejection> {
         let (header, payload) = self.keys.borrow().open(datagram)?;
         if header.to != self.session {
-            // The datagram is not addressed to this process's session id, so send the right id in a handshake. The
-            // exception is a handshake that is itself an answer: if answers were answered, two agents could answer each
-            // other forever.
+            // The sender does not know this process's session id, so answer with a handshake that contains the id. But
+            // never answer a handshake that was itself sent as an answer, or two agents could answer each other
+            // forever. A handshake is an answer if its header includes a session id for the receiver.
             let is_answer = header.is_handshake() && header.to != UNKNOWN_SESSION;
             if !is_answer {
                 self.send_handshake(from, header.from).await;
@@ -346,9 +353,12 @@ impl<D: Datagrams> Worker<D> {
         peer.session = header.from;
         if let Some(hello) = hello {
             peer.version = hello.common_version();
-            // Detect NAT. The peer is behind NAT if its datagram comes from another address than it advertises. This
-            // host is behind NAT if the peer has seen another address than this host advertises. Skip handshakes that
-            // arrive through WireGuard, because the tunnel hides any NAT.
+            // Detect NAT in both directions:
+            // - The peer is behind NAT if the datagram's source address differs from the peer's advertised address.
+            // - This host is behind NAT if `hello.seen` differs from this host's advertised address. `hello.seen` is
+            //   the source address with which this host's datagram arrived at the peer.
+            //
+            // Skip handshakes that arrive through WireGuard, because the tunnel hides any NAT.
             if !is_wireguard_address(from.ip()) {
                 let mut statistics = lock(&self.statistics);
                 statistics.note_source(hello.address, from);
@@ -360,8 +370,9 @@ impl<D: Datagrams> Worker<D> {
             }
         }
 
-        // The peer is new or has restarted, and may not have stored this process's session id yet. It stores the id
-        // only from a datagram that is addressed to its own id, so send a handshake with both ids.
+        // If the peer is new or has restarted, it may not have stored this process's session id yet. An agent stores a
+        // sender's id only when it accepts a datagram, and it accepts only datagrams that contain its own id. So send
+        // the peer a handshake with both ids.
         if is_new {
             self.send_handshake(from, header.from).await;
         }

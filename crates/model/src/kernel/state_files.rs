@@ -1,8 +1,9 @@
-//! Files for state that cannot be stored in the kernel.
+//! The trait through which plugins read and write files, for state that they cannot store in the kernel.
 
 use crate::KernelError;
 
-/// Files for state that cannot be stored in the kernel: `tuning` saves the previous settings of a link in one.
+/// Access to the files in which plugins keep state that they cannot store in the kernel. For example, the plugin
+/// `tuning` saves a link's previous settings in such a file.
 ///
 /// Writes are atomic: a reader never sees a partly written file.
 pub trait StateFiles {

@@ -21,23 +21,25 @@ impl HostFirewall {
         self.nft()?.map_or(Ok(Vec::new()), list)
     }
 
-    /// Returns the ingress ports that this host publishes.
+    /// Returns this host's ingress ports: the ports that it publishes for an overlay's routing mesh.
     pub fn ingress_ports(&mut self) -> Result<Vec<(Protocol, u16)>, KernelError> {
         self.nft()?.map_or(Ok(Vec::new()), ports::list)
     }
 
-    /// Publishes the ingress ports in `wanted` on this host. `earlier` holds the ports from the previous call.
+    /// Publishes the ports of the routing mesh (ingress ports) on this host. `wanted` holds the ports to publish, and
+    /// `earlier` holds the ports from the previous call.
     ///
     /// If a container has stopped serving a port since that call, also deletes the conntrack entries that still lead
     /// the port's clients to this container.
     pub fn set_ingress_ports(&mut self, earlier: &IngressPorts, wanted: &IngressPorts) -> Result<(), KernelError> {
         self.upgrade()?;
+        // A port counts as changed if its rules had to be written, or if it differs between `earlier` and `wanted`.
         let mut changed = ports::set(self.required_nft()?, earlier, wanted)?;
         changed.extend(earlier.keys().chain(wanted.keys()).filter(|port| earlier.get(port) != wanted.get(port)));
         conntrack::delete_without_target(&changed, earlier, wanted, self.is_own_address)
     }
 
-    /// Writes the nftables maps for the return path of connections to ingress ports.
+    /// Writes the nftables maps for the return path of connections through an overlay's routing mesh.
     ///
     /// A client may connect to host A while the container runs on host B. With these maps, the overlay's bridge on B
     /// sends the container's responses back to A, because only A can undo its DNAT.
@@ -47,8 +49,8 @@ impl HostFirewall {
     }
 }
 
-/// Checks that the container's network allows ingress ports (`"ingress": true`). Only such a network has an
-/// `ingress-addresses-…` chain for its bridge.
+/// Checks that the container's network has `"ingress": true`, which allows publishing a port on all hosts of the
+/// overlay. Such a network is recognised by the `ingress-addresses-…` chain for its bridge.
 pub(super) fn check_ingress_enabled(nft: &mut Nft, publication: &Publication) -> Result<(), KernelError> {
     let device = publication.device.as_deref().unwrap_or_default();
     let chain = addresses_chain(device, Family::of(publication.target.addr())).name();

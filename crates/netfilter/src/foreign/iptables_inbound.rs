@@ -14,8 +14,11 @@
 //! -A CNM-IN-5b1f0c2a7d9e4c36 -d 10.1.2.0/24 -o cni0 -m conntrack --ctstate DNAT -j ACCEPT
 //! ```
 //!
-//! If the setting `acceptPublishedPorts` is false, cnm flushes the subnet's chain, so that the host's firewall decides
-//! about the published ports. cnm does the same if the setting is unset and ufw is active.
+//! Packets from the containers, and the responses to them, are normally accepted by another chain: `CNI-FORWARD`, which
+//! the reference plugin uses, too.
+//!
+//! If the setting `acceptPublishedPorts` is false, cnm flushes the subnet's `CNM-IN-…` chain, so that the host's
+//! firewall decides about the published ports. cnm does the same if the setting is unset and ufw is active.
 
 use firewall_settings::FirewallSettings;
 use ipnet::IpNet;
@@ -64,8 +67,8 @@ impl IptablesForward {
     ) -> Result<Self, KernelError> {
         let effect = |ListedRule { rule, .. }: &ListedRule| match rule.jump() {
             Some(INBOUND) => Effect::Accept,
-            // The search for a catch-all drop rule normally follows jumps into other chains. `Effect::Other` keeps it
-            // out of CNI-FORWARD, which can be long and never has such a rule.
+            // `ChainDefault::find` follows jumps into other chains while it searches for a catch-all drop rule.
+            // CNI-FORWARD can be long and never has such a rule, so return `Effect::Other`, which is not followed.
             Some(CNI_FORWARD) => Effect::Other,
             _ => rule.effect(),
         };
@@ -82,7 +85,7 @@ impl IptablesForward {
     }
 
     /// Plans the changes that restore each subnet's `CNM-IN-…` chain, and that put the jump to [`INBOUND`] in its
-    /// correct place in `FORWARD`.
+    /// correct place in `FORWARD`. `accepts` has one entry for each subnet.
     pub(crate) fn plan_correction(
         &self,
         tables: &mut Tables<'_>,
@@ -109,6 +112,7 @@ impl IptablesForward {
                 }
                 continue;
             }
+            // If `FORWARD` accepts by default, the subnet needs no accept rules.
             if !self.default.refuses {
                 continue;
             }
@@ -140,9 +144,9 @@ impl IptablesForward {
         }
 
         let problem = match self.jump_index(INBOUND) {
-            // If the jump to CNI-FORWARD comes after a rule that drops all packets, the containers' responses are
-            // dropped. Accepting inbound connections would then be useless, so do not add or move the jump to
-            // CNM-INBOUND.
+            // CNI-FORWARD accepts the containers' responses. If the jump to that chain comes after a rule that drops
+            // all packets, the responses are dropped. Accepting inbound connections would then be useless, so do not
+            // add or move the jump to CNM-INBOUND.
             _ if self.jump_index(CNI_FORWARD).is_some_and(|index| index >= self.default.start) => None,
             Some(index) => self.default.find_misplacement(index),
             None => needs_jump.then_some("missing"),
@@ -175,14 +179,15 @@ impl IptablesForward {
             None => is_ufw_active(tables, accept.family())?,
         };
         Ok(match accept.accepts_published {
-            // COMPAT(0.3.0): the subnet still has a chain from that release. The old chain opens published ports, but
-            // skips each port that ufw restricts to certain clients. Leave the current version's chain empty, because
-            // its rules would open the restricted ports to everyone.
+            // COMPAT(0.3.0): the subnet may still have a second, older chain from that release. The old chain opens the
+            // published ports, except those that ufw restricts to certain clients. While it has such exceptions, leave
+            // the subnet's new chain empty, because its rules would open the restricted ports to everyone.
             Some(true) if has_ufw && has_old_allow_list(tables, accept)? => false,
             Some(setting) => setting,
             // If `acceptPublishedPorts` is unset and ufw is active, cnm opens no ports.
-            // COMPAT(0.3.0): that release opened published ports despite ufw. Keep its rules until `cnm upgrade` has
-            // chosen the host's `acceptPublishedPorts`.
+            //
+            // COMPAT(0.3.0): that release opened published ports even if ufw was active. Keep the chain's existing
+            // rules until `cnm upgrade` has decided whether to set `acceptPublishedPorts` on this host.
             None if has_ufw => !existing.is_empty() && is_settings_upgrade_pending(),
             None => true,
         })
@@ -217,13 +222,15 @@ pub(crate) fn is_forbidden(family: Family) -> Result<bool, KernelError> {
 
 /// Whether ufw is active in the iptables variant (legacy or nft) that `tables` reads.
 ///
-/// ufw is recognised by its chains. For IPv6, either its IPv6 chain or its IPv4 chain counts: with `IPV6=no`, ufw sets
-/// the IPv6 policy but creates no IPv6 chain.
+/// ufw is recognised by its chains. If `family` is IPv6, ufw also counts as active when only its IPv4 chain exists. The
+/// reason is ufw's setting `IPV6=no`, with which ufw sets the IPv6 policy but creates no IPv6 chain.
 pub(crate) fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<bool, KernelError> {
-    // Looking only for ufw's IPv4 chain would not be enough: a stopping ufw deletes that chain before its IPv6 chain.
+    // When ufw stops or reloads, it deletes its IPv4 chain before its IPv6 chain. In between, only the IPv6 chain shows
+    // that ufw still manages the IPv6 rules.
     if family.is_v6() && tables.has_chain(FILTER, UFW6_CHAIN)? {
         return Ok(true);
     }
+    // Look for ufw's IPv4 chain in the IPv4 table, even if `tables` reads the IPv6 tables.
     let has_chain = |tables: &mut Tables<'_>| tables.has_chain(FILTER, UFW_CHAIN);
     match tables {
         Tables::Netlink { nft, .. } => has_chain(&mut Tables::Netlink { nft, family: Family::V4 }),
@@ -245,8 +252,9 @@ pub(crate) fn accept_rule(accept: &ForwardAccept, state: Option<Match>) -> Rule 
 
 /// Returns the rules of a subnet's `CNM-IN-…` chain, which accepts new connections to the subnet.
 ///
-/// If `accept.precedes_host_rules` is false, the chain also accepts the subnet's outgoing packets and their responses.
-/// If it is true, the chain `CNI-FORWARD` has already accepted these packets.
+/// The subnet's outgoing packets and their responses are normally accepted in `CNI-FORWARD`, before the host's own
+/// rules. If the host's rules must come first (`accept.precedes_host_rules` is false), the `CNM-IN-…` chain accepts
+/// these packets instead.
 fn required_rules(accept: &ForwardAccept) -> Vec<Rule> {
     let inbound = match accept.inbound {
         InboundConnections::Redirected => accept_rule(accept, Some(Match::Redirected)),

@@ -10,7 +10,7 @@ use model::{Family, KernelError};
 use crate::nftables::definition::INET;
 use crate::wire::{Expression, Hook, HookPoint, Nft, Request, Rule, Step};
 
-/// Requests that ask the kernel whether cnm's NAT chains exist. An existing chain proves that the kernel has the
+/// The netlink requests that look up two of cnm's NAT chains. If either chain exists, the kernel evidently has the
 /// modules for cnm's rules, so the caller can skip the slow [`check_available`].
 pub(crate) const REQUESTS: [Request<'static>; 2] =
     [Request::Chain(INET, "ipmasq-postrouting"), Request::Chain(INET, "publish-prerouting")];

@@ -24,20 +24,23 @@ use crate::privileges::require_root;
 /// The first problem that the checks find.
 pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let all_called = check_plugins(runtime, network).map_err(|error| {
+        // Reword the error for the user. If the built-in network `bridge` has a subnet conflict, explain it. If the
+        // error names a plugin's key, name the corresponding network option instead.
         replace_key_with_option(default_bridge::explain(network, error), &network.metadata.options, None)
     })?;
     check_host_addresses(network)?;
     Ok(all_called)
 }
 
-/// Calls STATUS of a network's plugins, and returns whether all of them were called.
+/// Calls each plugin of a network with STATUS. Returns `false` if a plugin had to be skipped.
 ///
 /// STATUS exists since CNI 1.1.0. If the network has a lower `cniVersion`, a plugin is skipped in two cases:
 /// - The user is not root.
 /// - `gc_or_status_request` cannot build a 1.1.0 request for the plugin.
 ///
 /// # Errors
-/// The error of the first plugin that is not ready. With `cniVersion` 1.1.0 or later, also if the user is not root.
+/// The error of the first plugin that is not ready. If the network's `cniVersion` is 1.1.0 or later, no plugin may be
+/// skipped, so the function also fails if the user is not root.
 pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let runtime = &runtime.for_network(network);
     // Fail if a key that only cnm supports would go to another project's plugin, which would ignore the key.
@@ -62,12 +65,13 @@ pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Resul
 
 /// Builds the request with which a plugin is called for GC or STATUS. Returns `None` if the plugin must be skipped.
 ///
-/// Both commands exist only since CNI 1.1.0. For a network with a lower `cniVersion`, the request is raised to 1.1.0 if
-/// the plugin is cnm's, and its IPAM plugin (if any) supports 1.1.0. All other plugins of such a network are skipped.
+/// Both commands exist only since CNI 1.1.0. If the network has a lower `cniVersion`, this function sets the request's
+/// `cniVersion` to 1.1.0. It does so only for a cnm plugin whose IPAM plugin (if any) supports 1.1.0. All other plugins
+/// of such a network are skipped.
 ///
 /// # Errors
-/// If the network's `cniVersion` is below 1.1.0, and the plugin or its IPAM plugin is missing or does not support that
-/// version.
+/// If the plugin or its IPAM plugin is missing, or does not support the network's `cniVersion`. This is checked only
+/// for a `cniVersion` below 1.1.0.
 pub(crate) fn gc_or_status_request(
     runtime: &Runtime,
     network: &NetworkConfig,
@@ -76,13 +80,14 @@ pub(crate) fn gc_or_status_request(
     let mut request = plugin.request(network);
     let is_cnm_plugin = runtime.is_own_plugin(&plugin.name);
     if is_cnm_plugin {
-        // This key keeps the plugin from passing GC or STATUS on to a third-party IPAM plugin.
+        // A plugin normally passes GC and STATUS on to its IPAM plugin. With this key, it does so only if the IPAM
+        // plugin is cnm's, too.
         request[OWN_IPAM_ONLY] = true.into();
     }
     let version = network.known_version()?;
     if version < Version::V1_1_0 {
-        // Ask the plugin and its IPAM plugin for their versions, even if the plugin is not cnm's and will be skipped.
-        // This detects a plugin that is missing or does not support the network's `cniVersion`.
+        // Call VERSION on the plugin and on its IPAM plugin. Do so even for another project's plugin, although it will
+        // be skipped: the call reveals a plugin that is missing or does not support the network's `cniVersion`.
         let ipam = plugin.ipam().and_then(|ipam| Some(ipam.name()?.to_owned()));
         for name in [Some(plugin.name.clone()), ipam].into_iter().flatten() {
             let plugin = Plugin { name, ..plugin.clone() };

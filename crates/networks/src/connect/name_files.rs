@@ -28,8 +28,11 @@ const NSSWITCH_CONF: &str = "nsswitch.conf";
 /// The address of `cnm-resolver` in each sandbox.
 const RESOLVER: &str = "127.0.0.11";
 
-/// Writes the DNS files of the sandbox at `netns`, or deletes them if none of its attachments has a DNS server. Ignores
-/// the `attachments` of other sandboxes. A failure is only a warning, because the connection itself works.
+/// Writes `resolv.conf` and `nsswitch.conf` for the network namespace at the path `netns`, or deletes these files if
+/// none of its attachments has a DNS server. `attachments` may include the attachments of other namespaces, which are
+/// ignored.
+///
+/// A failure causes only a warning, because the namespace's network interfaces work without these files.
 pub fn update<'a>(runtime: &Runtime, netns: &str, attachments: impl IntoIterator<Item = &'a Attachment>) {
     let name = short_name(netns);
     let sandbox = Sandbox::at(netns);
@@ -48,7 +51,8 @@ pub fn update<'a>(runtime: &Runtime, netns: &str, attachments: impl IntoIterator
     }
 }
 
-/// Updates the files that `cnm connect` has written for any sandbox, after networks or connections were removed.
+/// Updates or deletes all files that `cnm connect` has written in `/etc/netns`. Call this after removing networks or
+/// attachments, so that no `resolv.conf` refers to them any more.
 pub fn update_all(runtime: &Runtime) {
     let mut names = file::file_names(Path::new(DIRECTORY)).unwrap_or_default();
     names.retain(|name| !generated_files(&Path::new(DIRECTORY).join(name)).is_empty());
@@ -86,8 +90,10 @@ fn resolv_conf<'a>(attachments: impl Iterator<Item = &'a Attachment>) -> Option<
     (!servers.is_empty()).then_some(text)
 }
 
-/// Appends the words that `list` lacks. Skips values with spaces or control characters, with which a DHCP server could
-/// inject lines into `resolv.conf`.
+/// Appends each of `words` to `list`, unless it is already there.
+///
+/// Skips a word that is empty, or contains anything but visible ASCII characters. Otherwise a DHCP server could send a
+/// value with a newline, and so inject lines into `resolv.conf`.
 fn append_missing_words(list: &mut Vec<String>, words: impl IntoIterator<Item = String>) {
     for word in words {
         if !word.is_empty() && word.chars().all(|character| character.is_ascii_graphic()) && !list.contains(&word) {

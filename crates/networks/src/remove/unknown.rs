@@ -15,8 +15,9 @@ use model::{Kernel, Link, LinkName, Netns};
 /// Looks for an unknown container that the reference plugin `bridge` or `ptp` has connected to `network`. Returns the
 /// name of the container's host veth.
 ///
-/// A container is unknown if no saved CNI result names its veth. `known_attachments` are the saved results that the
-/// caller has read earlier. They count as well, even if their files have been deleted since then.
+/// A container is unknown if no saved CNI result names its veth. The function searches both the results that are saved
+/// at present and `known_attachments`. The caller has read `known_attachments` earlier, so their files may have been
+/// deleted since then.
 pub(super) fn find_veth(
     runtime: &Runtime,
     network: &NetworkConfig,

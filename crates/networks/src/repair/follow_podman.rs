@@ -24,11 +24,11 @@ pub(crate) struct PodmanChanges {
 /// Cleans up after the overlay networks that podman has removed. Also saves a copy of each remaining overlay's
 /// configuration, which is needed for such a clean-up later.
 ///
-/// # Errors
-/// If the networks cannot be read, or a copy cannot be saved.
+/// A failed clean-up does not make this function fail. Its error is returned in [`PodmanChanges::removal_errors`].
 pub(crate) fn apply_changes(runtime: &Runtime) -> Result<PodmanChanges, Error> {
     let mut changes = PodmanChanges::default();
     let networks = overlays(runtime)?;
+    // Nothing has changed if every overlay has a copy (`is_saved`), and no copy is left over (`outdated`).
     if networks.iter().all(is_saved) && outdated(runtime, &networks).is_empty() {
         return Ok(changes);
     }

@@ -1,5 +1,5 @@
-//! The part of `cnm status` that checks that connected containers match their configuration, and that their published
-//! ports do not conflict.
+//! The checks of `cnm status` for connected containers: each container must match its configuration, and the
+//! containers' published ports must not conflict.
 //!
 //! A container is checked by a dry run of `cnm repair`. A `HeldPort` is a published port together with its *holder*,
 //! the attachment that publishes it.
@@ -77,9 +77,10 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
         let containers = if count == 1 { "container was" } else { "containers were" };
         findings.not_examined.push(format!("network {network}: {count} {containers} not checked: {reason}"));
     }
-    // Another project's plugin may have ignored a key like `internal`. Report the containers that therefore lack
-    // isolation.
+    // Report containers that should be isolated but are not, because another project's plugin has connected them and
+    // has ignored a key like `internal`.
     ignored_keys::examine_containers(findings, runtime, &running);
+    // Check how the kernel routes the containers' packets: another program's routes may take precedence over cnm's.
     routes::examine(findings, network, &not_broken);
     unchecked
 }

@@ -40,7 +40,8 @@ pub const DOCKERS_PORTS: &str = "dockerPortMappings";
 /// Docker requests an address before the container has a network namespace. The real container takes the address over
 /// when it is connected.
 pub const PLACEHOLDER: &str = "docker-";
-/// The dummy interface name in an IP address reservation that has a [dummy container id](PLACEHOLDER).
+/// The made-up interface name for an IP address that is reserved before its container is connected. A reservation needs
+/// a container id and an interface name. For the made-up container id, see [`PLACEHOLDER`].
 pub const PLACEHOLDER_IFNAME: &str = "address";
 pub use libcni::cache::START_TIMEOUT;
 
@@ -103,8 +104,8 @@ impl DockerNetwork {
         let mut new = self.to_new_network();
         new.options.entry("metric".into()).or_insert_with(|| METRIC.into());
         let mut conflist = new.conflist()?;
-        // Use `portmap` only for ports that all hosts of the overlay publish (`ingress`). Docker publishes ordinary
-        // ports itself, through a second interface that it adds to the container.
+        // Docker publishes ordinary ports itself, through a second interface that it adds to the container. So
+        // `portmap` is needed only for ingress ports, which are open on all hosts of the overlay.
         conflist.publish_only_ingress_ports();
         conflist.add_capability(PluginKind::Overlay, IPV4_ONLY);
         conflist.add_capability(PluginKind::Dnsname, GATEWAY_ONLY);
@@ -165,8 +166,10 @@ pub fn delete(path: &Path) -> Result<(), Error> {
     file::remove(path).map_err(|error| Error::io("delete", path, error))
 }
 
-/// Returns the dummy container ids ([placeholders](PLACEHOLDER)) under which addresses were recently reserved in a
-/// network. These addresses may belong to containers that Docker is still starting or stopping.
+/// Returns the [placeholders](PLACEHOLDER) that have recently reserved an IP address in `network`.
+///
+/// A placeholder is a made-up container id that holds an address while no container is connected with it. If the
+/// reservation is recent, Docker may still be starting or stopping the container.
 pub(crate) fn recent_placeholders(network: &str) -> impl Iterator<Item = String> {
     host_local::recent_containers(network, START_TIMEOUT).into_iter().filter(|id| id.starts_with(PLACEHOLDER))
 }
@@ -181,8 +184,8 @@ pub fn read_all() -> Vec<(PathBuf, Result<DockerNetwork, Error>)> {
     files.into_iter().filter_map(|file| read(&file).transpose().map(|network| (file, network))).collect()
 }
 
-/// Appends the saved Docker networks to `directory.networks`. Skips a network until cnm has fetched its name from
-/// Docker's API.
+/// Appends the saved Docker networks to `directory.networks`. Leaves out the networks whose names cnm has not yet
+/// fetched from Docker's API.
 pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) {
     for (file, saved) in read_all() {
         let has_name = saved.as_ref().is_ok_and(|saved| saved.name.is_some());

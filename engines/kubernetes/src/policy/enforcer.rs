@@ -90,8 +90,10 @@ pub struct Enforcer {
     /// the CNI plugin learns which namespaces have policies.
     needs_scan: bool,
     next_inspection: Instant,
-    /// The addresses that had conntrack entries when this process handled its first new pod. They may belong to deleted
-    /// pods that this process never saw.
+    /// The IP addresses that were in the conntrack table when this process handled its first new pod.
+    ///
+    /// A pod that was deleted before this process started may have left conntrack entries. This set shows whether a new
+    /// pod's address has such entries, so that the conntrack table need not be searched for each new pod.
     ///
     /// With this snapshot, the conntrack table need not be searched for each new pod.
     initial_conntrack_addresses: Option<BTreeSet<IpAddr>>,
@@ -132,6 +134,8 @@ impl Enforcer {
     /// Records an API event without changing the kernel. Pass all events that have already arrived, and then call
     /// [`Enforcer::synchronize`] once.
     pub fn handle(&mut self, kind: Kind, event: ObjectEvent) {
+        // A policy event can change which namespaces have policies, so it needs a scan. So does an event of a kind that
+        // is not completely listed yet: the event may complete the list, after which the pods' rules can be written.
         self.needs_scan |= kind == Kind::Policy || !self.listed_kinds.contains(&kind);
         self.watch_errors.remove(&kind);
         match event {
@@ -171,6 +175,7 @@ impl Enforcer {
         match self.enforcement {
             // Change no rule until the API has listed all policies.
             Enforcement::On if self.listed_kinds.contains(&Kind::Policy) => {}
+            // Clean up after enforcement has been switched off. `configure` sets `needs_scan` when that happens.
             Enforcement::Off | Enforcement::Unsupported if self.needs_scan => return policies::remove(),
             _ => return Ok(()),
         }
@@ -190,6 +195,7 @@ impl Enforcer {
         written
     }
 
+    /// Discards everything that is cached about pods and namespaces.
     fn forget_pods(&mut self) {
         for kind in [Kind::Pod, Kind::Namespace] {
             self.cluster.retain(kind, &BTreeSet::new());
@@ -205,6 +211,7 @@ impl Enforcer {
         self.pod_with_foreign_plugin = None;
     }
 
+    /// Whether the API has delivered a complete list of each object kind that the rules depend on.
     fn has_all_objects(&self) -> bool {
         let needed: &[_] =
             if self.needs_pods() { &[Kind::Policy, Kind::Pod, Kind::Namespace] } else { &[Kind::Policy] };
@@ -229,8 +236,9 @@ impl Enforcer {
         Ok(())
     }
 
+    /// Deletes the conntrack entries of the addresses that pods have given up (`cluster.released`), so that a new pod
+    /// with such an address inherits no connections.
     fn delete_old_connections(&mut self) -> anyhow::Result<()> {
-        // `released` has the addresses that pods have given up.
         if !self.cluster.released.is_empty() {
             Conntrack::open()?.delete_connections_of(&self.cluster.released)?;
             self.cluster.released.clear();
@@ -289,8 +297,8 @@ impl Enforcer {
              node's directory again",
         )?;
         ensure!(self.cluster.has_pod(&sandbox.pod), "the API has not reported this pod to cnm yet");
-        // The CNI plugin sends the verb `ADMIT` during ADD, once the new pod has its addresses. An earlier pod may have
-        // left conntrack entries for these addresses.
+        // The CNI plugin sends the verb `ADMIT` during ADD, once the new pod has its addresses. Delete the conntrack
+        // entries that an earlier pod with the same addresses has left, so that the new pod does not inherit them.
         if verb == ADMIT {
             self.delete_inherited_connections(&sandbox.addresses.clone())?;
         }

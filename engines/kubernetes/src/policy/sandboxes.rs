@@ -25,8 +25,9 @@ pub(super) struct Sandboxes {
     pub(super) with_foreign_plugin: Option<ObjectName>,
 }
 
-/// Lists this node's pods with their interfaces and addresses. `cluster` supplies the pods in the Kubernetes API, and
-/// the sandboxes that the previous call has found.
+/// Lists this node's pods with their interfaces and addresses.
+///
+/// `cluster` holds the pods that the Kubernetes API has reported. It also holds the result of the previous call.
 pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
     let mut addresses_by_link: BTreeMap<u32, Vec<IpAddr>> = BTreeMap::new();
     for route in RoutingTable::open()?.main_routes()? {
@@ -53,14 +54,14 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
             continue;
         }
 
-        // The interface has no file `/run/cnm/pod-INTERFACE`, because cnm 0.3.0 or another project's plugin has created
-        // it. So search the Kubernetes API for a pod with the interface's address. A pod can still run after its
-        // deletion from the API. In that case, use the pod that the previous call of `find` has found for this
-        // interface.
+        // No file `/run/cnm/pod-INTERFACE` names this veth's pod: cnm 0.3.0 and other projects' plugins do not write
+        // that file. So look for a pod in the Kubernetes API that has one of the veth's `addresses`. A pod that was
+        // deleted from the API may still be running. If the API has no match, assume that the veth belongs to the same
+        // pod as in the previous call of `find`.
         let in_api = addresses.iter().find_map(|address| cluster.local_pod_with(*address));
         let Some(pod) = in_api.or(cluster.sandbox(&link.name).map(|sandbox| &sandbox.pod)) else { continue };
-        // cnm's veths are in the link group `network_group`, or in `leaving_group` during DEL. A veth in any other
-        // group was created by another project's plugin.
+        // cnm puts its veths into the pod network's link group (`IFLA_GROUP`), and moves them to a second group during
+        // DEL. A veth in neither group was created by another project's plugin.
         if ![network_group(NETWORK), model::leaving_group(NETWORK)].contains(&link.group) {
             sandboxes.with_foreign_plugin = Some(pod.name.clone());
         }
@@ -84,13 +85,16 @@ fn delete_abandoned_record(link: &str) -> std::io::Result<()> {
     if age.is_some_and(|age| age > MIN_AGE) { system::file::remove(&path) } else { Ok(()) }
 }
 
-/// Whether `address` is the pods' gateway on a node. The node's end of each veth has that address, and for IPv6 the
-/// kernel adds a /128 route to it, which looks like a route to a pod.
+/// Whether `address` is a node's gateway address, which the node's pods use as their next hop.
+///
+/// The node's end of each veth has that address. For IPv6, the kernel adds a /128 route for the address, which must not
+/// be mistaken for a route to a pod.
 fn is_gateway(cluster: &Cluster, address: IpAddr) -> bool {
     cluster.gateways().contains_key(&address)
 }
 
-/// Reads the files `/run/cnm/pod-INTERFACE`, and returns each interface's pod. The sandboxes have no addresses yet.
+/// Reads the files `/run/cnm/pod-INTERFACE`, and returns each interface's pod. The files contain no IP addresses, so
+/// `Sandbox::addresses` is left empty for the caller to fill in.
 fn read_records() -> std::io::Result<BTreeMap<String, Sandbox>> {
     let mut sandboxes = BTreeMap::new();
     for file in system::file::file_names(Path::new(RECORDS))? {

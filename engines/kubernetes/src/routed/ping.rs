@@ -13,7 +13,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 /// How long to wait for the replies after all echo requests have been sent.
 const TIMEOUT: Duration = Duration::from_millis(700);
 const BUFFER_BYTES: usize = 4 << 20;
-/// The `size` of a ping without padding.
+/// Pass this as `size` to [`ping_all`] to send the smallest possible echo requests.
 pub(super) const NO_PADDING: u32 = 0;
 
 /// Sends one echo request from `source` to each destination, and returns the destinations that reply.

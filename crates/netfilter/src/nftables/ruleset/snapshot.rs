@@ -19,7 +19,7 @@ pub(crate) struct Snapshot {
     pub(crate) generation: u32,
     bases: Vec<(&'static Base, Vec<ChainSnapshot>)>,
     pub(super) chains: Vec<ChainSnapshot>,
-    /// Each required element, paired with the element that the kernel has for the same key.
+    /// Each set or map element that the plugin needs, paired with the kernel's element for the same key, if any.
     pub(crate) elements: Vec<(Element, Option<Element>)>,
     /// The kernel's replies to the additional `requests` that were passed to `look_up`.
     pub(crate) replies: Vec<Reply>,
@@ -50,6 +50,7 @@ pub(crate) fn look_up(
     all_requests.extend_from_slice(requests);
     let View { generation, replies } = nft.ask(&all_requests)?;
 
+    // The replies are in the order of the requests: chains, then elements, then the caller's `requests`.
     let mut replies = replies.into_iter();
     let mut take_snapshot = |wanted| {
         let state = replies.next().and_then(|reply| reply.chain());
@@ -67,7 +68,7 @@ impl Snapshot {
         self.bases.iter().flat_map(|(_, chains)| chains).chain(&self.chains)
     }
 
-    /// Returns the steps that create missing chains, and missing rules of chains.
+    /// Returns the steps that create the missing chains, and that refill the chains which have lost rules.
     pub(crate) fn create_chains(&self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
         let mut steps = Vec::new();
         for (base, chains) in &self.bases {
@@ -87,10 +88,12 @@ impl Snapshot {
 
     /// Returns the steps that create a chain if it is missing, or that replace all its rules if it has lost some.
     ///
-    /// Listing the rules of every chain would slow down ADD, so this function estimates their number from the chain's
-    /// use count. The use count is the number of rules in the chain plus the number of jumps to it. So the estimate is
-    /// the use count minus the known jumps. Jumps that belong to other networks are unknown here. They make the
-    /// estimate too high, so a deleted rule can go unnoticed. CHECK does list the rules, and notices the loss.
+    /// Listing the rules of every chain would slow down ADD, so this function relies on the kernel's use count: the
+    /// number of rules in the chain plus the number of jumps to it. The chain is considered complete if its use count
+    /// is at least the number of wanted rules plus the jumps that [`Self::count_jumps`] finds.
+    ///
+    /// Other networks may jump to the chain, too. Their jumps raise the use count, and so can hide a deleted rule.
+    /// CHECK does list the rules, and notices the loss.
     fn plan_chain(&self, nft: &mut Nft, chain: &ChainSnapshot) -> Result<Vec<Step>, KernelError> {
         let ChainSnapshot { wanted, use_count: Some(use_count) } = chain else {
             return Ok(chain.wanted.create().collect());
@@ -104,8 +107,8 @@ impl Snapshot {
         Ok(delete.chain(wanted.add_rules()).collect())
     }
 
-    /// Counts the known jumps to the chain `name`. A jump is known if it is a rule of a required chain, or a required
-    /// map element that exists in the kernel.
+    /// Counts the jumps to the chain `name` that this snapshot knows of. They come from the wanted rules of the
+    /// snapshot's chains, and from the verdict map elements that the snapshot has found in the kernel.
     fn count_jumps(&self, name: &str) -> usize {
         let rules = self.all_chains().flat_map(|chain| &chain.wanted.rules);
         let rules = rules.filter(|rule| rule.target() == Some(name));
