@@ -173,9 +173,9 @@ fn containers(endpoints: &[&Attachment]) -> Value {
 /// Returns an endpoint's id: the id that Docker assigned, or else a hash of network, container id and interface name.
 fn endpoint_id(attachment: &Attachment) -> String {
     let Attachment { network, container_id, ifname, .. } = attachment;
-    // cnm's Docker driver passes Docker's endpoint id as `CNI_CONTAINERID`, so `container_id` is then the endpoint's
-    // id. Such an attachment is recognized by its `engine_id`: the real container id, which the driver adds to
-    // `CNI_ARGS`.
+    // For a Docker container, `container_id` already holds Docker's endpoint id, because cnm's Docker driver passes
+    // that id as `CNI_CONTAINERID`. To recognise this case, look for the real container id (`engine_id`), which the
+    // driver adds to `CNI_ARGS`.
     if container::engine_id(attachment).is_some() {
         return container_id.clone();
     }

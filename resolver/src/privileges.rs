@@ -1,4 +1,5 @@
-//! Drops the root privileges that the resolver does not need, because it parses untrusted input from containers.
+//! Drops the root privileges that the resolver (cnm's DNS server for containers) does not need. This limits the harm of
+//! a bug, because the resolver parses untrusted input from containers.
 
 use std::io;
 
@@ -29,8 +30,8 @@ pub(crate) fn drop_unneeded() -> io::Result<()> {
 }
 
 fn drop_capabilities() -> Result<(), caps::errors::CapsError> {
-    // Reducing the bounding set needs `CAP_SETPCAP`. A resolver that was executed by its predecessor during an upgrade
-    // lacks that capability, but has inherited a reduced bounding set.
+    // Reducing the bounding set needs `CAP_SETPCAP`. That capability is missing after an upgrade, in which the running
+    // resolver executes the new binary. But in that case the old resolver has already reduced the bounding set.
     if caps::has_cap(None, CapSet::Effective, Capability::CAP_SETPCAP)? {
         for capability in caps::runtime::thread_all_supported().into_iter().filter(|cap| !NEEDED.contains(cap)) {
             caps::drop(None, CapSet::Bounding, capability)?;

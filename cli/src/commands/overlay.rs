@@ -36,6 +36,7 @@ pub(crate) fn overlay(runtime: &Runtime, style: Style) -> Result<Output, Error> 
     Ok(Output::new(text(&status, &remote_overlays, style), json))
 }
 
+/// Returns the cluster's overlays that this host does not use.
 fn list_remote_overlays(runtime: &Runtime, status: &Status) -> Vec<RemoteOverlay> {
     let mut networks = Vec::new();
     for OverlayDefinition { name, vni, subnets, .. } in definitions::list_all(runtime) {
@@ -68,8 +69,8 @@ fn text(status: &Status, remote_overlays: &[RemoteOverlay], style: Style) -> Str
     text += &format!("\n{}", style.table(["NETWORK", "CONTAINER", "ADDRESSES", "MAC", "HOST"], &endpoints));
     let ports = port_rows(status);
     if !ports.is_empty() {
-        // Escape control characters, as `cell` does in the other tables. `cell` would also truncate a long list of
-        // containers, so call `fit` with an unlimited width.
+        // Escape control characters, but do not truncate: a port's list of containers can be long. The other tables use
+        // `cell`, which does both. `fit` with an unlimited width only escapes.
         let ports: Vec<_> = ports.iter().map(|row| row.each_ref().map(|text| fit(text, usize::MAX))).collect();
         text += &format!("\n{}", style.table(["NETWORK", "PORT OF ALL HOSTS", "CONTAINERS"], &ports));
     }

@@ -2,12 +2,15 @@
 //! *endpoint* (container interface) on this host.
 //!
 //! Shared firewall rules are deleted with the last endpoint. For shared links, the network's [`LinkLifetime`] decides:
-//! they are either deleted with the last endpoint, or kept until GC finds no valid attachment.
+//! they are either deleted with the last endpoint, or kept until a GC finds that no container uses the network.
 //!
 //! A network has three link groups (`IFLA_GROUP`): `network_group` for its endpoints, `leaving_group` for the endpoints
 //! that a DEL is removing, and `shared_group` for links such as its bridge.
 //!
-//! The *host lock* is the file lock `/run/cnm.lock`. The parameter `name` is always the network's name.
+//! The *host lock* is the file lock `/run/cnm.lock`. It keeps the deletion of shared objects from overlapping with an
+//! ADD or a repair that creates them.
+//!
+//! The parameter `name` is always the network's name.
 
 use cni::Error;
 use model::{
@@ -51,8 +54,8 @@ pub(crate) fn delete_if_unused(kernel: &mut dyn LockableKernel, name: &str, netw
 fn has_endpoint(kernel: &mut dyn Kernel, name: &str, endpoint_links: &EndpointLinks) -> Result<bool, Error> {
     let group = network_group(name);
     Ok(match endpoint_links {
-        // A network without container interfaces has no bridge or rules to delete. Pretend that the network is in use,
-        // so that the caller skips the clean-up.
+        // The endpoints of such a network share no objects, so there is nothing to delete. Pretend that the network is
+        // in use, so that the caller skips the clean-up.
         EndpointLinks::None => true,
         EndpointLinks::OnHost { bridge: None } => kernel.has_link_of_group(ALL_LINKS, group)?,
         EndpointLinks::OnHost { bridge: Some(bridge) } => {
@@ -62,6 +65,7 @@ fn has_endpoint(kernel: &mut dyn Kernel, name: &str, endpoint_links: &EndpointLi
             }
         }
         EndpointLinks::InSandboxes { kind } => {
+            // If a namespace could not be searched (`SearchResult::Unknown`), assume that it has an endpoint.
             kernel.find_in_other_netns(Some(kind), &mut |other| other.link.group == group)? != SearchResult::NotFound
         }
     })
@@ -77,8 +81,8 @@ fn delete_shared(kernel: &mut dyn Kernel, name: &str, network: &Network) -> Resu
             failures.add(delete_parents(kernel, name, &network.resources));
         }
         (_, LinkLifetime::UntilGc) => {
-            // The caller has searched only the configured bridge. Search all links, because endpoints may remain on a
-            // bridge that an earlier configuration named.
+            // The caller has looked for endpoints only on the configured bridge. But if the configuration has changed,
+            // older endpoints may still be on the previous bridge. So search all of the host's links.
             if kernel.has_link_of_group(ALL_LINKS, network_group(name))? {
                 return Ok(());
             }
@@ -126,8 +130,8 @@ pub(crate) fn delete_unused_links(
     failures.into_result()
 }
 
-/// Deletes the links that cnm has created on the host for a network such as macvlan, whose endpoints have no link on
-/// the host. An example is a dummy link that serves as the containers' parent interface.
+/// Deletes the parent interfaces that cnm has created on the host, such as a dummy link or a VLAN interface. This
+/// function is for networks like macvlan, in which each container's interface sits on top of such a parent.
 ///
 /// Several networks can share a VLAN interface as their parent. So VLAN interfaces are deleted last, and only if
 /// nothing uses them any more.

@@ -218,8 +218,9 @@ impl Kernel for Linux {
             )
         };
         let server = self.dns_server.as_deref_mut().ok_or_else(missing)?;
-        // The DNS server recognises a container by the unique id of its network namespace (`SO_NETNS_COOKIE`). If
-        // `self` was opened with a container's namespace, pass that namespace's id to the server.
+        // Pass the unique id (`SO_NETNS_COOKIE`) of the container's network namespace to the DNS server, which uses it
+        // to tell a new namespace from a deleted one. The id is read from a socket in that namespace. Without a
+        // container, the id is `None`.
         let socket = self.sockets.socket(Netns::Sandbox).ok();
         server.set_netns_cookie(socket.and_then(|socket| crate::netns_cookie(socket.socket().as_fd())));
         Ok(server)

@@ -24,7 +24,8 @@ pub struct Container {
     pub netns: String,
     /// The container's addresses in all its networks.
     pub addresses: Vec<IpAddr>,
-    /// The name of one of the container's networks, if all of them have the option `internal` (no outside access).
+    /// Set if the container has no outside access, because all its networks have the option `internal`. The value is
+    /// the name of one of those networks, for the message that explains a missing route.
     pub internal_network: Option<String>,
 }
 
@@ -132,7 +133,7 @@ impl Namespace {
         Ok(self.run(RoutingTable::open)??)
     }
 
-    /// Looks up the route of a local packet to `destination`.
+    /// Looks up the route that this namespace uses for its own packets to `destination`.
     pub fn route_to(&self, destination: IpAddr) -> Result<Option<ChosenRoute>, Error> {
         Ok(self.routing_table()?.route(Packet::to(destination))?)
     }

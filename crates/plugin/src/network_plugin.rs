@@ -43,8 +43,10 @@ impl<D: Driver> NetworkPlugin<D> {
         Delegate::find(request, plugin_type, self.built_in_ipam).map(Some)
     }
 
-    /// Finds the IPAM plugin like [`Self::ipam`], but returns `None` for a third-party plugin if the request sets
-    /// [`cni::OWN_IPAM_ONLY`].
+    /// Finds the IPAM plugin for CHECK, GC and STATUS.
+    ///
+    /// When the `cnm` tool sends these commands, it sets the key [`cni::OWN_IPAM_ONLY`] to keep them from reaching a
+    /// third-party IPAM plugin. This function then returns `None` for such a plugin.
     fn permitted_ipam<'a>(&self, driver: &D, request: &'a Request) -> Result<Option<Delegate<'a>>, Error> {
         Ok(self.ipam(driver, request)?.filter(|ipam| !request.is_own_ipam_only() || ipam.is_cnm_plugin()))
     }
@@ -110,8 +112,9 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
 
         let owner = call::owner(request);
         let has_link = driver.endpoint(&owner, Mac::PLACEHOLDER).link.is_some();
-        // If this DEL deletes the container's link, lock the endpoint, so that a concurrent repair restores nothing.
-        // Continue even if the lock cannot be taken: a repair that hangs must not block the removal of a container.
+        // If this DEL deletes the container's link, take the endpoint's lock. A repair takes the same lock, so it
+        // cannot restore objects while DEL deletes them. Continue even if the lock cannot be taken: a repair that hangs
+        // must not block the removal of a container.
         let _lock = has_link.then(|| lock_endpoint(&owner));
         // The runtime calls DEL on chained plugins, like `portmap`, before it calls this plugin. A repair that ran
         // between those calls may have restored the chained plugins' rules. Delete such rules here.

@@ -99,12 +99,13 @@ impl NewPod {
     }
 }
 
-/// Deletes a pod's record, and notifies `cnm-kubernetes`, which then deletes the pod's firewall rules. Call this after
-/// the pod's interface is deleted.
+/// Deletes the file that maps a pod's host-side veth to the pod (the pod's *record*). Then notifies `cnm-kubernetes`,
+/// which deletes the pod's firewall rules. Call this after the pod's interface is deleted.
 pub(crate) fn forget(owner: &Owner) -> Result<(), Error> {
     if owner.network == NETWORK {
         let link = owner.host_link();
         let path = record_path(&link);
+        // Also delete the temporary file (`.new`), which remains if ADD was killed while it wrote the record.
         for path in [path.with_extension("new"), path] {
             file::remove(&path).map_err(|error| Error::io("delete", &path, error))?;
         }

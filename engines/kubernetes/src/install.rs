@@ -26,8 +26,9 @@ pub fn install(source: &Path, target: &Path) -> anyhow::Result<()> {
     system::file::remove(&temporary)?;
     system::file::remove(&target.join(".cnm-link"))?;
 
-    // Give all copies the same modification time. A plugin recognises `host-local` as a copy of itself by its size and
-    // modification time, and then runs it in-process instead of starting a child process.
+    // Give all copies the same modification time. Before a plugin calls `host-local`, it compares that file's size and
+    // modification time with its own executable. If they match, it runs `host-local` in-process instead of starting a
+    // child process.
     let modified = SystemTime::now();
     for (binary, names) in BINARIES {
         for name in names {

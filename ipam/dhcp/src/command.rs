@@ -68,8 +68,9 @@ fn serve(arguments: Arguments) -> io::Result<()> {
     let listener = match listener.or_else(systemd_listener) {
         Some(descriptor) => UnixListener::from(inherited_descriptor(descriptor)?),
         None => match listen(&settings.socket) {
-            // Another daemon already listens on the socket, so exit without an error. For example, while systemd waits
-            // to restart a crashed daemon, a plugin may start a new one. The restarted daemon is then not needed.
+            // A plugin has started this daemon, but another daemon already listens on the socket. So this one is not
+            // needed, and exits without an error. This can happen after a crash: systemd restarts the crashed daemon,
+            // but a plugin has started a new one in the meantime.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && settings.started_by_plugin => return Ok(()),
             listener => listener?,
         },

@@ -1,13 +1,16 @@
 //! Reads and writes the forwarding (FDB) and neighbour tables of the overlays in this host's kernel.
 //!
-//! [`OverlayTables::update`] reads the containers of this host, and writes what is needed to reach the other hosts: FDB
-//! entries, neighbour entries, and the *senders*, which are the hosts from which the firewall accepts VXLAN packets.
-//! `update_local` and `update_endpoints` are cheaper, and handle only changed containers. [`watch_overlays`] delivers
-//! the netlink notifications after which an update is needed.
+//! [`OverlayTables::update`] reads this host's containers from the kernel, and writes the FDB and neighbour entries
+//! that lead to the other hosts' containers (*endpoints*). It also tells the firewall from which hosts to accept VXLAN
+//! packets; these hosts are the *senders*.
 //!
-//! The entries stay in the kernel when the agent restarts, but the new agent process learns the other hosts' containers
-//! (*endpoints*) only gradually. So during a *grace period* after the start, `update` keeps a host's old entries until
-//! that host's full list of endpoints has arrived.
+//! Two cheaper methods handle only changed containers: `update_local` for this host's containers, and
+//! `update_endpoints` for the other hosts' containers. [`watch_overlays`] delivers the netlink notifications after
+//! which an update is needed.
+//!
+//! The entries stay in the kernel when the agent restarts, but the new agent process learns the other hosts' endpoints
+//! only gradually. So during a *grace period* after the start, `update` keeps a host's old entries until that host's
+//! full list of endpoints has arrived.
 
 mod entry;
 mod host_tables;
@@ -51,10 +54,15 @@ pub struct OverlayTables {
     remote_vteps: BTreeMap<Vni, BTreeSet<IpAddr>>,
     /// The VXLAN device and the bridge of each network at the last update.
     devices: BTreeMap<Vni, Devices>,
-    /// The networks whose entries another control plane writes, such as FRR. `update` learns them from the firewall.
+    /// The networks whose FDB and neighbour entries are written by another control plane, such as FRR. cnm's nftables
+    /// table records which networks these are, and `update` reads the list from there.
     foreign_networks: Vec<Vni>,
-    /// The networks that ADD or `network create` has reported to this agent. The agent is certainly their control
-    /// plane, so it may restore their VXLAN filter rules after another program has flushed the firewall.
+    /// The networks that are known to use this agent rather than EVPN, because ADD or `network create` has reported
+    /// them to the agent.
+    ///
+    /// After another program has flushed the firewall, the agent restores its VXLAN filter rules. It must not add these
+    /// rules to an EVPN network, but the flush has also deleted the record of which networks use EVPN. For the networks
+    /// in this list, restoring the rules is known to be safe.
     pub(crate) claimed_networks: Vec<Vni>,
     /// The cached FDB and neighbour entries of local containers. `None` if they must be read from the kernel again.
     local_entries: Option<Vec<ListedEntry>>,
@@ -110,8 +118,9 @@ impl OverlayTables {
         self.devices.get(&vni).map(|devices| devices.bridge)
     }
 
-    /// Records the hosts, by tunnel address, whose full list of endpoints has arrived. [`OverlayTables::update`] may
-    /// then delete the stale entries that the previous agent process wrote for these hosts.
+    /// Records that the agent has received the full list of endpoints from each of `hosts`, which are tunnel addresses.
+    /// [`OverlayTables::update`] may then delete the stale entries that the previous agent process wrote for these
+    /// hosts.
     pub fn add_complete_hosts(&mut self, hosts: impl IntoIterator<Item = IpAddr>) {
         self.complete_hosts.extend(hosts);
     }
@@ -129,9 +138,9 @@ impl OverlayTables {
         Instant::now() < self.grace_period_end
     }
 
-    /// Reads this host's overlays from the kernel, and makes their FDB and neighbour entries match `remote`, which
-    /// lists the other hosts and their containers. Also makes the firewall accept each overlay's VXLAN packets from the
-    /// hosts in the VXLAN device's flood list.
+    /// Reads this host's overlays from the kernel, and updates their FDB and neighbour entries to match `remote`: the
+    /// other hosts and their containers. Then makes the firewall accept each overlay's VXLAN packets from the hosts to
+    /// which the overlay floods broadcasts.
     ///
     /// If another control plane, such as FRR, manages an overlay, this function leaves the overlay's entries alone, and
     /// updates only the firewall.
@@ -171,11 +180,12 @@ impl OverlayTables {
         Ok(Update { networks: managed.map(|overlay| (overlay.vxlan.vni, overlay.local_network())).collect(), problems })
     }
 
-    /// Returns this host's networks with their current containers. Instead of dumping the kernel's FDB and neighbour
-    /// tables, it applies the netlink notifications in `received` to the cached entries.
+    /// Returns this host's networks with their current containers. This is cheaper than [`OverlayTables::update`]:
+    /// instead of dumping the kernel's FDB and neighbour tables, it applies the netlink notifications in `received` to
+    /// the cached entries.
     ///
-    /// Returns `None` if that is not enough, for example because something other than local containers has changed. The
-    /// caller must then call [`OverlayTables::update`].
+    /// Returns `None` if the caller must call [`OverlayTables::update`] instead. That is the case, for example, if
+    /// notifications were lost, or if something other than local containers has changed.
     pub fn update_local(
         &mut self,
         received: &Received,

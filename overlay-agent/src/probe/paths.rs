@@ -41,7 +41,8 @@ const SMALL_MTU_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_RUNNING: usize = 64;
 /// The round-trip time that is assumed for a path that has never answered. It is typical of a satellite link.
 const UNKNOWN_ROUND_TRIP: Duration = Duration::from_millis(600);
-/// If a ping takes longer than this, up to two more are sent, because a busy CPU may have delayed the reply.
+/// A round trip that takes longer than this may have been delayed by a busy CPU. The ping is then repeated up to twice,
+/// and the shortest time is used.
 const SHORT_ROUND_TRIP: Duration = Duration::from_millis(1);
 /// How many round-trip times of a path are kept.
 const SAMPLES: usize = 4;
@@ -81,7 +82,7 @@ struct Measurement {
 struct PathState {
     /// The name of the other host.
     host: String,
-    /// Whether the host sends heartbeats. If not, the path is not measured.
+    /// Whether the other host's heartbeats arrive. If they do not, the path is not measured.
     is_alive: bool,
     fault: Option<Fault>,
     /// Whether the previous measurement had the same fault.
@@ -111,10 +112,11 @@ impl Paths {
             let own_gateways: BTreeSet<IpAddr> = network.gateways().collect();
             for host in members.others() {
                 let Some(record) = host.networks.get(&vni) else { continue };
-                // Ping the other host at its address in the overlay (its gateway), if these conditions hold:
+                // Choose the address to ping. The other host's gateway (its own address in the overlay) is used if all
+                // of these conditions hold. Otherwise `gateway` is `None`, and the pings go to the tunnel address.
                 // - This host has FDB entries for the other host.
-                // - This host has an address of the same IP family in the overlay.
-                // - The two hosts do not share the gateway address.
+                // - This host's own gateways include one of the same IP family.
+                // - The two hosts do not use the same gateway address.
                 let has_fdb = cluster.remote().get(&vni).is_some_and(|remote| remote.vteps.contains(&record.vtep));
                 let gateway = record.gateways.first().copied().filter(|gateway| {
                     let has_family = own_gateways.iter().any(|address| address.is_ipv4() == gateway.is_ipv4());
@@ -215,9 +217,12 @@ impl PathState {
             self.mtu_due = Some(now + if fault.is_some() { SMALL_MTU_INTERVAL } else { MTU_INTERVAL });
         }
 
-        // Overwrite the stored fault, unless it may be an MTU fault and only a small ping has succeeded: such a ping
-        // says nothing about the MTU. If `mtu_due` is `None`, the stored fault cannot be an MTU fault, because the MTU
-        // has not been measured since the path was created or last failed.
+        // A successful small ping says nothing about the MTU, so it must not clear a stored MTU fault. The stored fault
+        // is therefore replaced only in these cases:
+        // - The ping was lost, and that counts as a fault (`has_failed`).
+        // - The MTU was measured.
+        // - No MTU has been measured since the path was created or last failed (`mtu_due` is `None`), so the stored
+        //   fault is not about the MTU.
         if has_failed || has_mtu || self.mtu_due.is_none() {
             self.is_repeated = self.fault == fault;
             self.fault = fault;
@@ -248,13 +253,14 @@ async fn measure(
     let mut pinger = Pinger::open(sockets, gateway.unwrap_or(vtep.into()), timeout)?;
     let Some(mut round_trip) = pinger.echo(ping::SMALLEST_SIZE).await else {
         let fault = match gateway {
-            // The ping inside the overlay was lost. If the host answers on the underlay, only VXLAN packets are
-            // dropped.
+            // The ping inside the overlay was lost. Ping the other host's tunnel address, too. If that ping is
+            // answered, the underlay works, and only VXLAN packets are dropped.
             Some(_) if Pinger::open(sockets, vtep.into(), timeout)?.echo(ping::SMALLEST_SIZE).await.is_some() => {
                 Some(Fault::VxlanIsDropped)
             }
-            // The ping went to the host's tunnel address. The host's heartbeats still arrive from that address, so the
-            // path works. A firewall merely drops ICMP, which is not a fault.
+            // The lost ping was sent over the underlay, to the other host's tunnel address. That host's heartbeats come
+            // from the same address and still arrive, so the path works. A firewall merely drops ICMP, which is not a
+            // fault.
             None if vtep == agent.ip() => None,
             Some(_) | None => Some(Fault::Unreachable),
         };
@@ -287,7 +293,8 @@ async fn measure_mtu(
     }
     let Some(gateway) = gateway else { return Ok(None) };
 
-    // The underlay passes no pings, so measure inside the overlay. That detects dropped packets, but not fragmentation.
+    // Pings to the tunnel address get no answer, so measure inside the overlay instead. This finds a path that drops
+    // large VXLAN packets. It misses a path that fragments them, because the pings then still arrive.
     let overhead = Vxlan::overhead(vtep) as usize;
     Ok(Pinger::open(sockets, gateway, timeout)?.path_mtu(needed_mtu - overhead).await.map(|mtu| mtu + overhead))
 }

@@ -57,7 +57,8 @@ impl<D: Driver> Verbs<'_, D> {
             }
             None => Ok(()),
         };
-        // Without its DHCP lease, the sandbox must not get the address, so repair only the host's side.
+        // If the DHCP lease could not be restored, the container must not get its IP address back. In that case, repair
+        // only the objects on the host, and leave the container's namespace alone.
         let scope = if lease_outcome.is_ok() { scope } else { Scope::Host };
         scope.retain_covered(&mut endpoint.resources);
         scope.retain_covered(&mut join.endpoint);
@@ -67,7 +68,8 @@ impl<D: Driver> Verbs<'_, D> {
     }
 }
 
-/// The input for repairing one attachment: the kernel objects that it should have, and the result of its ADD.
+/// Everything that is needed to repair one attachment: the driver's description of the attachment's kernel objects, and
+/// the result of ADD.
 struct PendingRepair<'a> {
     owner: &'a Owner,
     endpoint: &'a Endpoint,
@@ -78,7 +80,9 @@ struct PendingRepair<'a> {
     previous: &'a AddResult,
     /// The container's interface, as the result of ADD lists it.
     interface: Option<&'a Interface>,
+    /// The CNI request. It affects which default routes are restored, and with which metrics.
     request: Option<&'a Request>,
+    /// Which objects to repair: for example all of them, or only the objects on the host.
     scope: Scope,
 }
 
@@ -94,29 +98,31 @@ impl PendingRepair<'_> {
         // were just restored.
         let mut lock = HostLock::take(kernel, LockMode::Shared)?;
         let session = &mut Session::new(lock.kernel(), &mut state);
-        // A network may use links that another program has created, such as an administrator's bridge. cnm does not
-        // restore these *foreign* links, so fail if one is missing or down. A deleted link cannot show who created it,
-        // which is why ADD lists the foreign links in the alias of the host-side veth.
+        // A network may use *foreign* links, which another program has created, such as an administrator's bridge. cnm
+        // does not restore a foreign link, so fail if one is missing or down. Once a link is deleted, the kernel cannot
+        // tell who created it. So ADD has listed the names of the foreign links in the host-side veth's `alias`.
         let foreign = link::foreign_links(session, &network.resources, alias)?;
         link::require_foreign(session, &network.resources, &foreign)?;
         self.keep_bridge_macs(session, &mut network)?;
         resources::repair_all_shared(session, &owner.network, network.lifetime, &network.resources)?;
         let addresses: Vec<_> = previous.ips.iter().map(|ip| ip.address).collect();
-        // `repair_link` also restores the host-side veth's alias. Keep the names of other programs' links (`foreign`)
-        // in that alias, so that a later repair does not recreate such a link if it is missing.
+        // `repair_link` also restores the host-side veth's alias. That alias must still list the foreign links, such as
+        // an administrator's bridge. Otherwise, if such a link is deleted later, the next repair would take it for one
+        // of cnm's links and recreate it.
         let host_veth = self.repair_link(session, owner.full_alias(&addresses, join.name.as_deref(), &foreign))?;
         drop(lock);
 
         let mut link_resources = endpoint.resources.clone();
-        let mut lease_resources = join.endpoint.clone();
+        let mut address_resources = join.endpoint.clone();
+        // An *intent* describes one thing that the firewall must do for the container, such as masquerading.
         let mut intents = firewall::intents(link_resources.iter().chain(&join.endpoint));
         if let (Some(host_veth), Some(link)) = (host_veth, &endpoint.link) {
-            // The driver's description calls the host-side veth `link.name`, but the existing veth may have another
-            // name. Use its actual name, `host_veth`.
+            // The driver refers to the host-side veth by the name that cnm would give it (`link.name`). The existing
+            // veth may have a different name (`host_veth`), so put the actual name into the objects to repair.
             replace_link_name(&mut link_resources, &link.name, &host_veth);
-            replace_link_name(&mut lease_resources, &link.name, &host_veth);
-            // A host veth with an unexpected name was created by the reference plugin. Add no `macspoofchk` rules for
-            // it, because that plugin has such rules in its own tables.
+            replace_link_name(&mut address_resources, &link.name, &host_veth);
+            // If the veth does not have cnm's name, the reference plugin has created it. Add no `macspoofchk` rules for
+            // such a veth, because the reference plugin has these rules in its own tables.
             intents.retain(|intent| host_veth == link.name || !matches!(intent, Intent::SpoofCheck { .. }));
         }
 
@@ -130,9 +136,9 @@ impl PendingRepair<'_> {
 
         let session = &mut Session::new(kernel, &mut state);
         resources::repair_all_shared(session, &owner.network, network.lifetime, &join.network)?;
-        route::omit_replaced_defaults(session, self.request, &mut lease_resources)?;
-        route::set_missing_default_metrics(session, self.request, &mut lease_resources)?;
-        resources::repair_all(session, &lease_resources)
+        route::omit_replaced_defaults(session, self.request, &mut address_resources)?;
+        route::set_missing_default_metrics(session, self.request, &mut address_resources)?;
+        resources::repair_all(session, &address_resources)
     }
 
     /// Returns the link that ADD has set up: the host's end of a veth pair, or else the interface in the container.
@@ -156,14 +162,16 @@ impl PendingRepair<'_> {
                 .with_details("it needs no repair; if this persists, disconnect the container again (CNI DEL)"));
         }
 
-        let is_in_sandbox = match (spec.netns, OwnerTag::read(&link.alias)) {
+        // Check that the container still has the interface that ADD created. With a veth pair, the other end must be in
+        // the container's namespace. Any other link must have this attachment's tag in its alias.
+        let is_original = match (spec.netns, OwnerTag::read(&link.alias)) {
             // `parent_netns` is the id of the namespace that holds the veth's other end.
             (Netns::Host, _) => self.scope == Scope::Host || link.parent_netns == session.kernel.sandbox_id()?,
             (Netns::Sandbox, Some(tag)) => tag == self.owner.tag(),
             // The reference plugins set no alias, so recognise their link by the MAC address in prevResult.
             (Netns::Sandbox, None) => recorded_mac(self.interface).is_none_or(|mac| link.mac == Some(mac)),
         };
-        if !is_in_sandbox {
+        if !is_original {
             return Err(drift(
                 format!("{} in the sandbox", self.owner.ifname),
                 "is not the interface that was set up when the container was connected",
@@ -189,11 +197,13 @@ impl PendingRepair<'_> {
         Ok(())
     }
 
-    /// Restores the settings of the container's link. Returns the name of the host-side veth, if there is one.
+    /// Restores the settings of the container's link, and then verifies them as CHECK does. `alias` is the alias that
+    /// the host-side veth should have. Returns the name of that veth, if there is one.
     fn repair_link(&self, session: &mut Session<'_>, alias: String) -> Result<Option<String>, Error> {
         let Self { owner, endpoint, previous, interface, scope, .. } = *self;
         let Some(spec) = &endpoint.link else { return Ok(None) };
-        // Clear the link cache before and after the changes, so that the repair and its check see the current links.
+        // `session` caches the links that it has read. Clear that cache here, so that the repair sees the current
+        // links. Clear it again after the repair, so that the final check sees the changes.
         session.clear_cache();
         if spec.netns == Netns::Host {
             on_host::repair(session, owner, spec, previous, alias)?;

@@ -51,7 +51,8 @@ fn root(sockets: &mut Sockets, link: u32, qdisc: Qdisc) -> Result<RootQdisc, Ker
 }
 
 fn get_qdisc(sockets: &mut Sockets, link: u32, parent: u32) -> Result<Option<Qdisc>, KernelError> {
-    // Treat both errors as "no such qdisc". The kernel can answer EINVAL if the link has only its default qdisc.
+    // Treat EINVAL, like ENOENT, as "no such qdisc": the kernel can answer EINVAL if the link has only its default
+    // qdisc.
     let absent = [Errno::ENOENT, Errno::EINVAL];
     let what = || format!("look up the queueing discipline of link {link}");
     sockets.get(Netns::Host, &what, &absent, |batch| request_qdisc(batch, link, parent), parse_qdisc)

@@ -2,7 +2,8 @@
 //!
 //! - `family`: IPv4 or IPv6.
 //! - `host_subnet`: the range of an overlay's subnet from which one host assigns addresses.
-//! - `ingress`: the addresses with which an overlay's routing mesh forwards connections to other hosts.
+//! - `ingress`: stand-in addresses for containers on other hosts. An overlay's routing mesh uses them as DNAT targets
+//!   when it forwards a published port to such a container.
 //! - `mac`: MAC addresses.
 
 pub(crate) mod family;

@@ -30,8 +30,10 @@ const UDP_AND_SCTP: [Protocol; 2] = [Protocol::Sctp, Protocol::Udp];
 
 /// Deletes the UDP and SCTP conntrack entries that still send a newly published port's packets to an old destination.
 ///
-/// `redirections` are the new port mappings. Several containers can publish the same host port, so `valid_redirections`
-/// lists every container's current mappings of these host ports. Entries that match such a mapping are kept.
+/// `redirections` are the port mappings that have just been added.
+///
+/// Other containers may publish the same host ports, and their connections must be kept. For that purpose,
+/// `valid_redirections` lists the current mappings of these ports for all containers.
 pub(crate) fn delete_misdirected(
     redirections: &[Redirection],
     valid_redirections: &[Redirection],
@@ -49,6 +51,7 @@ pub(crate) fn delete_misdirected(
         {
             return Ok(false);
         }
+        // If the port is published at only one host address, delete only the connections to that address.
         if let Some(host) = redirection.host {
             return Ok(host == flow.destination);
         }
@@ -71,13 +74,13 @@ pub(crate) fn delete_redirected(deleted: &[Redirection]) -> Result<(), KernelErr
 ///
 /// `changed` lists the changed ports. `earlier` and `wanted` list each port's containers before and after the change.
 ///
-/// Which entries are deleted depends on the container to which they lead:
+/// If an entry leads to one of these containers, the container's state decides whether the entry is deleted:
 ///
-/// - If the container has stopped serving the port, all entries are deleted, including TCP. The client's next packet
-///   then reaches another container, whose TCP reset makes the client reconnect.
-/// - If the container's host is unreachable, all entries are deleted except established TCP and SCTP connections.
-/// - If the container is on standby (it gets no new connections), the UDP entries are deleted. A UDP client that keeps
-///   its source port would otherwise stay with that container forever.
+/// - The container has stopped serving the port: the entry is deleted, even for TCP. The client's next packet then
+///   reaches another container, whose TCP reset makes the client reconnect.
+/// - The container's host is unreachable: the entry is deleted, unless it is an established TCP or SCTP connection.
+/// - The container is on standby (it gets no new connections): only a UDP entry is deleted. A UDP client that keeps its
+///   source port would otherwise stay with that container forever.
 pub(crate) fn delete_without_target(
     changed: &BTreeSet<(Protocol, u16)>,
     earlier: &IngressPorts,
@@ -86,7 +89,8 @@ pub(crate) fn delete_without_target(
 ) -> Result<(), KernelError> {
     let no_targets = PortTargets::default();
 
-    // The kernel scans the whole conntrack table for each request, so send only one per family and protocol.
+    // Collect the ports whose entries must be listed. The kernel scans the whole conntrack table for each request, so
+    // send only one request per family and protocol.
     let mut requests: BTreeMap<(Family, Protocol), BTreeSet<u16>> = BTreeMap::new();
     for &(protocol, port) in changed {
         let earlier = earlier.get(&(protocol, port)).unwrap_or(&no_targets);
@@ -113,8 +117,11 @@ pub(crate) fn delete_without_target(
             let target = flow.reply_source;
             let is_redirected = flow.destination != target.ip();
             let is_misdirected = if wanted.is_reachable(&target) {
+                // The container still serves the port. If it is on standby, move its UDP clients to another container.
                 protocol == Protocol::Udp && wanted.standby.contains(&target) && is_redirected
             } else if wanted.unreachable.contains(&target) {
+                // The container's host is unreachable. Keep established TCP and SCTP connections, in case the host
+                // comes back.
                 protocol == Protocol::Udp || !flow.has_reply
             } else if earlier.contains(&target) {
                 // The container has stopped serving this port. Delete the connection, unless the client has addressed
@@ -127,9 +134,9 @@ pub(crate) fn delete_without_target(
                 // port. Delete it, so that the client's next packet is redirected to a container.
                 host_addresses.contains(target.ip())?
             } else {
-                // The connection is redirected, but to none of the port's old or new containers. Delete it if it leads
-                // to an ingress address (the stand-in for a container on another host): such an entry is left over from
-                // a previous `overlay-agent` process.
+                // The connection is redirected, but to none of the port's old or new containers. A previous
+                // `overlay-agent` process may have sent it to a container on another host. Such a leftover is
+                // recognised by its DNAT target, which is an ingress address (a remote container's stand-in address).
                 is_ingress_address(target.ip())
             };
             if is_misdirected {

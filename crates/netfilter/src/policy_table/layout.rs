@@ -6,7 +6,8 @@
 //!
 //! - `prerouting` drops the packets of a pod that forges its source address.
 //! - `input` applies a pod's egress rules to its connections to the node.
-//! - `postrouting` applies the client's egress rules, then the server's ingress rules.
+//! - `postrouting` applies the egress rules of the pod that opens a connection (the *client*), and then the ingress
+//!   rules of the pod that receives it (the *server*).
 
 use model::Family;
 use model::pod_policy::Direction;
@@ -55,7 +56,7 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
     let rule = Rule::default;
     let accept = |rule: Rule, reason| rule.verdict(Verdict::Accept).comment(reason);
     let established = accept(rule().established(), "policies decide only about new connections");
-    // Jump to the egress rules of the pod that has sent the packet, if it has any.
+    // If the packet comes from a pod (the client) that has egress rules, jump to those rules.
     let egress = rule().lookup(&[Selector::IIFNAME], &EGRESS).comment("the client's policies");
 
     let refuse = vec![
@@ -75,16 +76,17 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
     }
     input.push(egress.clone());
 
-    // Unlike `input`, `postrouting` needs no rule for IPv6 neighbour discovery. When the node sends a discovery packet
-    // to a pod, the kernel reports the pod's interface as both `iifname` and `oifname`. So the rule for a pod's packets
-    // to itself (`SAME_POD`) accepts that packet, too.
+    // Unlike `input`, `postrouting` needs no rule for IPv6 neighbour discovery. The node's discovery packets to a pod
+    // are a special case in the kernel: both their `iifname` and their `oifname` are the pod's interface. So they look
+    // like packets from the pod to itself, which the `SAME_POD` rule accepts.
     let postrouting = vec![
         established,
         accept(rule().lookup(&[Selector::IIFNAME, Selector::OIFNAME], &SAME_POD), "a pod always reaches itself"),
-        // A packet that the node itself sends has the input interface index 0.
+        // Accept the packets that the node itself sends. Except for neighbour discovery, they have no input interface
+        // (index 0).
         accept(rule().is(Selector::IIF, [0; 4]).saddr_local(), "a node always reaches its pods"),
         egress,
-        // Jump to the ingress rules of the pod that receives the packet, if it has any.
+        // If the packet goes to a pod (the server) that has ingress rules, jump to those rules.
         rule().lookup(&[Selector::OIFNAME], &INGRESS).comment("the server's policies"),
     ];
 

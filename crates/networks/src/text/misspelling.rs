@@ -1,7 +1,8 @@
 //! Suggests the correct spelling of a mistyped name, for "did you mean" messages.
 
-/// Returns the `known` word that is most similar to `key`, if at most two in five letters differ. The comparison is
-/// case-insensitive.
+/// Returns the word in `known` that is most similar to `key`. The comparison is case-insensitive.
+///
+/// Returns `None` if even that word is too different: if the edit distance exceeds 40% of the longer word's length.
 pub(crate) fn most_similar<'a>(key: &str, known: &[&'a str]) -> Option<&'a str> {
     let distance = |known: &str| strsim::osa_distance(&key.to_ascii_lowercase(), &known.to_ascii_lowercase());
     let (distance, known) = known.iter().map(|known| (distance(known), *known)).min()?;

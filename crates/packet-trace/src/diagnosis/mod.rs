@@ -33,6 +33,7 @@ pub(crate) struct Diagnosis<'a> {
     /// sent through a socket.
     pub(crate) arrival: Option<&'a Link>,
     pub(crate) probe: Probe,
+    /// The error with which sending the probe has failed, if any.
     pub(crate) send_error: Option<io::Error>,
     /// The hops of the probe itself, on its way to the server.
     pub(crate) request_hops: Vec<Hop<'a>>,
@@ -68,6 +69,7 @@ impl<'a> Diagnosis<'a> {
         self.request_hops.last().filter(|hop| hop.is_delivered() && server::has_listener(hop, Protocol::Udp))
     }
 
+    /// Returns the first hop at which the reply was seen outside a VXLAN tunnel, if the reply is a TCP reset.
     fn find_reset(&self) -> Option<&Hop<'a>> {
         let hop = self.reply_hops.iter().find(|hop| !hop.is_tunnelled)?;
         let is_reset = self.probe.protocol == Protocol::Tcp && hop.checkpoint.headers.transport[TCP_FLAGS] & RST != 0;
@@ -76,9 +78,9 @@ impl<'a> Diagnosis<'a> {
 
     /// Checks that the reply returns to the client, with the addresses that the client expects.
     fn examine_reply(&self) -> Result<Option<Cause>, Error> {
-        // The reply has got through if it was delivered, or if the trace itself has dropped it (`is_stopped`). The
-        // trace does that when the probe only pretends to come from another machine, so that the reply does not leave
-        // the host.
+        // The reply has got through if it was delivered, or if the trace has dropped it on purpose (`is_stopped`). When
+        // a probe only pretends to come from another machine, its reply must not leave the host, so the trace drops the
+        // reply on its way out.
         let Some(last) = self.reply_hops.iter().rfind(|hop| hop.is_delivered() || hop.checkpoint.is_stopped) else {
             return self.explain_loss(&self.reply_hops).map(Some);
         };
@@ -135,6 +137,7 @@ impl<'a> Diagnosis<'a> {
             (Layer::Ip | Layer::Bridge, _) if hop.checkpoint.position == Position::First => {
                 firewall::explain(path, hop, self.probe.protocol)
             }
+            // After these hooks, the kernel's next step is the routing decision.
             (Layer::Ip, HookPoint::Prerouting) | (Layer::Bridge, HookPoint::Input) => {
                 routing::explain(hop, self.origin)
             }
@@ -145,6 +148,8 @@ impl<'a> Diagnosis<'a> {
                     .with_advice("compare the VNI and UDP port on both hosts: ip -details link show type vxlan"))
             }
             _ => {
+                // After the remaining hooks, the packet is on its way to a link. If the links show no fault, a TCP
+                // reset or an ICMP error may explain the loss.
                 let cause = link::explain(path, hop, self.namespaces)?;
                 let rejection = if cause.kind == CauseKind::Unknown { self.explain_rejection() } else { None };
                 Ok(rejection.unwrap_or(cause))
@@ -193,11 +198,14 @@ impl<'a> Diagnosis<'a> {
         Some(Cause::new(CauseKind::Refused, text))
     }
 
+    /// Explains the ICMP error that the probe has caused. Returns `None` if there is no such error, or its type is
+    /// unknown.
     fn explain_icmp_error(&self) -> Option<Cause> {
         let hop = self.icmp_error_hops.first()?;
         let headers = hop.checkpoint.headers;
         let [kind, code, _, _, _, _, mtu_high, mtu_low, ..] = headers.transport;
-        // An input link of 0 means that the namespace in which the ICMP error was seen has generated the error itself.
+        // If the ICMP error has no input link (index 0), it was generated in the namespace of this hop, so name that
+        // namespace as the sender. Otherwise it came from elsewhere, and only its source address is known.
         let sender =
             if hop.checkpoint.input == 0 { hop.namespace.name.clone() } else { headers.source.ip().to_string() };
 
