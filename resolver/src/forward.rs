@@ -1,8 +1,12 @@
 //! Decides when to query each upstream server, and which response the client gets.
 //!
-//! The servers are queried in order. If a server does not respond in time, the next server is queried in parallel. That
-//! delay is measured from the server's oldest unanswered query, not from the current query. So once a server has been
-//! dead for a while, new queries go to the next server at once.
+//! The servers are queried in order. When a server has been unresponsive for one second, the next server is queried in
+//! parallel. That second is counted from the server's oldest unanswered query, not from the current query. So once a
+//! server has been dead for a while, each new query also goes to the next server at once.
+//!
+//! The client gets the first response that is neither NXDOMAIN nor an error. An NXDOMAIN is held back for a while if an
+//! earlier server in the list has not responded yet, because that server may know the name. An error is held back
+//! likewise if any other server has not responded yet.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -33,7 +37,9 @@ const MIN_PREFERRED_SERVER_WAIT: Duration = Duration::from_millis(100);
 /// A future that sends a query to one upstream server when it is first polled, and returns the response.
 pub(crate) type Exchange = Pin<Box<dyn Future<Output = io::Result<Vec<u8>>>>>;
 
-/// How an upstream server has responded to earlier queries from one network namespace: a container's or the host's.
+/// Tracks whether an upstream server responds to queries.
+///
+/// A `Health` covers only the queries that are sent from one network namespace, either a container's or the host's.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     /// The time of the first query after the server's last response. The server counts as unresponsive since then.

@@ -33,7 +33,8 @@ pub(crate) fn update_outdated(directory: &Directory) -> Result<bool, KernelError
 
 /// Whether the DNS server of cnm 0.1.0-beta or 0.1.0 still listens on the networks' gateway addresses.
 ///
-/// All containers of 0.1.0-beta, and the Docker containers of 0.1.0, send their queries only to these addresses.
+/// Some containers depend on that, because they send their DNS queries only to the gateway address: all containers that
+/// 0.1.0-beta has connected, and the Docker containers that 0.1.0 has connected.
 ///
 /// The caller must first send the request `check`, without an argument, to the resolver's control socket, and pass the
 /// result as `response`. The response `unknown request` identifies the resolver of 0.1.0.
@@ -69,6 +70,7 @@ pub(crate) fn copy_remote_for_aardvark(directory: &Directory, network: &str) -> 
     if directory.read(network)?.is_none_or(|network| network.file.remote == lines) {
         return Ok(());
     }
+    // Read the file again under the lock, because another process may have changed it meanwhile.
     let directory = Directory::lock()?;
     let Some(mut content) = directory.read(network)? else { return Ok(()) };
     content.file.remote = lines;

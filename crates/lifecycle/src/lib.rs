@@ -8,19 +8,20 @@
 //! - A *sandbox* is a container's network namespace.
 //! - An *endpoint* is the container's interface in one network.
 //! - An *owner* identifies an endpoint by network name, container id and interface name.
+//! - A *resource* is a kernel object or setting that a plugin asks for, such as an address, a route or a sysctl.
 //! - A firewall *intent* is a goal such as "masquerade this subnet", from which the firewall derives rules.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `verbs` | one module for each verb of a driver, and one for chained plugins |
 //! | `endpoint` | the link between a sandbox and its network |
-//! | `network` | what endpoints share, and when it is deleted |
+//! | `network` | deletes a network's shared objects, such as the bridge, after its last endpoint |
 //! | `recorded` | the result of ADD that the runtime passes to later verbs |
-//! | `resources` | one module for each kind of resource: create and compare |
+//! | `resources` | creates and compares resources, with one module for each kind |
 //! | `scope` | whether CHECK and REPAIR look into the sandbox |
 //! | `session` | caches links and batches changes during one call |
 //! | `stale_rules` | firewall rules whose endpoints do not exist |
-//! | `upgrade` | networks of 0.1.0-alpha and 0.1.0-beta |
+//! | `upgrade` | lets CHECK accept networks that cnm 0.1.0-alpha or 0.1.0-beta has created |
 
 #![forbid(unsafe_code)]
 

@@ -24,7 +24,8 @@ pub(crate) fn assign(batch: &mut Batch, netns: RawFd) {
     batch.u32(NETNSA_FD, netns.cast_unsigned());
 }
 
-/// Returns the id that a network namespace has on the host. `what` is the text for an error.
+/// Returns the id that the network namespace `netns` has on the host, or `None` if it has no id. `what` describes the
+/// operation in error messages, for example "look up the container's netns ID".
 pub(crate) fn get(sockets: &mut Sockets, netns: RawFd, what: &str) -> Result<Option<i32>, KernelError> {
     let request = |batch: &mut Batch| {
         batch.message(RTM_GETNSID, 0, &[0; HEADER]);

@@ -156,6 +156,7 @@ pub fn find_lan_user(address: IpAddr) -> Result<Option<&'static str>, KernelErro
     Ok(lan_user)
 }
 
+/// Appends a request for the route to the address `to`, like `ip route get fibmatch ADDRESS`.
 fn request_lookup(batch: &mut Batch, to: IpAddr) {
     let mut header = [0; HEADER];
     header[offset::FAMILY] = family(to);
@@ -253,7 +254,7 @@ fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
 /// A next hop of a route.
 #[derive(Default)]
 pub(crate) struct NextHop {
-    /// Index of the link.
+    /// The interface index of the output link.
     pub(crate) link: u32,
     pub(crate) gateway: Option<IpAddr>,
     onlink: bool,

@@ -13,8 +13,10 @@ use system::grace_period::ParkedSocket;
 #[derive(Debug)]
 pub(crate) struct NetfilterSocket {
     socket: Netlink,
-    /// A second reference to the socket, which `drop` creates. Only closing the last reference is slow. So closing
-    /// `socket` returns at once, and a kernel thread later closes this reference.
+    /// `None` until `drop` stores a second reference to the socket here.
+    ///
+    /// Closing a socket is slow only for its last reference. While this second reference exists, closing `socket`
+    /// therefore returns at once. Dropping this field then leaves the slow, final close to a kernel thread.
     ///
     /// Rust drops fields in the order of their declaration, so this field must come after `socket`.
     parked: Option<ParkedSocket>,

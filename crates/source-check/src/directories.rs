@@ -1,4 +1,4 @@
-//! Finds directories with more modules than a reader can survey.
+//! Finds source directories that contain too many Rust modules. A long, flat list of modules is hard to navigate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

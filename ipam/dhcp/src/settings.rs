@@ -1,7 +1,8 @@
 //! The settings of `dhcp daemon`.
 //!
-//! This module also opens containers' network namespaces, because their paths depend on a setting: a daemon that runs
-//! in a container must put `-hostprefix` before each path of the host.
+//! This module also opens containers' network namespaces, because their paths depend on the option `-hostprefix`. A
+//! daemon that runs in a container sees the host's files under that directory. For example, with `-hostprefix /host`,
+//! it opens `/run/netns/web` as `/host/run/netns/web`.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};

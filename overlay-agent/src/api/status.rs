@@ -21,7 +21,9 @@ pub(crate) fn without_cluster(problems: Vec<Problem>) -> Status {
     Status { version, firewall_layout: FIREWALL_LAYOUT, problems, ..Status::default() }
 }
 
-/// Collects the status without the round-trip times. `own_name` and `local` are this host's name and networks.
+/// Builds the agent's status report. `own_name` is this host's name, and `local` has this host's overlays.
+///
+/// The round-trip times to the other hosts are left empty. [`add_round_trips`] fills them in.
 pub(crate) fn collect(members: &Members, own_name: &str, local: &LocalNetworks, problems: Vec<Problem>) -> Status {
     let mut hosts = list_hosts(members, local);
     distinguish_names(&mut hosts, own_name);
@@ -113,7 +115,10 @@ fn distinguish_names(hosts: &mut [Host], own_name: &str) {
     }
 }
 
-/// Sets each live host's round-trip time to the shortest time that was measured for any of its VTEPs.
+/// Fills in the round-trip time to each host whose heartbeats arrive (`alive`).
+///
+/// `round_trips` has the measured time for each tunnel address (VTEP). A host can have several tunnel addresses, and
+/// gets the shortest of their times.
 pub(crate) fn add_round_trips(hosts: &mut [Host], round_trips: &BTreeMap<IpAddr, Duration>) {
     for host in hosts.iter_mut().filter(|host| host.alive) {
         let times = host.tunnel_addresses.values().filter_map(|vtep| round_trips.get(vtep));

@@ -14,7 +14,9 @@ pub(crate) fn gateway_sysctls(link: &str, dad: Dad) -> Vec<(String, String)> {
     if dad == Dad::Enabled { vec![sysctl("accept_ra")] } else { vec![sysctl("accept_ra"), sysctl("accept_dad")] }
 }
 
-/// Returns the sysctls that switch IPv6 duplicate address detection on or off for the container's link (`enabledad`).
+/// Returns the sysctls that switch IPv6 duplicate address detection (DAD) on or off for the container's link. `dad`
+/// comes from the configuration key `enabledad`.
+///
 /// The detection delays ADD, and is rarely needed because the IPAM plugin assigns each address only once.
 pub(crate) fn sandbox_sysctls(link: &str, dad: Dad) -> Vec<Resource> {
     let sysctl = |name: &str, value| sandbox_sysctl(&format!("net/ipv6/conf/{link}/{name}"), value);

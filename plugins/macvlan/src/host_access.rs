@@ -33,8 +33,10 @@ pub(crate) fn link(name: &str, network: &Macvlan) -> LinkSpec {
     LinkSpec { parent, mtu: network.mtu, up: true, initial_sysctls, ..LinkSpec::new(name, kind) }
 }
 
-/// Adds to `join` what the host needs to reach a container: addresses on the host's macvlan `link`, and routes to the
-/// container's addresses `ips`. `host_addresses` are from the key `hostAddress`.
+/// Describes what the host needs to reach a container: addresses on the host's macvlan `link`, and routes to the
+/// container's addresses `ips`. Appends them to `join`, which lists the kernel objects that ADD will create.
+///
+/// `host_addresses` is the value of the configuration key `hostAddress`.
 pub(crate) fn add_addresses_and_routes(
     join: &mut Join,
     link: &str,
@@ -48,7 +50,8 @@ pub(crate) fn add_addresses_and_routes(
             continue;
         }
 
-        // Only an internal network may omit `hostAddress`. It has no router, so the host takes the gateway address.
+        // `hostAddress` may be omitted only in an internal network. Such a network has no router, so its gateway
+        // address is free, and the host takes that address.
         let address = if host_addresses.is_empty() {
             container_ips.iter().find_map(|ip| ip.gateway)
         } else {

@@ -33,8 +33,8 @@ pub(super) fn set_alias(session: &mut Session<'_>, owner: &Owner, spec: &LinkSpe
     set.map_err(|cause| after_cleanup(cause.into(), delete_in_sandbox(session.kernel, owner, spec).map(drop)))
 }
 
-/// Deletes an endpoint's link from the container, and the host's routes to the endpoint. If it was the network's last
-/// endpoint, also deletes the objects that the endpoints shared.
+/// Deletes an endpoint's link from the container, and the host's routes to the endpoint. After the network's last
+/// endpoint, also deletes what cnm has created on the host for the whole network, such as a VLAN parent interface.
 pub(crate) fn delete(
     kernel: &mut dyn LockableKernel,
     owner: &Owner,
@@ -56,7 +56,11 @@ pub(crate) fn delete(
     }
 }
 
-/// Whether cnm may have created host links for the network, under its current or an earlier configuration.
+/// Whether the host may have links that cnm has created for the network, such as a VLAN parent interface.
+///
+/// If the network's configuration needs such links, their lifetime is `UntilLastEndpoint`. But the configuration may
+/// have changed since ADD. So this function also looks for the links that another configuration would have created
+/// (`optional_links`).
 fn may_have_links(kernel: &mut dyn Kernel, network: &Network) -> Result<bool, Error> {
     if network.lifetime == LinkLifetime::UntilLastEndpoint {
         return Ok(true);
@@ -140,16 +144,19 @@ fn delete_routes(kernel: &mut dyn Kernel, network: &Network, is_garbage: &dyn Fn
     apply_all(kernel, Netns::Host, &changes, &[ESRCH])
 }
 
-/// Deletes the links of the network `name` that belong to none of the `valid` endpoints, and their routes. `kind` is
-/// the links' type, such as `macvlan`.
+/// Implements GC for one network: deletes every endpoint that is not listed in `valid`, and the host's routes to it. If
+/// no endpoint remains, also deletes the network's links on the host.
+///
+/// `network_name` and `network` are the network's name and description. `kind` is the type of the endpoints' links,
+/// such as `macvlan`.
 pub(crate) fn remove_invalid(
     kernel: &mut dyn LockableKernel,
-    name: &str,
+    network_name: &str,
     kind: &str,
     network: &Network,
     valid: &[Owner],
 ) -> Result<(), Error> {
-    let group = network_group(name);
+    let group = network_group(network_name);
     let tags: HashSet<OwnerTag> = valid.iter().map(Owner::tag).collect();
     let metrics: HashSet<u32> = valid.iter().map(Owner::route_metric).collect();
     let mut failures = Failures::default();
@@ -161,12 +168,15 @@ pub(crate) fn remove_invalid(
     }));
     drop(lock);
     failures.add(delete_routes(kernel, network, &|metric| !metrics.contains(&metric)));
-    failures.add(delete_if_unused(kernel, name, network));
+    failures.add(delete_if_unused(kernel, network_name, network));
     failures.into_result()
 }
 
-/// Checks that the container's link matches `spec`. `recorded` is the link's entry in `prevResult`: the link must still
-/// have the MAC address from that entry. A link without an alias is accepted, because the reference plugins set none.
+/// Checks that the container's link matches `spec`, and still has the MAC address from `recorded`, which is the link's
+/// entry in `prevResult`.
+///
+/// Fails if the link's alias (`IFLA_IFALIAS`) names an endpoint other than `owner`. A link without an alias is
+/// accepted, because the reference plugins set none.
 pub(crate) fn check(
     session: &mut Session<'_>,
     owner: &Owner,

@@ -4,8 +4,9 @@
 //! their endpoint or network does not exist any more.
 //!
 //! cnm recognizes an existing endpoint by the alias (`IFLA_IFALIAS`) that ADD has set on its link. The reference
-//! plugins set no such alias, so their containers' rules can look stale although the containers still run. Each
-//! deletion of stale rules takes a [`DeleteUnproven`], which says in which networks such uncertain rules are deleted.
+//! plugins set no such alias, so the rules of their containers can look stale although the containers still run. A rule
+//! is called *unproven* if it looks stale but cnm cannot be certain. The argument [`DeleteUnproven`] selects the
+//! networks in which unproven rules are deleted, too.
 
 use cni::Error;
 use model::errno::{EADDRINUSE, EEXIST};
@@ -75,7 +76,8 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
         }
         result => result?,
     }
-    // Add the subnets to their firewalld zone without the host lock, because firewalld can be slow.
+    // On a host with firewalld, the new rules may require that the network's subnets are added to a firewalld zone. Do
+    // that after the host lock is released, because firewalld can be slow.
     Ok(kernel.firewall().add_to_zones()?)
 }
 
@@ -114,8 +116,8 @@ pub(crate) fn check(kernel: &mut dyn Kernel, owner: &Owner, intents: &[Intent]) 
 
 /// Installs an endpoint's firewall rules again if any is missing, different or outdated.
 pub(crate) fn repair(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
-    // COMPAT(0.1.0-beta): that release and 0.1.0-alpha created fewer rules. If one of them has set up the network,
-    // `check` does not report the rules that are missing. So detect that case separately, and install all rules.
+    // COMPAT(0.1.0-beta): releases before 0.1.0 created fewer rules. If such a release has set up the network, `check`
+    // tolerates the missing rules. So detect that case separately, and install all rules.
     let is_outdated = !intents.is_empty() && kernel.firewall().has_outdated_rules(&owner.network)?;
     if is_outdated || is_different(check(kernel, owner, intents))? { install(kernel, owner, intents) } else { Ok(()) }
 }

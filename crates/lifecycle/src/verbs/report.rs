@@ -1,4 +1,4 @@
-//! Completes the result of ADD with values from the kernel.
+//! Completes the result of ADD with the interfaces' actual MAC addresses and MTUs, which are read from the kernel.
 
 use cni::{AddResult, Error, Interface, Ip};
 use model::{ALL_LINKS, ExistingLinks, Join, Link, Netns};

@@ -15,12 +15,15 @@ const IPPROTO_SCTP: u8 = 132;
 /// The published ports of one address of an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publication {
-    /// The endpoint's address with its subnet's prefix length. Ports whose `hostIP` has the other address family are
-    /// not published for this address.
+    /// The endpoint's address, to which connections are forwarded, with the prefix length of its subnet.
+    ///
+    /// Only the `ports` of the same address family are forwarded to it. For example, an IPv6 target ignores a port
+    /// whose `hostIP` is an IPv4 address.
     pub target: IpNet,
     /// Name of the host's interface by which the endpoint's packets enter the host; `None` if it is not known.
     pub device: Option<String>,
-    /// The ports. Those with a `hostIP` come first.
+    /// The ports to publish. Ports with a specific `hostIP` come first, because iptables uses the first rule that
+    /// matches.
     pub ports: Vec<PublishedPort>,
     /// Whether the container has a default route through this network.
     ///
@@ -32,7 +35,8 @@ pub struct Publication {
     pub masquerade: Hairpin,
     /// The firewall backend in which the rules are created.
     pub backend: Backend,
-    /// Further matches for the packets, in the syntax of `nft` or `iptables` (`conditionsV4`, `conditionsV6`).
+    /// Additional conditions that a packet must meet to be forwarded to the endpoint, in the syntax of `nft` or
+    /// `iptables`. They come from the configuration key `conditionsV4` or `conditionsV6`.
     pub conditions: Vec<String>,
     /// How iptables rules mark the packets to be masqueraded. nftables needs no mark.
     pub mark: SetMark,
@@ -105,7 +109,7 @@ impl Protocol {
         }
     }
 
-    /// Returns the protocol for `IPPROTO_*`.
+    /// Returns the protocol that has the IP protocol number `number`, such as TCP for 6.
     #[must_use]
     pub const fn of_number(number: u8) -> Option<Self> {
         match number {
@@ -145,7 +149,7 @@ pub enum Hairpin {
     /// Masquerades packets whose source is the host's loopback address or is in the endpoint's own network. That
     /// includes the endpoint's own packets.
     SameNetwork,
-    /// Masquerades all packets to the port (`masqAll`).
+    /// Masquerades all packets to the published port. The configuration key `masqAll` selects this.
     All,
 }
 
@@ -155,6 +159,7 @@ pub enum SetMark {
     /// Sets this bit (0 to 31) of the packet mark. The rule is in the chain `CNI-HOSTPORT-SETMARK`, as with the
     /// reference plugin.
     Bit(u8),
-    /// Jumps to this chain of another program, which marks and masquerades the packets (`externalSetMarkChain`).
+    /// Leaves the marking and masquerading to another program, by jumping to that program's chain. The string is the
+    /// chain's name from the configuration key `externalSetMarkChain`, such as kube-proxy's `KUBE-MARK-MASQ`.
     Chain(String),
 }

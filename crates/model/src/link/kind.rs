@@ -20,10 +20,12 @@ pub enum LinkKind {
     Macvlan {
         /// How the macvlan reaches other macvlans on its parent (`IFLA_MACVLAN_MODE`).
         mode: MacvlanMode,
-        /// `IFLA_MACVLAN_BC_QUEUE_LEN`: broadcasts that may wait for delivery; `None` is the kernel's default, 1000.
+        /// The maximum number of broadcast packets that can be queued for delivery (`IFLA_MACVLAN_BC_QUEUE_LEN`).
+        /// `None` is the kernel's default, 1000.
         broadcast_queue: Option<u32>,
-        /// `IFLA_MACVLAN_BC_CUTOFF`: multicasts with more receivers than this number go through the broadcast queue
-        /// instead of being delivered at once. `None` is the kernel's default, 1. With -1, no packet is queued.
+        /// The threshold for queueing multicast packets (`IFLA_MACVLAN_BC_CUTOFF`). If more macvlans than this number
+        /// receive a packet, it goes through the broadcast queue instead of being delivered at once. `None` is the
+        /// kernel's default, 1. With -1, no packet is queued.
         broadcast_cutoff: Option<i32>,
     },
     /// A link with IP addresses of its own and the MAC address of its parent.
@@ -40,7 +42,8 @@ pub enum LinkKind {
     },
     /// A dummy: packets sent to it are dropped.
     Dummy,
-    /// A link whose other end is a program, for example the network card of a virtual machine.
+    /// A tap device: a user-space program reads and writes its frames. For example, a hypervisor uses it to connect a
+    /// virtual machine.
     Tap(Tap),
     /// A VRF: a master device whose ports use a separate routing table.
     Vrf {

@@ -14,15 +14,17 @@ const SHARED_GROUPS: u32 = 0x6000_0000;
 
 /// Returns the link group (`IFLA_GROUP`) of the endpoints of `network`.
 ///
-/// It is at least 2^30, so that it is not the kernel's default group 0. It is below 2^31, because some tools print
-/// groups as signed numbers.
+/// The group is a hash of the network's name, in a range that starts at 2^30. So it is never 0, the kernel's default
+/// group. The range ends below 2^31, because some tools print groups as signed numbers.
 #[must_use]
 pub fn network_group(network: &str) -> u32 {
     u32::from_be_bytes(hash(network)) & GROUP_HASH_MASK | ENDPOINT_GROUPS
 }
 
-/// Returns the link group (`IFLA_GROUP`) of endpoints that a DEL is removing from `network`. They do not count as
-/// endpoints any more, and GC deletes them if the DEL was killed.
+/// Returns the link group (`IFLA_GROUP`) to which DEL moves an endpoint of `network` before it deletes the endpoint.
+///
+/// When cnm checks whether the network is still in use, it ignores the links in this group. If the DEL is killed before
+/// it has deleted the link, GC deletes the link.
 #[must_use]
 pub fn leaving_group(network: &str) -> u32 {
     network_group(network) & GROUP_HASH_MASK | LEAVING_GROUPS
@@ -45,7 +47,8 @@ pub const fn is_shared_group(group: u32) -> bool {
     group & !GROUP_HASH_MASK == SHARED_GROUPS
 }
 
-/// Returns whether a link group marks the endpoints of any network ([`network_group`] or [`leaving_group`]).
+/// Returns whether `group` is the [`network_group`] or the [`leaving_group`] of some network. cnm gives these groups to
+/// the links that connect containers, such as veths.
 #[must_use]
 pub const fn is_endpoint_group(group: u32) -> bool {
     matches!(group & !GROUP_HASH_MASK, LEAVING_GROUPS | ENDPOINT_GROUPS)

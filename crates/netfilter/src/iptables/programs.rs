@@ -58,8 +58,11 @@ impl Program {
 
     /// Returns the rules of one table or of all tables, as `iptables-save` prints them.
     ///
-    /// Does not run `iptables-legacy-save` if the table does not exist, because that would create it. A missing legacy
-    /// binary counts as no rules: neither cnm nor the reference plugins could have written any.
+    /// For the legacy variant, returns an empty string in two cases:
+    ///
+    /// - None of the `tables` exists. `iptables-legacy-save` is not run then, because listing a table would create it.
+    /// - The legacy binaries are not installed. Without them, neither cnm nor the reference plugins can have written
+    ///   legacy rules.
     pub(crate) fn save(self, tables: &[&str]) -> Result<String, KernelError> {
         let is_legacy = self.variant == Variant::Legacy;
         if is_legacy && !tables.iter().any(|table| has_legacy_table(self.family, table)) {
@@ -92,6 +95,7 @@ impl Program {
             result = programs::run(&self.find("restore")?, &["--noflush", "--wait=10"], &script).map(drop);
             match &mut result {
                 Ok(()) => break,
+                // Do not retry: `iptables-restore` has already waited 10 seconds for the lock.
                 Err(error) if error.message.contains("xtables lock") => {
                     error.message.push_str("; see who holds the lock with: fuser -v /run/xtables.lock");
                     break;
@@ -103,12 +107,12 @@ impl Program {
     }
 }
 
-/// Returns the iptables variants that may hold rules of cnm or the reference plugins. Each address family is decided
-/// separately:
+/// Returns the iptables variants that may hold rules of cnm or the reference plugins. For each address family, the
+/// result includes:
 ///
-/// - `iptables-nft` is included if the family is in `found_in_nft`. The caller lists there the families for which it
-///   has found the table, chain or rules of interest in nf_tables.
-/// - `iptables-legacy` is included if the legacy table with the name `table` exists.
+/// - `iptables-nft`, if the family is in `found_in_nft`. The caller must first search nf_tables for the table, chain or
+///   rules that it needs, and pass the families in which it has found them.
+/// - `iptables-legacy`, if the legacy table with the name `table` exists.
 pub(crate) fn candidate_variants(found_in_nft: &[Family], table: &str) -> Vec<Program> {
     let mut programs = Vec::new();
     for family in Family::BOTH {

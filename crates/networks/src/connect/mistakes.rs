@@ -1,5 +1,9 @@
-//! Adds advice to errors that common mistakes cause, such as swapped arguments, or a container that belongs to Docker
-//! or podman.
+//! Adds advice to the errors of `cnm connect`, `cnm disconnect` and `cnm check` if the user has made a common mistake.
+//! Examples are swapped arguments, and naming a container that belongs to Docker or podman. Also warns if a new overlay
+//! needs a cluster, but this host is not in one.
+//!
+//! A *sandbox* is a container's network namespace. In this file, `sandbox` is the command's second argument, which
+//! names a container or a network namespace.
 
 use std::path::Path;
 

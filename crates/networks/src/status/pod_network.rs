@@ -36,7 +36,8 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) {
     }
 }
 
-/// Assigns a problem to the pod network. A problem without advice gets a pointer to the daemon's log.
+/// Labels a problem with the name of the pod network. If the problem has no advice (`details`), adds the advice to read
+/// the log of cnm's pod.
 fn in_pod_network(Problem { msg, details, severity, .. }: Problem) -> Problem {
     let details = if details.is_empty() { "see `kubectl logs` of cnm's pod on this node".into() } else { details };
     Problem { severity, ..network_problem(NETWORK, Error::config(msg).with_details(details)) }

@@ -36,7 +36,8 @@ pub fn find_overlap<'a>(used: &'a [UsedSubnet], subnet: &IpNet) -> Option<&'a Us
 /// - The given `networks`.
 /// - nerdctl's networks in the subdirectories of `directory`.
 /// - podman's netavark networks.
-/// - Docker's overlay networks that `networks` lacks, because cnm's driver has not fetched their names yet.
+/// - Docker's overlay networks whose names cnm does not know yet. Docker gives cnm's driver the id of a new network,
+///   but not its name. The network is missing from `networks` until the driver has fetched the name.
 pub fn of_networks(networks: &[NetworkConfig], directory: &Path) -> Vec<UsedSubnet> {
     let mut used = Vec::new();
     for network in networks.iter().chain(&read_subdirectories(directory)) {
@@ -75,8 +76,8 @@ pub fn of_host() -> Result<Vec<UsedSubnet>, Error> {
     let mut host = Linux::open(None)?;
     let addresses = host.all_addresses(Netns::Host)?;
     let mut used = Vec::new();
-    // List all links (`master` 0 means no filter), and skip the links that have a master. A bridge's ports have neither
-    // addresses nor routes, and a VRF's links use another routing table.
+    // Skip the links that have a master. A bridge's ports have neither addresses nor routes, and a VRF's links use
+    // another routing table.
     for link in host.links(Netns::Host, ALL_LINKS)?.into_iter().filter(|link| link.master == 0) {
         for (_, address) in addresses.iter().filter(|(index, _)| *index == link.index) {
             used.push(UsedSubnet { subnet: address.trunc(), user: format!("address {address} of {}", link.name) });

@@ -41,7 +41,7 @@ impl EngineContainer {
 
 /// The containers of this host.
 pub(super) struct Containers {
-    /// One entry for each network namespace.
+    /// The containers. Containers that share a network namespace, as in a pod, have a single entry.
     pub(super) all: Vec<Container>,
     attachments: Vec<Attachment>,
     engine_containers: Vec<EngineContainer>,
@@ -56,7 +56,8 @@ impl Containers {
         engine_containers.extend(processes_named("conmon").iter().filter_map(|process| read_conmon(process)));
 
         let locator = Locator::default();
-        // Merge the sources by network namespace. A namespace can have several paths, but has only one inode number.
+        // The same container can appear both in `attachments` and in `engine_containers`, so identify it by its network
+        // namespace. Use the namespace's inode number as the key, because a namespace can have several paths.
         let mut by_inode: BTreeMap<u64, Container> = BTreeMap::new();
         for attachment in &attachments {
             let endpoint = locator.locate(attachment);
@@ -83,7 +84,8 @@ impl Containers {
             for address in container.addresses {
                 if !known.addresses.contains(&address) {
                     known.addresses.push(address);
-                    // No CNI result has this address, so its network is not known to be internal.
+                    // No saved CNI result lists this address, so its network is unknown and may have outside access.
+                    // Clear `internal_network`, which is set only if all of the container's networks are internal.
                     known.internal_network = None;
                 }
             }
@@ -95,8 +97,11 @@ impl Containers {
         self.all.iter().find(|container| container.addresses.contains(&address))
     }
 
-    /// Finds a container, pod or sandbox by its name, id or path. A container in the host's network counts as the host.
-    /// The returned `Source` has no address (`None`), because the user has named none.
+    /// Finds a container, pod or sandbox by its name, id or path, and returns it as the source of a trace. For a
+    /// container that uses the host's network namespace, returns the host.
+    ///
+    /// A `Source` can also specify which of its IP addresses to use. That field is `None` here, because `argument` is
+    /// not an address.
     pub(super) fn find(&mut self, argument: &str) -> Result<Option<Source>, Error> {
         let Some(netns) = self.find_netns(argument)? else { return Ok(None) };
         if inode(&netns) == inode("/proc/self/ns/net") {
@@ -158,8 +163,10 @@ fn read_container(name: &str, netns: String) -> Result<Container, Error> {
     Ok(Container { addresses: Namespace::of(&container)?.global_addresses(), ..container })
 }
 
-/// Returns the `/proc` directories of root's processes with this name that share the network and the user namespace of
-/// this process. That leaves out rootless engines, and engines inside of containers.
+/// Returns the `/proc/PID` directories of the processes that are called `name` and run as root.
+///
+/// A process counts only if it is in the same network namespace and the same user namespace as the calling process.
+/// That leaves out rootless container engines, and engines that run inside a container.
 pub fn processes_named(name: &str) -> Vec<String> {
     let entries = file_names(Path::new("/proc")).unwrap_or_default();
     let mut processes = Vec::from_iter(entries.iter().map(|entry| format!("/proc/{entry}")));

@@ -66,7 +66,8 @@ pub(crate) static TRUSTED6: ChainKind = kind(
     |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT6)],
 );
 
-/// Returns the chain that limits the connections to a bridge. `None` if all are accepted.
+/// Returns the chain that enforces the gateway mode `mode` for the bridge `device`, or `None` if the mode allows all
+/// connections. `trusted` is the network's `trustedInterfaces`, which matter only in the mode `nat`.
 pub(crate) fn chain(device: &str, mode: Inbound, family: Family, trusted: &[String]) -> Option<SharedChain> {
     let kind = match (mode, family) {
         (Inbound::HostPorts, Family::V4) if !trusted.is_empty() => &TRUSTED4,
@@ -102,6 +103,7 @@ fn routed_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
     const ICMP: u8 = 1;
     const ICMPV6: u8 = 58;
     let mut allowed = common_matches(chain);
+    // Allow all ICMP packets, so that pings and ICMP error messages reach the containers.
     allowed.push(Rule::default().l4proto(if family.is_v6() { ICMPV6 } else { ICMP }).comment("ping, and errors"));
     allowed.extend(
         match_published_ports(family).map(|rule| rule.comment("to a published port at the container's address")),

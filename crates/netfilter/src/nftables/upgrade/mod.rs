@@ -6,8 +6,8 @@
 //! The format of a table's chains, sets and rules is called its *layout*. Layouts are numbered independently of
 //! releases. Since layout 2, a table states its layout in the name of an empty chain, such as `layout-4`.
 //!
-//! - Layout 1 (cnm 0.1.0-alpha and 0.1.0-beta) is upgraded in this file. The sets of published ports stay. cnm's other
-//!   sets and its chains are deleted and created again.
+//! - Layout 1 (cnm 0.1.0-alpha and 0.1.0-beta) is upgraded in this file. cnm's chains and sets are deleted and created
+//!   again. As an exception, a set of published ports is kept if its name and type have not changed.
 //! - Layout 2 (cnm 0.1.0) and layout 3 (cnm 0.2.0) are upgraded by the module `compatible`.
 //! - Layout 4 is the current layout.
 //!
@@ -46,8 +46,10 @@ use crate::wire::{DataType, Element, Key, ListedChain, Nft, Reply, Request, Set,
 /// Releases before 0.1.0 create no such chain.
 const VERSION_PREFIX: &str = "layout-";
 
-/// The chain with which cnm 0.2.0 and older (table layouts 1 to 3) drop packets with forged loopback addresses. The
-/// upgrade deletes it, because every forwarded packet would have to pass this extra chain.
+/// The chain with which cnm 0.2.0 and older (table layouts 1 to 3) drop packets with forged loopback addresses.
+///
+/// The upgrade deletes this chain. The current layout drops such packets in other chains, so that forwarded packets
+/// have one chain fewer to pass.
 const LOOPBACK_CHAIN: &str = "publish-loopback";
 
 const TABLES: [Table; 2] = [INET, BRIDGE];
@@ -119,8 +121,10 @@ pub(crate) fn outdated_tables(replies: &[Reply]) -> impl Iterator<Item = Table> 
     tables.filter(|(_, replies)| matches!(replies, [Reply::Table { .. }, Reply::Absent])).map(|(table, _)| table)
 }
 
-/// Whether a network may lack firewall rules, because an older cnm has created its rules and no ADD or REPAIR has run
-/// for the network since.
+/// Whether a network may lack some of the firewall rules that the current release creates.
+///
+/// That is the case if one of cnm's tables has not been upgraded yet. It is also the case if a release before 0.1.0 has
+/// set up the network, and no ADD or REPAIR has run for the network since.
 pub(crate) fn has_outdated_rules(nft: &mut Nft, network: &str) -> Result<bool, KernelError> {
     if outdated_tables(&nft.ask(&REQUESTS)?.replies).next().is_some() {
         return Ok(true);
@@ -156,9 +160,9 @@ pub(crate) fn upgrade_all(nft: &mut Nft) -> Result<(), KernelError> {
 /// Replaces the outdated chains and sets in one transaction: packets pass either the old rules or the new ones.
 pub(crate) fn upgrade(nft: &mut Nft, table: Table) -> Result<(), KernelError> {
     if table == INET {
-        // Upgrade the VXLAN rules of 0.1.0-beta, unless an overlay uses `overlay-agent`. The old agent may still be
-        // writing to the old sets, so only the new agent may replace them. `Caller::Other` says that this call does not
-        // come from the new agent's start.
+        // Upgrade the rules with which 0.1.0-beta filters VXLAN packets. If any overlay uses `overlay-agent`, this call
+        // changes nothing, because the agent of 0.1.0-beta may still be running and writing to the old sets. The new
+        // agent then upgrades these rules when it starts. `Caller::Other` stands for any caller except that agent.
         overlays::upgrade(nft, overlays::Caller::Other)?;
     }
 
@@ -206,15 +210,17 @@ struct Upgrade {
     /// The chains, sets and set elements to create. Elements that follow from a chain's name, such as the map entry
     /// that sends a bridge's packets to that chain, are not listed: `plan` derives them.
     new: RequiredObjects,
-    /// The overlays whose VXLAN filter chains stay, but get new rules.
+    /// The overlays that have a chain for filtering their VXLAN packets, such as `vxlan-4789-42`. The upgrade keeps
+    /// each of these chains, and replaces the rules in it.
     overlays: Vec<Overlay>,
 }
 
 impl Upgrade {
     /// Selects the chains of `table` that must be replaced.
     ///
-    /// Other programs' chains stay. So do cnm's chains whose rules are added separately ([`Base::empty_chains`]), such
-    /// as `admin` for the administrator's rules.
+    /// Chains of other programs are kept. The chains that cnm creates empty ([`Base::empty_chains`]) are kept too,
+    /// because the upgrade cannot recreate the rules that were added to them later. An example is the chain `admin`,
+    /// which holds the administrator's own rules.
     fn select_chains(&mut self, nft: &mut Nft, table: Table) -> Result<(), KernelError> {
         let bases = BASES.iter().filter(|base| base.table == table);
         let current: HashMap<String, &'static Base> =
@@ -247,8 +253,8 @@ impl Upgrade {
 
     /// Selects the sets of `table` that must be replaced, and collects the elements for the new sets.
     ///
-    /// Other programs' sets are left alone. So are the sets of published ports, if possible, because they may have
-    /// thousands of elements to copy.
+    /// Sets of other programs are kept. A set of published ports is kept too, unless its name or type has changed. That
+    /// avoids copying its elements, of which there may be thousands.
     fn select_sets(&mut self, nft: &mut Nft, table: Table) -> Result<(), KernelError> {
         for (name, existing_type) in nft.sets(table)? {
             let current = BASES.iter().flat_map(|base| base.sets).find(|set| set.table == table && set.name == name);
@@ -284,20 +290,21 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Converts the set elements in which cnm before 0.1.0 lists the container addresses that it has added to firewalld
-    /// zones.
+    /// Converts the records of which container addresses cnm has added to a firewalld zone. DEL needs such a record to
+    /// remove the address from the zone again.
     ///
-    /// The current release records such an address as an empty chain whose name begins with `accept-` and contains the
-    /// address. When DEL deletes that chain, it also removes the address from its zone. So this function plans one such
-    /// chain for each address.
+    /// Before 0.1.0, each record is a set element, and `elements` are these old records. In the current release, each
+    /// record is an empty chain whose name begins with `accept-` and contains the address. So this function adds one
+    /// such chain per address to the objects to create.
     fn convert_addresses(&mut self, elements: Vec<Element>) {
         for element in elements {
             let Some(tag) = OwnerTag::read(&element.comment) else { continue };
             let Ok(address) = element.set.show_key(&element.key).parse::<IpAddr>() else { continue };
 
-            // The set `firewalld_subnets` records that an address is in a firewalld zone. Each element includes the
-            // handle of firewalld's nftables table, and counts only while that table has this handle. Write the handle
-            // 0, which no table has, so that the next ADD adds the address to its zone again.
+            // The set `firewalld_subnets` lists what cnm has added to firewalld zones. A reload of firewalld discards
+            // these additions, and gives firewalld's nftables table a new handle. So each element includes the handle,
+            // and ADD trusts the element only if the handle is still the same. Write the handle 0, which no table has,
+            // so that the next ADD adds the address to its zone again.
             self.new.elements.push(records::zone_member_element(0, &Member::Source(address.into())));
             // Pass an empty interface name, because the old set does not record the address's interface.
             let chain = SharedChain::of_subnet(&records::ACCEPT, "", address.into());
@@ -315,10 +322,11 @@ impl Upgrade {
         }
     }
 
-    /// Converts the map elements that record which network or endpoint needs which per-bridge or per-subnet chain.
+    /// Converts the records of which network or endpoint needs which per-bridge or per-subnet chain. `owners` are the
+    /// old records, which become elements of the map [`CHAIN_OWNERS`].
     ///
-    /// These networks may lack rules that only 0.1.0 and later releases create. So the words "from an older version"
-    /// are inserted into each element's comment, where [`has_outdated_rules`] finds them.
+    /// A network that was set up before 0.1.0 may lack rules that later releases create. To mark such a network, the
+    /// words "from an older version" are inserted into each element's comment. [`has_outdated_rules`] looks for them.
     fn convert_owners(&mut self, owners: Vec<Element>) {
         for chain_owner in owners {
             let Some(chain) = chain_owner.target().and_then(parse_name) else { continue };
@@ -358,7 +366,8 @@ impl Upgrade {
         let derived = chains.iter().flat_map(SharedChain::elements);
         let new = derived.chain(elements).filter(|element| added_keys.insert((element.set.name, element.key.clone())));
         steps.extend(new.map(Step::AddElement));
-        // Update cnm's accept rules in other programs' tables, too.
+        // cnm also keeps rules in other programs' nftables tables, so that these firewalls accept the containers'
+        // packets. Bring those rules up to date in the same transaction.
         steps.extend(other_tables::plan_correction(nft, &records::accepts(&chains))?);
         Ok(steps)
     }
