@@ -53,12 +53,13 @@ struct Arguments {
 
 /// Reads the command line, and runs the agent until a signal ends the process.
 ///
-/// The runtime has a worker thread besides the main thread, so that heartbeats are still sent while the main loop
-/// blocks on the kernel or on a lock.
+/// The Tokio runtime has a worker thread besides the main thread, so that the agent keeps sending heartbeats to the
+/// other hosts while its main loop blocks on the kernel or on a lock.
 #[tokio::main(flavor = "multi_thread", worker_threads = 1)]
 pub async fn main() -> ExitCode {
+    // Reject a token or a key among the arguments before clap parses them, because clap's error message would print
+    // that secret.
     if std::env::args_os().any(|word| token::is_secret(&word.to_string_lossy())) {
-        // Check before parsing, because clap's error message would print the secret.
         eprintln!(
             "error: a token or a key must not be passed to overlay-agent; to use a token, run: cnm cluster join TOKEN"
         );
@@ -73,7 +74,8 @@ pub async fn main() -> ExitCode {
     let format = tracing_subscriber::fmt().with_ansi(false).without_time().with_target(false).with_level(false);
     format.with_env_filter(filter).with_writer(Log(Level::Info)).init();
 
-    // When an upgrade replaces the agent's binary on disk, this process executes the new binary.
+    // Watch for an upgrade that replaces the agent's binary on disk. The channel passes the new binary to the `select!`
+    // below, which executes it in this process.
     let (notify, upgrade) = oneshot::channel();
     watch_binary(move |binary| drop(notify.send(binary)));
     let ended = tokio::select! {
@@ -102,8 +104,9 @@ async fn notify_watchdog() -> Infallible {
 }
 
 /// A writer that passes `tracing` events to `system::log`, so that the agent logs in the same way as cnm's other
-/// daemons. The events include the messages of the gossip library chitchat. The field is the level at which an event is
-/// logged.
+/// daemons. The events include the messages of the gossip library chitchat.
+///
+/// Each event gets its own writer, which holds the event's log level.
 struct Log(Level);
 
 impl MakeWriter<'_> for Log {
@@ -151,8 +154,8 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let signals = Signals::listen().context("handle signals")?;
     if arguments.check {
         let config = Config::read(&arguments.config)?;
-        // `Config::read` fails for every invalid setting except malformed seeds, which it logs and lists in
-        // `seed_errors`.
+        // `--check` must also fail for malformed seeds (the hosts that the agent contacts first). `Config::read`
+        // rejects all other invalid settings, but only logs malformed seeds and lists them in `seed_errors`.
         ensure!(config.seed_errors.is_empty(), "{} is not valid: correct `seeds`", arguments.config.display());
         info!("{} is valid", arguments.config.display());
         return Ok(());

@@ -1,7 +1,9 @@
-//! Compatibility with agents before 0.2.0, both on other hosts and as the previous process on this host.
+//! Compatibility with the agents of 0.1.0-beta and 0.1.0. Such an agent may still run on another host, or may have left
+//! its state on this host before an upgrade.
 //!
-//! Agents of 0.1.0-beta send no id and no version, and do not reserve their host subnet (the range from which a host
-//! assigns addresses). The fields that they omit have `#[serde(default)]`.
+//! An agent of 0.1.0-beta advertises neither a host id nor its version. It also does not announce its host subnet (the
+//! range from which the host assigns addresses), but derives that range from the host's IP address. In the agents'
+//! messages, the fields that 0.1.0-beta omits have `#[serde(default)]`.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -11,7 +13,8 @@ use netfilter::HostFirewall;
 
 use crate::host::HostId;
 
-/// Returns the version of another host's agent. 0.1.0-beta does not advertise it, and calls itself 0.1.0.
+/// Returns the version to show for another host's agent. An agent that has `advertised` no version runs 0.1.0-beta. The
+/// result is then `0.1.0`, which is how that release reports itself.
 pub(crate) fn agent_version(advertised: Option<&str>) -> String {
     advertised.unwrap_or("0.1.0").to_owned()
 }
@@ -22,23 +25,24 @@ pub(crate) fn is_before_0_2_0(advertised: Option<&str>) -> bool {
     agent_version(advertised) == "0.1.0"
 }
 
-/// Returns the IP address that determines another host's address range (host subnet) in a network, for a host that has
-/// not reserved a range there.
+/// Returns the IP address from which to compute another host's host subnet (its address range in an overlay). Call this
+/// for a host that has not reserved a range in the overlay.
 ///
-/// Version 0.1.0-beta reserves no ranges. It derives its range from an IP address of the host (see
-/// [`model::preferred_host_subnet`]). The result is:
+/// Such a host may still use a range, because 0.1.0-beta reserves none, and instead derives the range from an IP
+/// address of the host (see [`model::preferred_host_subnet`]). The result is:
 ///
-/// - The tunnel address `vtep`, if the host is in the network. This also applies to an upgraded host, which keeps the
-///   derived range until an ADD reserves one.
-/// - The agent's `address`, if the host is not in the network but runs 0.1.0-beta (it has no `id`). Such a host could
-///   join the network without reserving a range.
-/// - `None` otherwise: the host uses no range in the network.
+/// - The host's tunnel address `vtep`, if the host is in the overlay. This also applies to an upgraded host, which
+///   keeps the derived range until an ADD reserves one.
+/// - The `address` of the host's agent, if the host is not in the overlay but runs 0.1.0-beta (it has no `id`). Such a
+///   host could join the overlay without reserving a range.
+/// - `None` otherwise: the host uses no range in the overlay.
 pub(crate) fn subnet_selector(id: Option<HostId>, address: SocketAddr, vtep: Option<IpAddr>) -> Option<IpAddr> {
     vtep.or(id.is_none().then(|| address.ip()))
 }
 
-/// Whether a remembered host can only be identified by its address, because it ran 0.1.0-beta, which has no host id. A
-/// host that later appears at that address is assumed to be the same host after an upgrade.
+/// Whether the agent's record of another host identifies that host only by its address. This is the case if the host
+/// ran 0.1.0-beta, which has no host id. A host that later appears at that address is assumed to be the same host after
+/// an upgrade.
 pub(crate) const fn is_known_by_address(id: Option<HostId>) -> bool {
     id.is_none()
 }
@@ -49,7 +53,8 @@ pub(crate) fn migrate_firewall(firewall: &mut HostFirewall) -> Result<(), Kernel
     firewall.upgrade_overlays()
 }
 
-/// Converts the DNS names of remote containers from 0.1.0-beta's one file per network to one file per host.
+/// Converts the files that list the DNS names of other hosts' containers. 0.1.0-beta keeps one file per network,
+/// whereas later versions keep one file per host.
 pub(crate) fn migrate_dns_names(directory: &dns::Directory) -> io::Result<()> {
     directory.migrate_remote_names().map_err(io::Error::other)
 }

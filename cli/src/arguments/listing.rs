@@ -1,4 +1,4 @@
-//! The arguments of `ls`, `inspect` and `graph`.
+//! The command-line arguments of `cnm`'s subcommands that show networks: `ls`, `inspect` and `graph`.
 
 use clap::Args;
 use clap_complete::ArgValueCandidates;

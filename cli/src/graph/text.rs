@@ -9,7 +9,8 @@ const WIDTH: usize = 80;
 const NAME_WIDTH: usize = 24;
 /// The width of a branch of the tree, like `├─ `.
 const BRANCH_WIDTH: usize = 3;
-/// The width of the two spaces after a name. The `! ` that precedes a problem's text has the same width.
+/// The width of the gap between a network's or container's name and the details that follow it. The same width is
+/// reserved for the `! ` in front of a problem's text.
 const GAP_WIDTH: usize = 2;
 
 /// Draws each network as a tree with its containers. A tree that has more than one line is set off by empty lines.
@@ -27,12 +28,14 @@ pub(crate) fn draw(networks: &[GraphNetwork], style: Style) -> String {
     text
 }
 
+/// Draws one network's tree. It begins with the network's name and details (driver and subnets). The network's ports
+/// and problems follow, and then a branch for each container.
 fn draw_network(network: &GraphNetwork, style: Style) -> String {
     let name = fit(&network.name, NAME_WIDTH);
     let details = std::iter::once(&network.driver).chain(&network.subnets).map(String::as_str);
     let mut details = wrap(details.filter(|word| !word.is_empty()), "  ", WIDTH - name.chars().count() - GAP_WIDTH);
     if details.is_empty() {
-        // Add an empty detail, so that a network without details still gets a line for its name.
+        // The loop below prints the network's name on the first line of `details`, so there must be at least one line.
         details.push(String::new());
     }
 
@@ -71,6 +74,7 @@ enum Branch {
     Last,
 }
 
+/// Draws a container's branch: its name, padded to `name_width`, then its interface, addresses, ports and problems.
 fn draw_container(container: &Container, name_width: usize, branch: Branch, style: Style) -> String {
     let (branch, bar) = if branch == Branch::Last { ("└─ ", "   ") } else { ("├─ ", "│  ") };
     let words = std::iter::once(&container.ifname).chain(&container.addresses).chain(&container.ports);

@@ -20,15 +20,18 @@ use system::wait::wait_until;
 
 use super::units::{AGENT_UNIT, REPAIR_UNIT, systemctl};
 
-/// How long to wait for a daemon to execute its new binary. After cnm has stopped a daemon, it waits equally long for a
-/// process supervisor, such as runit, to restart the daemon.
+/// How long to wait for a daemon to come back with its new binary. The timeout applies in two cases:
+///
+/// - The daemon is expected to execute the new binary by itself.
+/// - cnm has stopped the daemon, and a process supervisor, such as runit, may restart it.
 const RESTART_TIMEOUT: Duration = UPGRADE_INTERVAL.saturating_mul(3);
 /// How long a new process of the DNS daemon `cnm-resolver` may need to take over the old process's sockets.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often to poll the daemons' processes. No event reports that a process has executed a new binary.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Restarts the systemd units, and replaces each daemon that runs an old binary. Returns the replaced daemons.
+/// Restarts cnm's active systemd services, and makes each daemon that runs an old binary switch to the new one. Returns
+/// the daemons that have switched, each as `PATH (process PID)`.
 pub(crate) fn replace_daemons() -> Result<Vec<String>, Error> {
     if has_systemd() {
         // Restart the services, because a changed unit file takes effect only at the next start.
@@ -94,25 +97,27 @@ impl OldDaemon {
             if !is_own_binary(&process.path("exe")).ok()? {
                 return None;
             }
-            // The multicall binary `cnm-plugins` selects the plugin by the name under which it is started.
+            // Start the new daemon under the name `dhcp`, because the multicall binary `cnm-plugins` selects the plugin
+            // by the name under which it is started.
             program.set_file_name("dhcp");
         }
 
-        // The process may belong to a container that has its own cnm at the same path. So check that the path leads to
-        // the same file below `/proc/PID/root`.
+        // The process may run in a container that has its own cnm at the same path, and must then be left alone. So
+        // check that `program` is the same file on the host as in the process's root file system (`/proc/PID/root`).
         let has_same_binary = is_same_file(&program, &process.path(&format!("root{}", program.display())));
         let runs_as_root = process.status("Uid")?.split_whitespace().next()? == "0";
-        // Replace a daemon that runs as root only if it is in the host's namespaces. As an exception, a systemd service
-        // may have its own mount namespace, for example because of `ProtectHome=`. Replace another user's daemon only
-        // if it is the resolver.
         let is_host_daemon_or_user_resolver = if runs_as_root {
+            // Replace a root daemon only if it is in the host's namespaces. A systemd service counts even if it has
+            // its own mount namespace, because settings like `ProtectHome=` create one.
             process.shares_namespace("user")
                 && process.shares_namespace("net")
                 && (process.shares_namespace("mnt") || service_with_main_process(&process).is_some())
         } else {
+            // Of other users' daemons, replace only the resolver, which rootless users run for their containers.
             kind == DaemonKind::Resolver
         };
-        // Check that the new binary is cnm's, because another project may have installed a file at the same path.
+        // The daemon must also be in the host's PID namespace. And the new binary must be cnm's, because another
+        // project may have installed a file at the same path.
         let is_replaceable = has_same_binary
             && is_host_daemon_or_user_resolver
             && process.shares_namespace("pid")
@@ -120,13 +125,15 @@ impl OldDaemon {
         is_replaceable.then_some(Self { kind, process, program })
     }
 
+    /// Whether the process is still running its old, deleted binary.
     fn is_still_old(&self) -> bool {
         deleted_binary(&self.process).is_some()
     }
 
     /// Restarts the daemon with its new binary.
     ///
-    /// COMPAT(0.1.0): daemons of 0.1.0 and older keep running their old binary. Newer daemons restart by themselves.
+    /// COMPAT(0.1.0): this is needed for daemons of 0.1.0 and older, which do not notice that their binary was
+    /// replaced. Newer daemons execute the new binary by themselves.
     fn replace(&self) -> io::Result<()> {
         let Self { kind, process, program } = self;
         // Just start a new resolver. It takes over the old resolver's sockets, and then terminates the old process.
@@ -153,8 +160,8 @@ impl OldDaemon {
         process.end(Signal::SIGTERM)?;
         let words: Vec<&str> = arguments.iter().filter_map(|word| word.to_str()).collect();
         if let ["daemon", "-socketpath", socket, "-listener", _] = words[..] {
-            // This command line shows that the `dhcp` plugin has started the old daemon. Start the new daemon in the
-            // same way as the plugin does.
+            // These are the arguments with which the `dhcp` plugin starts its daemon on demand. So start the new daemon
+            // in the same way as the plugin does.
             return dhcp::start_daemon(program, Path::new(socket));
         }
 

@@ -17,7 +17,7 @@ pub(crate) struct CallState {
     pending: Vec<(Netns, Change)>,
 }
 
-/// A link that this call has seen or created.
+/// A link that the current plugin call has looked up or created.
 #[derive(Debug)]
 struct CachedLink {
     netns: Netns,
@@ -36,17 +36,17 @@ impl<'kernel> Session<'kernel> {
         Self { kernel, state }
     }
 
-    /// Remembers a link that this call has created.
+    /// Caches a link that the current plugin call has created.
     pub(crate) fn add_created(&mut self, netns: Netns, link: Link) {
         self.state.links.push(CachedLink { netns, link, created: true });
     }
 
-    /// Remembers a link that existed already.
+    /// Caches a link that existed before the current plugin call.
     pub(crate) fn add_known(&mut self, netns: Netns, link: Link) {
         self.state.links.push(CachedLink { netns, link, created: false });
     }
 
-    /// Whether this call has created a link of this name.
+    /// Whether the current plugin call has created a link with this name.
     pub(crate) fn has_created(&self, name: &str) -> bool {
         self.state.links.iter().any(|cached| cached.created && cached.link.name == name)
     }
@@ -79,8 +79,8 @@ impl<'kernel> Session<'kernel> {
 
     /// Looks up a link for the result of ADD, which reports the link's MAC address.
     ///
-    /// The link comes from the cache, unless it is a bridge that cnm has not created. Adding a port may have changed
-    /// such a bridge's MAC address, whereas cnm's own bridges have a fixed MAC address.
+    /// The link normally comes from the cache. But a bridge that cnm has not created is read from the kernel again,
+    /// because adding a port may have changed that bridge's MAC address. cnm's own bridges have a fixed MAC address.
     pub(crate) fn final_link(&mut self, netns: Netns, name: &str) -> Result<Option<Link>, KernelError> {
         match self.link(netns, name)? {
             Some(Link { kind: LinkKind::Bridge { .. }, index, alias, .. })
@@ -163,7 +163,8 @@ impl<'kernel> Session<'kernel> {
         Ok(())
     }
 
-    /// Returns the cached link that an `AddAddress` or `Up` change refers to.
+    /// Returns the cached link that `change` applies to, so that an error message can name the link. Returns `None`
+    /// unless the change is an `AddAddress` or an `Up`.
     pub(crate) fn link_of(&self, netns: Netns, change: &Change) -> Option<&Link> {
         let (Change::AddAddress(LinkName::Index(index), _) | Change::Up(LinkName::Index(index), _)) = change else {
             return None;
@@ -185,8 +186,10 @@ impl<'kernel> Session<'kernel> {
         Ok(())
     }
 
-    /// Writes a sysctl. A read-only `/proc/sys` is no error if the sysctl already has the value, or if the network
-    /// works safely without it (`is_dispensable`).
+    /// Writes a sysctl. An optional sysctl is skipped if the kernel does not have it.
+    ///
+    /// If `/proc/sys` is read-only, this function still succeeds if the sysctl already has the value, or if the network
+    /// works safely without the change (see `is_dispensable`).
     pub(crate) fn write_sysctl(&mut self, sysctl: &Sysctl) -> Result<(), Error> {
         match self.kernel.set_sysctl(sysctl.netns, &sysctl.key, &sysctl.value) {
             Err(error) if error.errno == ENOENT && sysctl.optional => Ok(()),
@@ -205,12 +208,13 @@ impl<'kernel> Session<'kernel> {
         }
     }
 
-    /// Whether ADD may skip a sysctl that it cannot write. The sysctl must be optional, and one of these must apply:
+    /// Whether ADD may skip a sysctl that it cannot write. The sysctl must be marked as `optional`, and one of these
+    /// must apply:
     ///
-    /// - The sysctl is in the sandbox.
-    /// - The sysctl is `accept_dad`, which only speeds up the first connection.
-    /// - The sysctl's link has IPv6 disabled. Sysctls like `accept_ra` protect the host against containers, but matter
-    ///   only with IPv6.
+    /// - The sysctl is in the container's network namespace.
+    /// - The sysctl is `accept_dad`. cnm sets it on host links only to speed up the first IPv6 connection.
+    /// - IPv6 is disabled on the sysctl's link. cnm sets IPv6 sysctls like `accept_ra` to protect the host against
+    ///   containers, and a link without IPv6 needs no such protection.
     fn is_dispensable(&mut self, sysctl: &Sysctl) -> Result<bool, Error> {
         if !sysctl.optional {
             return Ok(false);

@@ -1,6 +1,10 @@
 //! The files and the socket through which the CNI plugin reports each pod to the node's daemon, `cnm-kubernetes`, so
 //! that NetworkPolicies apply from the pod's first packet.
 //!
+//! ADD writes a file for the pod in [`RECORDS`], and then looks in [`NAMESPACES`] to see whether the pod's Kubernetes
+//! namespace has a NetworkPolicy. If so, ADD sends the requests [`PREPARE`] and [`ADMIT`], and waits until the daemon
+//! has confirmed each of them.
+//!
 //! During an upgrade, the plugin and the daemon have different versions, so these formats must not change.
 
 /// The name of the CNI network to which Kubernetes pods are connected.

@@ -44,8 +44,8 @@ pub struct Peer {
     pub(crate) public_key: Option<PublicKey>,
     /// Why the peer cannot be reached, or `None` if it can.
     ///
-    /// The problem is critical if this node may be the misconfigured one, for example if both nodes have the same
-    /// address. A critical problem makes cnm's pod on this node unready.
+    /// If the cause may be this node's own configuration, for example if both nodes have the same address, the problem
+    /// has the severity "critical". Such a problem makes cnm's pod on this node unready.
     pub(crate) obstacle: Option<Problem>,
 }
 
@@ -107,16 +107,17 @@ impl Peer {
     /// Returns the addresses of a reachable peer for the nftables sets `nodes4` and `nodes6`: its tunnel address, and
     /// the address that its kubelet reports.
     ///
-    /// The firewall drops the VXLAN packets that pods send to addresses in these sets. If one of the two addresses were
-    /// missing, a pod could use it to inject packets into the peer's tunnel.
+    /// The firewall drops the VXLAN packets that pods send to addresses in these sets. The sets need both addresses,
+    /// because a pod could otherwise inject packets into the peer's tunnel by sending them to the unlisted address.
     pub(crate) fn node_addresses(&self) -> impl Iterator<Item = IpAddr> {
         let is_reachable = self.address.is_some();
         let reported_address = if is_reachable { self.reported_address } else { None };
         self.address.into_iter().chain(reported_address)
     }
 
-    /// Whether two peers have the same address, WireGuard key or `podCIDR`. Both then need the same entry in the
-    /// kernel, such as an nftables set element, a WireGuard peer or a route.
+    /// Whether two peers have the same address, WireGuard key or `podCIDR`. Such peers share an entry in the kernel (an
+    /// nftables set element, a WireGuard peer or a route), so updating one peer could delete an entry that the other
+    /// needs.
     pub(crate) fn shares_entry_with(&self, other: &Self) -> bool {
         let shares_address = self.node_addresses().any(|address| other.node_addresses().any(|other| other == address));
         let shares_key = self.public_key.is_some() && self.public_key == other.public_key;
@@ -128,9 +129,10 @@ impl Peer {
     }
 }
 
-/// Returns the remote node's address, if both nodes have the mode `direct` and are in each other's subnet. In any other
-/// mode, a node's advertisement has no `addresses`.
+/// Returns the remote node's address as the next hop of a direct route, if both nodes have the mode `direct` and are in
+/// each other's subnet.
 fn direct_next_hop(local: &Advertisement, remote: &Advertisement, family: Family) -> Option<IpAddr> {
+    // There is no need to check the modes, because a node advertises `addresses` only in the mode `direct`.
     let local = local.addresses.iter().find(|address| Family::of(address.addr()) == family)?;
     let remote = remote.addresses.iter().find(|address| Family::of(address.addr()) == family)?;
     let is_same_link = local.contains(&remote.addr()) && remote.contains(&local.addr());

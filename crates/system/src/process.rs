@@ -136,8 +136,8 @@ fn signal_name(number: i32) -> String {
 
 /// Runs a program and waits until it ends.
 ///
-/// The child runs in the namespaces of the calling thread. The kernel kills it as soon as the calling thread exits
-/// (`PR_SET_PDEATHSIG`).
+/// The child runs in the namespaces of the calling thread. Unless [`Call::outlives_parent`] is set, the kernel kills
+/// the child as soon as that thread exits (`PR_SET_PDEATHSIG`).
 ///
 /// # Errors
 /// If the program cannot be started, or was killed because it exceeded a limit (`TimedOut`, `FileTooLarge`). A non-zero
@@ -268,8 +268,10 @@ impl<'a> Pipes<'a> {
         ]
     }
 
-    /// Writes the input and reads the output until the child has ended. On kernels before 5.3, until it has closed its
-    /// output.
+    /// Writes the child's input and reads its output until the child has ended. Returns the bytes of stdout and stderr.
+    ///
+    /// Kernels before 5.3 have no pidfd to report the child's end. There, this function runs until stdout and stderr
+    /// are closed.
     fn transfer(mut self) -> io::Result<(Vec<u8>, Vec<u8>)> {
         self.write()?;
         loop {
@@ -365,7 +367,7 @@ fn read(pipe: &mut Option<impl Read>, into: &mut Vec<u8>, limit: usize) -> io::R
 /// # Errors
 /// If there is no such descriptor.
 pub fn inherited_descriptor(number: RawFd) -> io::Result<OwnedFd> {
-    // SAFETY: the call takes numbers; a result that is not negative is a new descriptor that nothing else owns.
+    // SAFETY: this fcntl(2) call takes no pointers. On success, it returns a new descriptor that nothing else owns.
     unsafe {
         let copy = Errno::result(libc::fcntl(number, libc::F_DUPFD_CLOEXEC, 3))?;
         Ok(OwnedFd::from_raw_fd(copy))

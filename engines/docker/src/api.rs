@@ -172,8 +172,11 @@ pub fn running_containers() -> Result<Vec<EngineContainer>, Error> {
     Ok(containers)
 }
 
-/// Lists a network's stopped and starting containers, at most the newest `limit`. Both the network's name and its id
-/// are needed, because a container's configuration may contain either.
+/// Lists a network's containers that are stopped or starting. If there are more than `limit`, only the newest are
+/// listed.
+///
+/// `name_and_id` holds the network's name and id. Both are needed, because a container's configuration may refer to the
+/// network by either of them.
 pub(crate) fn stopped_containers(
     name_and_id: [&str; 2],
     limit: usize,
@@ -193,6 +196,7 @@ pub(crate) fn is_unlocked(id: &str, timeout: Duration) -> bool {
         .is_ok()
 }
 
+/// Sends a GET request to Docker's API, and parses the JSON response. Returns `None` if the object does not exist.
 fn get<T: DeserializeOwned>(path: &str, timeout: Duration) -> Result<Option<T>, Error> {
     let document = http::get(SOCKET, path, timeout).map_err(|error| {
         Error::new(Code::TryAgain, format!("Docker does not answer at {SOCKET}: {error}"))

@@ -86,7 +86,7 @@ fn lease_request(request: &Request, conf: &DhcpConf) -> Result<LeaseRequest, Err
     })
 }
 
-/// Returns the IPv4 addresses of the interface in prevResult.
+/// Returns the IPv4 addresses that the request's `prevResult` lists for the container's interface.
 fn recorded_addresses(request: &Request) -> Result<Vec<Ip>, Error> {
     let mut ips = addresses_of(&request.prev_result()?.unwrap_or_default(), &request.ifname);
     ips.retain(|ip| ip.address.addr().is_ipv4());
@@ -96,7 +96,7 @@ fn recorded_addresses(request: &Request) -> Result<Vec<Ip>, Error> {
 /// Fails if the leased address in the daemon's response is not among the addresses `recorded` in prevResult.
 fn compare_address(response: &Json, recorded: &[Ip], ifname: &str) -> Result<(), Error> {
     let Some(address) = Node::root(response).ip("address")? else {
-        // COMPAT(0.1.0): a daemon of that release responds without the address, so there is nothing to compare.
+        // COMPAT(0.1.0): the daemon of 0.1.0 responds without the address, so there is nothing to compare.
         return Ok(());
     };
     let Some(first) = recorded.first() else { return Ok(()) };
@@ -109,8 +109,10 @@ fn compare_address(response: &Json, recorded: &[Ip], ifname: &str) -> Result<(),
         .with_details("the runtime still has the old address; run `cnm repair`, or restart the container"))
 }
 
-/// Returns an attachment's current address and routes, if the DHCP server has changed them since ADD. `socket` is the
-/// value of the key `daemonSocketPath`.
+/// Returns an attachment's current address and routes, if the DHCP server has changed them since ADD.
+///
+/// `socket` is the path of the daemon's socket (`daemonSocketPath` in the IPAM configuration), or `None` for the
+/// default. This path determines where the daemon saves its lease files.
 #[must_use]
 pub fn read_changed_lease(socket: Option<&str>, owner: Owner) -> Option<AddResult> {
     let attachment = lease::LeaseOwner { network: owner.network, container: owner.container, ifname: owner.ifname };
@@ -172,10 +174,11 @@ impl Plugin for Dhcp {
         compare_address(&response, &recorded_addresses(request)?, &request.ifname)
     }
 
-    /// Makes the daemon request the address in prevResult again, unless the attachment still has a valid lease.
+    /// Restores a lost lease: the daemon asks the DHCP server for the address that `prevResult` lists. No request is
+    /// needed if the attachment still has a valid lease.
     ///
-    /// Waits for the DHCP server's reply, except if the repair is limited to the host's network namespace
-    /// (`is_host_only`). `cnm repair --watch` sets that limit.
+    /// This function normally waits for the DHCP server's reply. It does not wait if the caller has asked to repair
+    /// only the host's network namespace (`is_host_only`), as `cnm repair --watch` does.
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let conf = DhcpConf::parse(request)?;
         let socket = socket(request)?;
@@ -211,12 +214,14 @@ impl Plugin for Dhcp {
         DhcpConf::parse(request)?;
         let daemon = DaemonClient { socket: &socket, cni_path: &request.path };
         // If there is neither a running daemon nor a lease file, all is well: the first ADD will start the daemon.
-        // Otherwise query the daemon. The socket may belong to the reference plugin's daemon, and ADD would then fail.
         if !daemon.may_have_leases() {
             return Ok(());
         }
-        // With a network name, the daemon also reports containers that have lost their leases. A lost lease does not
-        // prevent the next ADD, so pass the name only if the caller asks for all problems, as `cnm status` does.
+        // Query the daemon, because it may be the reference plugin's daemon, with which ADD would fail.
+        //
+        // If the query names a network, the daemon also reports that network's containers that have lost their leases.
+        // But a runtime's STATUS only asks whether ADD can succeed, and a lost lease does not prevent that. So name the
+        // network only if the caller asks for all problems, as `cnm status` does.
         let network = request.asks_for_all_problems().then(|| request.network.clone());
         daemon.ask(&DaemonRequest::Status { network }).map(drop)
     }

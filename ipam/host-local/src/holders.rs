@@ -28,7 +28,8 @@ pub struct Identity {
     pub id: String,
     /// The container's name, or an empty string if it is unknown.
     pub name: String,
-    /// Whether the container has a restart policy. Docker may start such a container while dockerd itself is starting.
+    /// Whether the container has a Docker restart policy. While dockerd itself is starting, it starts only such
+    /// containers. cnm's Docker driver uses this fact to guess which container needs an address.
     pub has_restart_policy: bool,
 }
 
@@ -69,16 +70,18 @@ impl Identity {
 
 /// How a runtime has requested an address.
 ///
-/// cnm's Docker driver needs this for Docker before version 29, which does not say for which container it requests an
-/// address. The driver may then have to guess the container, and a wrong guess gives one container's address to
-/// another. To limit the harm, the driver guesses only among the addresses that are recorded as `Anonymous`.
+/// Docker before version 29 does not say for which container it requests an address. To give a restarted container its
+/// address back, cnm's Docker driver may have to guess which of the earlier containers is starting. A wrong guess gives
+/// one container's address to another. To limit the harm, the driver considers only addresses whose last request was
+/// `Anonymous`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestKind {
-    /// The runtime has identified the container.
+    /// The runtime's request said which container the address is for.
     Named,
     /// Docker has requested a static address.
     Static,
-    /// The runtime has asked for any address without naming the container, as Docker does before version 29.
+    /// The runtime's request said neither which address it wants, nor which container the address is for. Docker before
+    /// version 29 sends such requests.
     Anonymous,
 }
 
@@ -135,8 +138,10 @@ pub(crate) struct Holders {
 }
 
 impl Holders {
-    /// Reads which container has or last had each address. Addresses that a reboot or GC has freed are still listed as
-    /// reserved in the file. They are treated as the most recently released addresses.
+    /// Reads from the network's `.ips` file which container has each address, or had it last.
+    ///
+    /// A reboot or GC frees addresses without updating this file, so the file may list a free address as reserved. Such
+    /// addresses are treated as the most recently released ones.
     pub(crate) fn read<F: FileSystem>(store: &mut LockedStore<'_, F>) -> Self {
         let content = store.read_holders().unwrap_or_default();
         let (released, reserved) = content.lines().filter_map(Holder::parse).partition(|holder| holder.is_released);
@@ -153,16 +158,17 @@ impl Holders {
         self.reserved.push(Holder { address, identity: identity.clone(), request_kind, is_released: false });
     }
 
-    /// Records that a reserved address belongs to the container `identity`, and overwrites what ADD has recorded. cnm's
-    /// Docker driver needs this, because it learns a container's id only after ADD.
+    /// Sets `identity` as the container that has a reserved address, replacing the identity that ADD has recorded.
+    /// cnm's Docker driver needs this, because it learns a container's id only after ADD.
     pub(crate) fn identify(&mut self, address: IpAddr, identity: &Identity) {
         let request_kind = self.remove(address).map_or(RequestKind::Named, |holder| holder.request_kind);
         self.reserve(address, identity, request_kind);
     }
 
-    /// Marks an address as released by DEL. The container that was recorded when the address was reserved remains its
-    /// last holder. `identity` is used only if there is no such record, for example because an older cnm version ran
-    /// the ADD.
+    /// Marks an address as released by DEL, and remembers which container had it.
+    ///
+    /// Normally that container is already recorded with the reserved address, and `identity` is ignored. `identity` is
+    /// the fallback if no container is recorded, for example because an older cnm version ran the ADD.
     pub(crate) fn release(&mut self, address: Address, identity: &Identity) {
         let address = IpAddr::from(address);
         let holder = match self.remove(address) {
@@ -179,7 +185,8 @@ impl Holders {
         })
     }
 
-    /// Saves the container of each reserved address, and of the [`MAX_RELEASED`] most recently released addresses.
+    /// Writes the network's `.ips` file. It lists all reserved addresses and the [`MAX_RELEASED`] most recently
+    /// released ones, each with the container that has it or had it last.
     pub(crate) fn write<F: FileSystem>(&self, store: &mut LockedStore<'_, F>) {
         let released = &self.released[self.released.len().saturating_sub(MAX_RELEASED)..];
         let content: String = released.iter().chain(&self.reserved).map(Holder::to_string).collect();

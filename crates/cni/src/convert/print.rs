@@ -11,12 +11,12 @@ use crate::json::Json;
 use crate::{AddResult, Dns, Error, Interface, Ip, Route, Version};
 
 impl AddResult {
-    /// Prints this result in the format of `version`, indented by 4 spaces and without a newline at the end, as the
-    /// reference plugins do.
+    /// Returns this result as a JSON string in the format of `version`. As in the reference plugins' output, the JSON
+    /// is indented by 4 spaces and has no newline at the end.
     ///
     /// # Errors
-    /// `Code::Internal` if the version is older than 0.3.0 and the result has no address, as with the reference
-    /// plugins.
+    /// `Code::Internal` if `version` is older than 0.3.0 and the result has no IP address. The reference plugins also
+    /// fail in that case.
     pub fn print(&self, version: Version) -> Result<String, Error> {
         self.to_json(version).map(|json| json.pretty())
     }
@@ -25,8 +25,8 @@ impl AddResult {
     /// `prevResult`.
     ///
     /// # Errors
-    /// `Code::Internal` if the version is older than 0.3.0 and the result has no address, as with the reference
-    /// plugins.
+    /// `Code::Internal` if `version` is older than 0.3.0 and the result has no IP address. The reference plugins also
+    /// fail in that case.
     pub fn to_json(&self, version: Version) -> Result<Json, Error> {
         let mut object = Members::new();
         object.text("cniVersion", version.as_str());
@@ -46,8 +46,9 @@ impl AddResult {
         Ok(object.finish())
     }
 
-    /// Adds the members of CNI 0.1.0 and 0.2.0: `ip4` and `ip6`, each with the first address and all routes of the
-    /// family. If a family has no address, its routes cannot be printed.
+    /// Adds the JSON members of CNI 0.1.0 and 0.2.0: `ip4`, `ip6` and `dns`. `ip4` and `ip6` each hold the first
+    /// address and all routes of their address family. A family without an address is left out, together with its
+    /// routes.
     fn add_ip4_and_ip6(&self, object: &mut Members) -> Result<(), Error> {
         for (key, is_ipv4) in [("ip4", true), ("ip6", false)] {
             let Some(ip) = self.ips.iter().find(|ip| ip.address.addr().is_ipv4() == is_ipv4) else { continue };

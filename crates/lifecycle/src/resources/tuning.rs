@@ -15,7 +15,7 @@ use model::{Attributes, Kernel, KernelError, Link, LinkName, Netns, Owner, Owner
 use crate::errors::{DRIFT, Failures};
 use crate::session::Session;
 
-/// Looks up the link whose settings are changed.
+/// Looks up the link that `tuning` changes: the container's interface in the attachment `owner`.
 fn find_link(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<Link>, KernelError> {
     kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))
 }
@@ -82,6 +82,7 @@ fn restore_link(kernel: &mut dyn Kernel, owner: &Owner, saved: &Attributes) -> b
     match find_link(kernel, owner) {
         Ok(Some(link)) => {
             let answers = kernel.apply(Netns::Sandbox, &saved.changes(&link));
+            // A change may have failed because the link was deleted in the meantime, so look the link up again.
             answers.iter().all(Result::is_ok) || matches!(find_link(kernel, owner), Ok(None))
         }
         Ok(None) => true,
@@ -89,8 +90,10 @@ fn restore_link(kernel: &mut dyn Kernel, owner: &Owner, saved: &Attributes) -> b
     }
 }
 
-/// GC: deletes the files with the saved link settings for attachments of `network` that are not `valid`. Files of the
-/// reference plugin do not say which network they belong to, and stay.
+/// GC: deletes the state files in which `tuning` has saved link settings for `network`, except the files of the
+/// attachments in `valid`.
+///
+/// Files that the reference plugin has written are kept, because they do not say which network they belong to.
 pub(crate) fn remove_invalid(
     kernel: &mut dyn Kernel,
     network: &str,

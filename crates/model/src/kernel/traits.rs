@@ -43,8 +43,8 @@ pub struct DefaultRoute {
     pub priority: u32,
 }
 
-/// A link in a network namespace other than the two that a [`Kernel`] works in (the host's namespace, and the namespace
-/// of the container for which the plugin was called).
+/// A link in another network namespace: neither the host's, nor the namespace of the container for which the plugin was
+/// called.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkInOtherNetns {
     /// The id (nsid) by which the host refers to the link's namespace, as in `ip netns list-id` (`RTM_GETNSID`).
@@ -193,10 +193,8 @@ pub trait Kernel {
     /// When the link does not exist any more.
     fn wait_up(&mut self, name: &LinkName) -> Result<Link, KernelError>;
 
-    /// Returns the queueing disciplines, classes and filters of the host's link with this index.
-    ///
-    /// # Errors
-    /// When the link does not exist, or the kernel does not list them.
+    /// Returns the queueing disciplines, classes and filters of the host's link with this index. Fails if the link does
+    /// not exist.
     fn qdiscs(&mut self, link: u32) -> Result<Qdiscs, KernelError>;
 
     /// Returns whether a kernel feature is built in or available as a module. Also returns `true` if that cannot be
@@ -217,10 +215,13 @@ pub trait Kernel {
     /// `ENOENT` (2) if the kernel does not have the sysctl. Another error if the kernel refuses the value.
     fn set_sysctl(&mut self, netns: Netns, key: &str, value: &str) -> Result<(), KernelError>;
 
-    /// Creates NAT rules in the sandbox for ports that all hosts of an overlay publish (routing mesh).
+    /// Creates the NAT rules that a container needs in its network namespace to serve ingress ports: ports that all
+    /// hosts of an overlay publish (routing mesh).
     ///
-    /// Other hosts forward such connections to a stand-in address for the container. The rules translate the stand-in
-    /// to the container's real address. If `target` has no addresses, the rules are deleted.
+    /// Other hosts do not forward a client's packets to the container's own address, but to an extra address that they
+    /// have assigned to the container. The NAT rules translate that extra address to the container's own address.
+    ///
+    /// If `target` has no addresses, the rules are deleted.
     fn set_ingress_target(&mut self, target: &IngressTarget) -> Result<(), KernelError>;
 
     /// Returns whether all the NAT rules that [`Kernel::set_ingress_target`] would create for `target` exist in the
@@ -277,7 +278,7 @@ impl<'k> HostLock<'k> {
         Ok(Self(kernel))
     }
 
-    /// Returns the kernel, for code that needs the lock.
+    /// Returns the [`Kernel`] through which to read and change the network configuration while the lock is held.
     pub fn kernel(&mut self) -> &mut dyn Kernel {
         &mut *self.0
     }

@@ -98,8 +98,9 @@ impl Route {
         matches!((self.dst, self.priority), (_, 0) | (IpNet::V6(_), IP6_RT_PRIO_USER))
     }
 
-    /// Returns a route of last resort: an `unreachable` route to `subnet` with a very high metric. While the real route
-    /// to the subnet is missing, it keeps packets from leaking through the default route.
+    /// Returns a route of last resort: an `unreachable` route to `subnet` with a very high metric. If the real route to
+    /// the subnet is missing, the `unreachable` route keeps the subnet's packets from leaking through the default
+    /// route.
     #[must_use]
     pub fn unreachable(network: &str, subnet: IpNet) -> Self {
         Self { priority: last_resort_metric(network), ..Self::new(subnet.trunc(), None) }

@@ -34,8 +34,8 @@ const FROM_TUNNEL_TO_HOST: u32 = 1027;
 /// Priority of the rules that let packets into the WireGuard tunnel between the hosts: this host's own packets, and
 /// packets that it relays from one host to another.
 const INTO_TUNNEL: u32 = 1028;
-/// Priority of the rules that drop packets to and from the WireGuard tunnel, unless a rule with the priority
-/// `FROM_TUNNEL_TO_HOST` or `INTO_TUNNEL` has allowed them.
+/// Priority of the rules that isolate the WireGuard tunnel: they drop all remaining packets that would enter or leave
+/// it. The allowed packets have already matched a rule with the priority `FROM_TUNNEL_TO_HOST` or `INTO_TUNNEL`.
 const NOT_INTO_TUNNEL: u32 = 1029;
 
 /// A policy routing rule.

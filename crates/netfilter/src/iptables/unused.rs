@@ -55,6 +55,7 @@ fn delete_empty_table(nft: &mut Nft, family: Family) -> Result<(), KernelError> 
             && nft.rules(table, FORWARD)?.is_empty()
             && nft.sets(table)?.is_empty();
         let steps = if is_empty { vec![Step::DeleteTable(table)] } else { Vec::new() };
+        // Passing the ruleset's generation makes `transact` start again if another program has added a rule meanwhile.
         Ok((Some(generation), steps))
     })
 }

@@ -1,4 +1,5 @@
-//! Creates and checks the settings of bridges and their ports: port flags, VLANs, FDB entries and neighbour entries.
+//! Configures bridges and their ports, and checks that configuration: port flags, VLANs, FDB entries and neighbour
+//! entries.
 
 pub(crate) mod entries;
 pub(super) mod fdb;

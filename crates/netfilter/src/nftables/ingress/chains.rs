@@ -1,12 +1,13 @@
 //! Builds the nftables chains that load-balance the connections to an ingress port: a port that all hosts of an overlay
 //! publish. The port's *targets* are the addresses and ports of the containers that serve it.
 //!
-//! A chain has one DNAT rule per address family. The rule hashes the client's address and port, and looks the hash up
-//! in an anonymous map of the targets. Because the choice depends only on that hash, a connection reaches the same
-//! container even after `conntrack --flush`.
+//! Each port is handled by a chain with one DNAT rule per address family. The rule hashes the client's address and
+//! port, and looks the hash up in an anonymous map of the targets. Because the choice depends only on that hash, a
+//! connection reaches the same container even after `conntrack --flush`.
 //!
-//! Consecutive ports with the same containers share a chain. This keeps the number of anonymous maps low, which matters
-//! because the kernel scans all sets and maps of a table whenever one is created.
+//! If the same containers serve consecutive ports, these ports form a *port range* and share one chain. This keeps the
+//! number of anonymous maps low, which matters because the kernel scans all sets and maps of a table whenever one is
+//! created.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -26,15 +27,16 @@ use crate::wire::{
 /// rule, which selects only the container's address.
 pub(super) static TARGET_PORTS: Set =
     Set { value: Value::Data(&[DataType::Port]), ..set("ingress_target_ports", &[DataType::Protocol, DataType::Port]) };
-/// The maximum number of containers per port and family. They are written in one transaction, which must fit into the
-/// socket's buffer.
+/// The maximum number of containers per port and address family. Further containers get no connections. The limit
+/// exists because a port's map of containers is written in a single nftables transaction, which must fit into the
+/// netlink socket's buffer.
 const MAX_TARGETS: usize = 800;
 
 /// The maximum number of netlink messages per nftables transaction, unless a single chain needs more.
 ///
 /// A few large transactions are faster than many small ones, because the kernel validates all jumps once per
-/// transaction. But a transaction must fit into the socket's buffer. 512 messages do, because most of them only add a
-/// small map element.
+/// transaction. But a transaction must fit into the netlink socket's buffer. The buffer is large enough for 512
+/// messages, because most of them only add a small map element.
 pub(super) const TRANSACTION_STEPS: usize = 512;
 
 /// The chain that load-balances one ingress port, or a range of consecutive ports.
@@ -90,10 +92,11 @@ impl PortChain<'_> {
         self.targets.iter().all(|target| Some(target.port()) == self.targets.first().map(SocketAddr::port))
     }
 
-    /// Whether `next` can be merged into this chain: it has the following host port and the same containers.
+    /// Whether `next` can be merged into this chain: its host port directly follows this chain's last port, and the
+    /// same containers serve it.
     ///
-    /// Each host port must also lead to the same port number in all containers, because a merged chain looks that
-    /// number up by host port alone.
+    /// A merged chain stores only one container port per host port. So a host port cannot be merged if it leads to
+    /// different container ports, for example to port 80 in one container and to port 8080 in another.
     fn is_continued_by(&self, next: &Self) -> bool {
         self.protocol == next.protocol
             && self.ports.end().checked_add(1) == Some(*next.ports.start())
@@ -114,7 +117,10 @@ impl PortChain<'_> {
         elements.collect()
     }
 
-    /// Returns the steps that create the chain or replace its rules. Advances `last_set_id` for each anonymous set.
+    /// Returns the nftables changes that create the chain or replace its rules.
+    ///
+    /// Each DNAT rule has an anonymous map, which needs an id. `last_set_id` holds the most recently used id, and this
+    /// function advances it for each new map.
     pub(super) fn plan_rules(&self, last_set_id: &mut u32) -> Vec<Step> {
         let name = self.name();
         let mut steps = vec![Step::EnsureChain(INET, name.clone()), Step::FlushChain(INET, name.clone())];
@@ -125,14 +131,16 @@ impl PortChain<'_> {
                 continue;
             }
 
-            // Let `last_set_id` wrap around, because `targets_set` leaks memory for each distinct id. The ids of
-            // anonymous sets must be unique only within a transaction.
+            // Take the next id, but start again at 1 after `TRANSACTION_STEPS`. Reusing ids saves memory, because
+            // `targets_set` leaks a set definition for each distinct id. It is safe, because the id of an anonymous set
+            // must be unique only within one transaction.
             *last_set_id = *last_set_id % TRANSACTION_STEPS as u32 + 1;
             let set = targets_set(family, self.is_range(), *last_set_id);
             steps.extend([Step::AddRule(INET, name.clone(), loopback_exemption(family)), Step::AddSet(set)]);
 
-            // The rule selects a container by `jhash … mod <slots>`, and the kernel requires a modulus of at least 2.
-            // A port with only one container therefore gets two slots that both lead to that container.
+            // The rule takes the hash modulo `slots`, so the map needs an element for each number below `slots`. The
+            // kernel requires a modulus of at least 2. A port with only one container therefore gets two elements that
+            // both lead to that container.
             let slots = targets.len().max(2) as u32;
             steps.extend(targets.iter().cycle().zip(0..slots).map(|(target, slot)| {
                 let address = Key::default().address(target.ip());
@@ -157,7 +165,8 @@ impl PortChain<'_> {
             Expression::Hash { length: (address_len + DataType::Port.length()) as u32, modulus: slots },
             Expression::Lookup(set),
         ]);
-        // For a port range, look up `protocol . host port`, and store the container port after the container's address.
+        // For a port range, the lookup above yields only the container's address. These expressions get the container
+        // port from `TARGET_PORTS`, and write it to the register that follows the address.
         let target_port = [
             Expression::Load(Selector::L4PROTO, register(address_len)),
             Expression::Load(Selector::DPORT, register(address_len + DataType::Protocol.length())),

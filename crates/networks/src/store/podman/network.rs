@@ -35,11 +35,11 @@ pub struct PodmanNetwork {
     pub id: String,
     /// `--interface-name`: the bridge, or the parent of a macvlan network.
     pub network_interface: Option<String>,
-    /// `--subnet`.
+    /// The network's subnets (`podman network create --subnet`).
     pub subnets: Option<Vec<Subnet>>,
-    /// `--ipv6`.
+    /// Whether the network has IPv6 (`podman network create --ipv6`).
     pub ipv6_enabled: bool,
-    /// `--internal`.
+    /// Whether the network is isolated from external networks (`podman network create --internal`).
     pub internal: bool,
     /// Whether the network has container DNS.
     pub dns_enabled: bool,
@@ -105,13 +105,14 @@ impl PodmanNetwork {
         name.map(|name| IpamDriver::from_name(name)).unwrap_or_default()
     }
 
-    /// Returns the address families that the user has enabled. podman has `--ipv6`, but cannot switch a family off.
+    /// Returns the user's choice of address families. podman only has the flag `--ipv6`, and no way to disable a
+    /// family. So IPv6 is either enabled or unspecified (`None`), and IPv4 is always unspecified.
     pub fn families(&self) -> Families {
         Families { v4: None, v6: self.ipv6_enabled.then_some(true) }
     }
 
-    /// Converts podman's network to a `NewNetwork`, the settings from which `cnm network create` also builds a CNI
-    /// configuration.
+    /// Converts podman's network to a `NewNetwork`: the settings from which cnm builds a CNI configuration.
+    /// `cnm network create` uses the same type.
     pub fn to_new_network(&self, driver: Driver) -> NewNetwork {
         let mut options = self.options.clone().unwrap_or_default();
         if let Some(interface) = self.network_interface.as_ref().filter(|name| !name.is_empty()) {
@@ -168,10 +169,7 @@ impl Subnet {
     }
 }
 
-/// Converts a network of podman to a CNI configuration.
-///
-/// # Errors
-/// If the network is not valid.
+/// Converts a podman network to a CNI configuration. Fails if the network's settings are invalid.
 pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist, Error> {
     let mut new = network.to_new_network(driver);
     // Remember the options as the user gave them, before the default metric is added.
@@ -184,10 +182,10 @@ pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist
 
     let mut conflist = new.conflist()?;
     conflist.mark_created_by_podman(&network.id, &user_options);
-    // A bridge network's MTU is chosen when a container starts, not when the network is created. For this, cnm's driver
-    // saves the placeholder `mtu=0` in a new network. Replace the placeholder by the MTU of the containers that are
-    // already connected, or else by the uplink's MTU.
-    // COMPAT(0.1.0-beta): that version saves no placeholder, so its networks keep the kernel's default MTU.
+    // cnm's driver for podman saves the placeholder `mtu=0` when it creates a bridge network, to postpone the choice of
+    // the MTU until a container starts. Replace the placeholder by the MTU of the containers that are already
+    // connected, or else by the uplink's MTU.
+    // COMPAT(0.1.0-beta): networks created by 0.1.0-beta have no placeholder, so they keep the kernel's default MTU.
     conflist.choose_postponed_mtu();
     if is_rootless_podman() {
         // Rootless podman cannot write to the directory in which `host-local` normally saves its addresses.
