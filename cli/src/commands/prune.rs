@@ -36,8 +36,10 @@ pub(crate) fn choose_unused_networks(
     Ok(if confirm("Remove them?")? { unused } else { Vec::new() })
 }
 
-/// `cnm prune [NETWORK]`. Without NETWORK, prunes all networks, removes the `unused` networks, and continues after
-/// failures.
+/// Runs `cnm prune [NETWORK]`, which removes the stale links, firewall rules and address reservations of a network.
+///
+/// Without NETWORK, it does so for every network, and a failure in one network does not stop the others. It then also
+/// removes the networks in `unused`, which the caller gets from [`choose_unused_networks`].
 pub(crate) fn prune(
     runtime: &Runtime,
     arguments: PruneArguments,

@@ -3,7 +3,7 @@
 use crate::names::{validate_container_id, validate_ifname};
 use crate::{Code, Command, Error};
 
-/// Returns the value of an environment variable. An empty variable counts as missing.
+/// A function that looks up an environment variable by name. [`read`] treats an empty value like a missing variable.
 pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// The validated `CNI_*` variables of one call.

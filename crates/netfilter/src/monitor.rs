@@ -22,16 +22,18 @@ use crate::notifications::NFTABLES_GROUP;
 use crate::wire::{Event, Hook, Nft, Notification};
 use crate::{gateway_dns, tracer};
 
-/// Strings that identify cnm's rules in other programs' tables, by the rule's comment, chain or target.
+/// Strings by which the monitor recognises cnm's rules in other programs' tables. A rule counts as cnm's if one of
+/// these strings occurs in it, for example in its comment, its chain's name or its jump target.
 const MARKERS: [&[u8]; 3] = [b"cnm ", b"CNM-", b"CNI-"];
 
 /// How badly a change of the nftables ruleset may have affected containers. The variants are ordered from the mildest
 /// to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FirewallDamage {
-    /// Another program's firewall has changed, so cnm's accept rules in it need a check. The firewall may have begun to
-    /// drop the containers' packets. Or it may have new rules that are never reached, because cnm's rules accept the
-    /// packets first.
+    /// Another program's firewall has changed, so cnm must check the accept rules that it adds to such firewalls. Two
+    /// things may have gone wrong:
+    /// - The firewall drops the containers' packets.
+    /// - The firewall has a new rule that the containers' packets bypass, because cnm's accept rules come before it.
     Possible,
     /// Some of cnm's rules or set elements were deleted.
     RulesDeleted,
@@ -151,12 +153,13 @@ fn damage_of(
         // A deletion in firewalld's table may be part of a reload, in which firewalld forgets the subnets that cnm has
         // added to its zones.
         Event::RuleDeleted(_) if table == FIREWALLD.name => Some(FirewallDamage::Possible),
-        // ufw has become active: `UFW_CHAIN` exists only while ufw is enabled.
+        // A new rule jumps to `UFW_CHAIN`, which exists only while ufw is enabled. So ufw has become active.
         Event::RuleAdded(rule) if rule.target() == Some(UFW_CHAIN) => Some(FirewallDamage::Possible),
         // A rule was added to or deleted from a forward chain:
-        // - If the chain is another program's, cnm's accept rules may have to move. They belong directly before the
-        //   rule that drops all remaining packets, or at the end of the chain if its policy drops them.
-        // - If the chain is cnm's, a new rule may mean that somebody has loaded a saved ruleset with stale rules.
+        // - In another program's chain, cnm's accept rules may have to move. They belong directly before the rule that
+        //   drops all remaining packets. If the chain's policy drops these packets instead, the accept rules belong at
+        //   the end of the chain.
+        // - In cnm's own chain, a new rule may mean that somebody has loaded a saved ruleset with stale rules.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule)
             if forward_chains.contains(&(table.clone(), rule.chain.clone())) =>
         {
@@ -165,9 +168,10 @@ fn damage_of(
         // Ignore all other changes in cnm's own tables. Also ignore the table `nat`, in which the reference plugins
         // routinely delete chains.
         _ if is_cnm_table || table == "nat" => None,
-        // A rule that drops every packet was added or deleted. cnm uses such rules to recognise a VPN's kill switch, a
-        // table that blocks all traffic outside the VPN and must not get accept rules. So the change may affect whether
-        // this table should have accept rules.
+        // A rule that drops or rejects every packet was added or deleted. In an output chain, such a rule makes the
+        // table look like a VPN's kill switch, which blocks all traffic outside the VPN. cnm adds no accept rules to a
+        // kill switch, because containers would then bypass it. So cnm may have to add or remove its accept rules in
+        // this table.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule) if rule.refuses_all() => Some(FirewallDamage::Possible),
         // Another program has deleted a chain, has created a filter chain, or has changed a filter chain's policy.
         Event::ChainDeleted | Event::FilterChanged(_) => Some(FirewallDamage::Possible),

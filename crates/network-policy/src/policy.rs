@@ -28,24 +28,30 @@ pub(crate) struct Policy {
     pub(crate) selected_pods: PodSelector,
     /// What the policy allows, for each direction in which it isolates its pods.
     pub(crate) permits: BTreeMap<Direction, Vec<Permit>>,
-    /// The definitions of the address sets that `permits` refer to, such as "the pods with the label `app=web`". The
-    /// key is the condition that matches the set.
+    /// The definitions of the address sets that the conditions in `permits` refer to. For example, the condition "from
+    /// pods with the label `app=web`" maps to the `Group` that has this label selector.
     pub(crate) groups: BTreeMap<Condition, Group>,
     /// A message for each part of the policy that cannot be parsed. Such a part allows nothing.
     pub(crate) errors: Vec<String>,
 }
 
-/// One kind of peer in the `from` or `to` of a rule.
+/// The peers that a NetworkPolicy rule allows, parsed from one or more entries of its `from` or `to` list.
 enum PolicyPeer {
+    /// Every peer, because the list is empty.
     Any,
+    /// The addresses of all `ipBlock` entries. Each range is given by its first and last address.
     Ranges(Vec<(IpAddr, IpAddr)>),
+    /// Addresses that are looked up later, such as the addresses of the pods that match a `podSelector`.
     Group(Group),
 }
 
-/// One kind of port in the `ports` of a rule.
+/// The ports that a NetworkPolicy rule allows, parsed from one or more entries of its `ports` list.
 enum Ports {
+    /// Every port of every protocol, because the list is empty.
     Any,
+    /// All port numbers and port ranges of one protocol.
     Numbered(Condition),
+    /// A port name such as `http`, whose number may differ from pod to pod.
     Named(PortName),
 }
 
@@ -77,7 +83,8 @@ impl Policy {
         policy
     }
 
-    /// Adds a `Permit` (an accept rule) for each combination of the peers and ports in an ingress or egress `rule`.
+    /// Adds a `Permit` for each combination of the peers and ports in an ingress or egress `rule`. `origin` describes
+    /// the rule for users, like "ingress rule 1 of NetworkPolicy default/web".
     fn add_rule(&mut self, direction: Direction, rule: &Value, origin: &str) -> anyhow::Result<()> {
         let all_ports = parse_ports(&rule["ports"])?;
         for peer in self.parse_peers(direction, rule)? {
@@ -93,7 +100,8 @@ impl Policy {
                     Ports::Numbered(condition) => conditions.push(condition.clone()),
                     Ports::Named(name) => {
                         // A named port is looked up in the spec of the pod that receives the connection. For ingress,
-                        // that is a pod to which the policy applies. For egress, it is the peer.
+                        // that is a pod to which the policy applies. For egress, it is the peer. If the peer is not
+                        // given by a selector, it can be any pod, and the default `PodSelector` selects all pods.
                         let servers = match (direction, &peer) {
                             (Direction::Ingress, _) => self.selected_pods.clone(),
                             (Direction::Egress, PolicyPeer::Group(Group::Pods(selector))) => selector.clone(),

@@ -18,8 +18,9 @@ use crate::node::{Node, Nodes};
 
 const ADVICE: &str = "give the cluster a --cluster-cidr (kubeadm init --pod-network-cidr) outside the nodes' networks";
 
-/// An overlap of this node's `podCIDR` with a network that the nodes themselves use, such as their LAN. If the
-/// `podCIDR` is not in use yet, cnm refuses it.
+/// An overlap of this node's `podCIDR` with a network that the nodes themselves use, such as their LAN.
+///
+/// cnm refuses to start using such a `podCIDR`. If the node already uses the `podCIDR`, cnm only reports the overlap.
 #[derive(Debug)]
 pub struct PodCidrOverlap {
     pub(crate) pod_cidr: IpNet,
@@ -31,8 +32,8 @@ impl PodCidrOverlap {
         format!("this node's podCIDR {} overlaps {}, which the nodes themselves use", self.pod_cidr, self.network)
     }
 
-    /// Returns the warning for a `podCIDR` that lies inside a larger LAN. cnm accepts such a `podCIDR` if the node
-    /// already uses it.
+    /// COMPAT(0.3.0): returns the warning for a `podCIDR` that lies inside a larger LAN subnet. cnm keeps accepting
+    /// such a `podCIDR` if it is already in the node's CNI configuration.
     fn to_warning(&self) -> Problem {
         Problem::warning(
             self.message(),
@@ -40,8 +41,8 @@ impl PodCidrOverlap {
         )
     }
 
-    /// Returns the error to report if the node is already using the overlapping `podCIDR`. cnm refuses such a `podCIDR`
-    /// only after the next reboot, so that running pods stay connected.
+    /// Returns the error for an overlapping `podCIDR` that the node already uses. cnm keeps using the `podCIDR` until
+    /// the next reboot, so that running pods stay connected.
     fn to_problem(&self) -> Problem {
         Problem::error(
             format!("{}; after the next reboot, cnm will refuse to use this podCIDR", self.message()),
@@ -119,10 +120,10 @@ pub(crate) fn check_pod_cidrs(
     for &pod_cidr in &local.pod_cidrs {
         let Some(network) = underlay.find_overlap(pod_cidr) else { continue };
         let overlap = PodCidrOverlap { pod_cidr, network };
-        // COMPAT(0.3.0): that release accepted a podCIDR inside a larger LAN subnet, and such clusters work. A warning
-        // is enough if both of these hold:
-        // - The node's CNI configuration already has this podCIDR.
-        // - The podCIDR contains no address or subnet of the underlay.
+        // COMPAT(0.3.0): cnm 0.3.0 accepted a `podCIDR` inside a larger LAN subnet, such as 10.244.1.0/24 in
+        // 10.0.0.0/8. Such clusters work, and an upgrade must not break them. So only warn if both of these hold:
+        // - The node's CNI configuration already has this `podCIDR`.
+        // - The `podCIDR` contains no address or subnet of the underlay.
         if installed.contains(&pod_cidr) && underlay.find_within(pod_cidr).is_none() {
             problems.push(overlap.to_warning());
             continue;

@@ -4,7 +4,8 @@
 use std::fmt::Display;
 use std::time::Instant;
 
-/// Measures how long a change takes, if `CNM_TRACE` is set.
+/// A stopwatch for one change to the system, such as adding a route or running a program. It measures and prints the
+/// duration only if the environment variable `CNM_TRACE` is set.
 #[derive(Debug, Clone, Copy)]
 pub struct Trace(Option<Instant>);
 

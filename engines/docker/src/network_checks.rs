@@ -41,6 +41,8 @@ const REFUSED_OPTIONS: [(&[&str], &str); 3] = [
 
 /// Checks that the user has selected cnm's IPAM driver. The error shows the correct `docker network create` command.
 pub(crate) fn check_ipam_driver(runtime: &Runtime, request: &NetworkRequest, subnets: &[IpNet]) -> Result<(), Error> {
+    // The request does not name the IPAM driver, but it names each subnet's address space. cnm's IPAM driver calls its
+    // address space `DRIVER`.
     if request.ipv4.iter().chain(&request.ipv6).all(|data| data.address_space == DRIVER) {
         return Ok(());
     }
@@ -69,8 +71,8 @@ pub(crate) fn check_subnets_are_free(
         v6: Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv6())),
     };
     let subnets = new.to_new_network().subnets;
-    // `complete_subnets` checks subnets for overlaps, and chooses a subnet for each enabled IP family that has none.
-    // Only the check is needed here, so `families` enables just the families that already have a subnet.
+    // `complete_subnets` checks the subnets for overlaps. It would also choose a subnet for an enabled IP family that
+    // has none, which is not wanted here. That is why `families` disables each family without a subnet.
     match complete_subnets(runtime, name, Driver::Overlay, subnets, families, networks) {
         Ok(_) => Ok(()),
         // The original error suggests omitting `--subnet` to get a free subnet. With Docker, an overlay requires
@@ -82,18 +84,20 @@ pub(crate) fn check_subnets_are_free(
     }
 }
 
-/// Fails if a new Docker network joins an existing overlay that restricts outbound traffic, and Docker's containers
-/// would bypass that restriction without the user's knowledge.
+/// Checks that Docker's containers do not bypass an overlay's restrictions on outbound traffic without the user's
+/// knowledge.
 ///
-/// If `cnm` or podman has already created the overlay on this host, the Docker network inherits the overlay's settings.
-/// `requested` has only the settings from `docker network create`. `with_inherited` also has the inherited settings.
+/// If `cnm` or podman has already created the overlay on this host, a new Docker network inherits the overlay's
+/// settings. `requested` has only the settings from `docker network create`. `with_inherited` also has the inherited
+/// settings.
 ///
 /// An inherited restriction does not apply to Docker's containers, because they reach other machines through a second
 /// network, `docker_gwbridge`, and use Docker's resolver. So this check requires:
 ///
-/// - For an internal overlay, the user must pass `--internal`. Docker then blocks outbound traffic itself.
-/// - If the overlay sets `no_default_route` or `ipMasq`, the user must pass that option with `-o`, or pass
-///   `--internal`. Docker cannot enforce these two options. Passing one only confirms that the user knows this.
+/// - If the overlay is internal, the user must pass `--internal`. Docker then blocks outbound traffic itself.
+/// - If the overlay has `no_default_route=true` or `ipMasq=false`, the user must repeat that option with `-o`, or pass
+///   `--internal`. Docker cannot enforce these two options. Repeating the option only confirms that the user knows that
+///   it has no effect.
 pub(crate) fn check_inherited_options(requested: &DockerNetwork, with_inherited: &NewNetwork) -> Result<(), Error> {
     let name = &with_inherited.name;
     if requested.internal {
@@ -106,6 +110,8 @@ pub(crate) fn check_inherited_options(requested: &DockerNetwork, with_inherited:
         .with_details("remove it in Docker, and create it again with --internal"));
     }
 
+    // `cluster_options` omits the options that have their default value. So the two options below are present only if
+    // they restrict outbound traffic.
     let requested = cluster_options(&requested.options);
     let with_inherited = cluster_options(&with_inherited.options);
     for option in ["no_default_route", "ipMasq"].into_iter().filter(|option| !requested.contains_key(*option)) {

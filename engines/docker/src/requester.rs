@@ -10,7 +10,9 @@
 //!
 //! If several candidates remain, or if Docker's API is unavailable, the driver guesses.
 //!
-//! A `Holder` is the record in which the IPAM plugin `host-local` remembers which container had an address last.
+//! A `Holder` is the record in which the IPAM plugin `host-local` remembers which container had an address last. The
+//! guess is based on these records: it picks the most recently released address that may belong to the requesting
+//! container.
 
 use std::sync::mpsc;
 use std::thread;
@@ -30,14 +32,17 @@ const ENDPOINT_NAME: &str = "com.docker.network.endpoint.name";
 /// The timeout for listing a network's containers through Docker's API. If it expires, the driver guesses which
 /// container is requesting an address.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for `docker inspect` of a container. If Docker has not responded by then, the driver assumes that
-/// dockerd has locked the container to connect it to a network.
+/// How long to wait for `docker inspect` of the containers that may be requesting an address. If Docker has not
+/// responded for a container by then, the driver assumes that dockerd has locked the container to connect it to a
+/// network.
 ///
-/// The driver stops waiting once a single inspection is outstanding, so this timeout expires only if several containers
-/// are locked at once.
+/// This timeout expires only if several containers are locked at once. When only one container is left, the shorter
+/// [`CONFIRMATION_TIME`] applies.
 const INSPECT_TIMEOUT: Duration = Duration::from_millis(250);
-/// How long to wait for the last outstanding `docker inspect`, after all others have returned. If it does not return in
-/// this time, the driver concludes that dockerd has locked that container to connect it to a network.
+/// How long to wait for a pending `docker inspect`, to confirm that a container is the one that requests an address.
+///
+/// dockerd locks a container while connecting it to a network, and the lock blocks the inspection. So an inspection
+/// that is still pending after this time counts as confirmation.
 const CONFIRMATION_TIME: Duration = Duration::from_millis(30);
 /// How many of a network's stopped containers, newest first, are inspected to find the container that is starting.
 const MAX_STOPPED: usize = 32;
@@ -52,8 +57,8 @@ pub(crate) enum Requester {
     Named(Identity),
     /// The container has a static address, so its identity does not matter.
     Static,
-    /// The candidates that the driver could not rule out. The requesting container is one of them, unless it has no
-    /// earlier address to get back.
+    /// The containers that may be requesting the address, because the driver could not rule them out. If the requesting
+    /// container has no earlier address to get back, it may be missing from this list.
     OneOf(Vec<Identity>),
     /// The driver knows nothing about the container, because Docker's API is unavailable. Usually dockerd is still
     /// starting.
@@ -86,7 +91,11 @@ pub(crate) fn identify(network: &NetworkConfig, request: &AddressRequest) -> Res
 }
 
 impl Requester {
-    /// Chooses which container gets its earlier address in `subnet` back. Returns an empty `Identity` if none does.
+    /// Settles on one container as the requester, by guessing if necessary. That container gets its earlier address in
+    /// `subnet` back.
+    ///
+    /// Returns that container, or an empty `Identity` if there is none. Also returns how Docker has asked for the
+    /// address, which `host-local` saves with the address.
     ///
     /// The caller must hold the network's lock, so that concurrent requests choose different containers.
     pub(crate) fn choose(self, network: &str, subnet: IpNet) -> Result<(Identity, RequestKind), Error> {
@@ -99,27 +108,29 @@ impl Requester {
             Self::OneOf(_) | Self::Unknown => {}
         }
 
-        // The container is not known for certain, so guess it from the last holders of the free addresses. A wrong
-        // guess gives one container's address to another. To limit the harm, consider only addresses that Docker had
-        // requested in the same way as this one (`Anonymous`). This protects static addresses, and the addresses of
-        // podman's containers in the same network.
+        // The requesting container is not known for certain. Guess it among the containers that last had the free
+        // addresses. A wrong guess gives one container's address to another. To limit the harm, consider only addresses
+        // that Docker had requested without naming a container or an address (`Anonymous`). So a guess never gives away
+        // a static address, or the address of a podman container in the same network.
         let holders = earlier_holders_in(network, subnet)?;
         let guessable = holders.iter().filter(|holder| holder.request_kind == RequestKind::Anonymous);
         let mut possible: Vec<&Identity> = guessable.map(|holder| &holder.identity).collect();
         if let Self::OneOf(candidates) = &self {
             possible.retain(|holder| candidates.iter().any(|candidate| candidate.matches(holder)));
         } else {
-            // dockerd is probably starting, and then starts only the containers that have a restart policy.
+            // Docker's API is unavailable, so dockerd is probably starting. During its start, dockerd starts only the
+            // containers that have a restart policy.
             possible.retain(|holder| holder.has_restart_policy);
         }
-        // The first container in `possible` is the guess. Trust the guess only if dockerd is probably starting
-        // (`Unknown`) and `possible` has no second container.
+        // The guess is the first container in `possible`, which has released its address most recently. Trust the guess
+        // only if no other container is likely to be the requester: dockerd is probably starting (`Unknown`), and at
+        // most one container with a restart policy is waiting for its earlier address.
         let is_guess_trusted = self == Self::Unknown && possible.len() <= 1;
 
-        // After a wrong guess, containers get different IPv4 addresses, and so different MAC addresses, which are
-        // derived from the IPv4 addresses. A container that kept its IPv6 address would then be unreachable over IPv6,
-        // because its neighbours have cached the old MAC address. So if the guess is not trusted, give new IPv6
-        // addresses to all containers in `possible`.
+        // If the guess is not trusted, give new IPv6 addresses to all containers in `possible`. The reason is that a
+        // wrong guess changes a container's IPv4 address, and with it the MAC address, which is derived from the IPv4
+        // address. If the container kept its IPv6 address, its neighbours would still send IPv6 packets to the old MAC
+        // address in their caches.
         if !is_guess_trusted {
             host_local::forget_ipv6_holders(network, &possible)?;
         }
@@ -136,21 +147,23 @@ fn earlier_holders_in(network: &str, subnet: IpNet) -> Result<Vec<Holder>, Error
 
 /// Returns the containers that Docker may be connecting to a network at this moment.
 ///
-/// `holders` lists the free addresses, each with the container that had it last. The search serves only to give a
-/// container its earlier address back. So it ends early if none of the remaining candidates appears in `holders`.
+/// `holders` lists the free addresses, each with the container that had it last. The search stops early once none of
+/// the remaining containers appears in `holders`. None of them has an address to get back then, so it does not matter
+/// which one Docker is connecting.
 fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Identity>, Error> {
     let network_id = &network.metadata.id;
     let start = Instant::now();
     let stopped = api::stopped_containers([&network.name, network_id], MAX_STOPPED, LIST_TIMEOUT)?;
     let mut candidates: Vec<Identity> =
         stopped.iter().map(|container| Identity::new(&container.id, container.name())).collect();
+    // Add the containers that have most recently released an address. They may be running, but disconnected.
     for Holder { identity, .. } in holders.iter().take(MAX_DISCONNECTED) {
         if !identity.id.is_empty() && candidates.iter().all(|candidate| candidate.id != identity.id) {
             candidates.push(identity.clone());
         }
     }
-    // Rule out the containers that last had a static address. Such a container would request its address again, but the
-    // current request is for any address.
+    // Docker is not asking for a specific address, so rule out the containers that last had a static address. For such
+    // a container, Docker would ask for that address again.
     candidates.retain(|candidate| {
         let latest = holders.iter().find(|holder| candidate.matches(&holder.identity));
         latest.is_none_or(|holder| holder.request_kind != RequestKind::Static)
@@ -160,8 +173,9 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
         return Ok(candidates);
     }
 
-    // Extend the timeout in proportion to the time that Docker took to list the stopped containers. On a busy host,
-    // even the inspection of an unlocked container is slow.
+    // Inspect all candidates. dockerd locks the container that it is connecting, so a candidate whose inspection
+    // returns is ruled out. On a busy host, every inspection is slow. So extend the timeout in proportion to the time
+    // that Docker took to list the stopped containers.
     let unlocked_ids = inspect_all(&candidates, INSPECT_TIMEOUT + start.elapsed() * 5)?;
     while candidates.len() > 1
         && candidates.iter().any(has_reusable_address)
@@ -170,13 +184,13 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
         candidates.retain(|candidate| candidate.id != id);
     }
 
-    // Rule out the containers that already have an address in this network. The inspections may not have ruled them
-    // out, because dockerd keeps a container locked after connecting it, until the container runs.
+    // Rule out the containers that are already connected to this network. Such a container can still be among the
+    // candidates: dockerd keeps it locked until it runs, so `docker inspect` has not returned for it.
     let endpoints = api::network(network_id, LIST_TIMEOUT)?.unwrap_or_default().containers;
     candidates.retain(|candidate| endpoints.values().all(|endpoint| endpoint.name != candidate.name));
-    // Wait briefly for the outstanding inspections, and rule out each container whose inspection returns. Even the last
-    // candidate may be ruled out: the request can come from `docker network connect` for a running container that was
-    // never a candidate.
+    // Wait briefly for the pending inspections, and rule out each container whose inspection returns. Do this even if
+    // only one candidate is left, because the requesting container may not be a candidate at all. For example,
+    // `docker network connect` can add a running container that has never been in this network.
     while candidates.iter().any(has_reusable_address)
         && let Ok(id) = unlocked_ids.recv_timeout(CONFIRMATION_TIME)
     {

@@ -83,8 +83,9 @@ impl Daemon {
     /// Answers requests until the daemon is not needed any more. Executes the new binary after an upgrade.
     pub(crate) fn serve(self: &Arc<Self>, listener: &UnixListener) -> io::Result<()> {
         listener.set_nonblocking(true)?;
-        // Use a static instead of a channel. All plugins share this binary, and a channel's thread-local storage would
-        // add an mmap(2) to every plugin call.
+        // `watch_binary` starts a thread that detects an upgrade of the binary. That thread notifies the loop below
+        // through the static `UPGRADE`. A channel would need thread-local storage, which would add an mmap(2) to every
+        // plugin call, because the daemon and all plugins share one binary.
         static UPGRADE: OnceLock<NewBinary> = OnceLock::new();
         watch_binary(|binary| drop(UPGRADE.set(binary)));
 
@@ -147,7 +148,8 @@ impl Daemon {
         }
     }
 
-    /// Queues the leases that `scan` selects, the most overdue first, and starts worker threads for them.
+    /// Queues the leases that are due for renewal, the most overdue first, and starts worker threads for them. With
+    /// `Scan::Sweep`, also queues the leases of ended containers, so that the workers release them.
     fn schedule(self: &Arc<Self>, scan: Scan) {
         let now = now();
         let mut due = self.leases.select(|renewal| {
@@ -182,6 +184,8 @@ impl Daemon {
         }
     }
 
+    /// Moves the most overdue lease from `queue` to `working`, and returns it. Returns `None` if the queue is empty, or
+    /// if `max_workers` threads are already busy.
     fn take_from_queue(&self) -> Option<LeaseOwner> {
         let mut queue = locked(&self.queue);
         let mut working = locked(&self.working);

@@ -117,10 +117,12 @@ pub fn forget_ipv6_holders(network: &str, containers: &[&Identity]) -> Result<()
     Ok(())
 }
 
-/// Executes ADD for the container `identity`, which gets its earlier addresses back if they are free.
+/// Executes ADD, and gives the container its earlier addresses back if they are free. `identity` is the container's id
+/// and name, by which its earlier addresses are found.
 ///
-/// `request_kind` is saved with each address. It says how the runtime has asked for the address: for an identified
-/// container, as a static address, or without saying which container needs it.
+/// `request_kind` says whether the runtime has named the container, has asked for a static address, or has done
+/// neither. It is saved with each address. cnm's Docker driver reads it when it has to guess which container is
+/// starting.
 pub fn add_for(request: &Request, identity: &Identity, request_kind: RequestKind) -> Result<AddResult, Error> {
     add_with(request, |store, conf, owner| {
         let mut holders = Holders::read(store);
@@ -306,9 +308,9 @@ impl Plugin for HostLocal {
 
 /// Returns the `Store` with the address reservations of a CNI request's network.
 fn open(request: &Request) -> Result<Store<HostFiles>, Error> {
-    // `find_lan_user` finds out whether a machine, such as the host or its router, uses an address without a
-    // reservation. Only ADD and STATUS need that check, and they set the field themselves. This default finds no
-    // machine.
+    // The callback `find_lan_user` detects addresses that have no reservation but are in use, for example by the host
+    // or its router. Pass a stub that detects nothing. Only ADD and STATUS need the real callback, and they replace the
+    // stub.
     Ok(Store { files: HostFiles, paths: paths(request)?, boot: Boot::of_this_host(), find_lan_user: |_| Ok(None) })
 }
 

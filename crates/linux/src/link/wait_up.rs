@@ -15,7 +15,7 @@ use super::list::get;
 use super::message::parse;
 use crate::sockets::{Sockets, open_rtnetlink};
 
-/// `IF_OPER_UP` (RFC 2863).
+/// The operational state of a link that can pass packets (RFC 2863). `ip link` shows it as `state UP`.
 const IF_OPER_UP: u8 = 6;
 /// How long to wait until a new bridge port forwards frames. For comparison, the CNI reference plugin `bridge` waits up
 /// to 2.55 seconds.
@@ -47,6 +47,7 @@ pub(crate) fn wait_up(sockets: &mut Sockets, name: &LinkName) -> Result<Link, Ke
         }
 
         wait_readable(&events, remaining).map_err(failed)?;
+        // The callback returns `true` to continue with the datagram's next message.
         let received = events.receive_now(|message| {
             // Skip a notification whose operational state is missing or unknown (0).
             if let Some(event) = parse(&message).filter(|event| event.index == link.index && event.operstate != 0) {
@@ -65,6 +66,7 @@ pub(crate) fn wait_up(sockets: &mut Sockets, name: &LinkName) -> Result<Link, Ke
 
 /// Waits until a socket has a message, a signal arrives or the timeout is over.
 fn wait_readable(socket: &Netlink, timeout: Duration) -> io::Result<()> {
+    // Round up to whole milliseconds, so that poll(2) does not return just before the timeout is over.
     let timeout = PollTimeout::try_from(timeout + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX);
     match poll(&mut [PollFd::new(socket.socket().as_fd(), PollFlags::POLLIN)], timeout) {
         Ok(_) | Err(Errno::EINTR) => Ok(()),

@@ -4,10 +4,13 @@
 //! client's source address, so the container would reply to the client directly. But the client expects the replies
 //! from the forwarding host, so they must return through that host.
 //!
-//! So each host has its own range of *ingress addresses*, and takes one address from it as a stand-in for each remote
-//! container. The forwarding host rewrites a packet's destination to this stand-in, which NAT rules in the container
-//! redirect to the container's own address. The reply then has the stand-in as its source, which identifies the
-//! forwarding host.
+//! To achieve this, each host has its own range of *ingress addresses*. From this range, it gives each remote container
+//! an extra address. For example, host 1 gives 240.16.0.1 to the container 10.94.2.2 on host 2:
+//!
+//! 1. Host 1 rewrites the destination of a client's packet to 240.16.0.1, and routes the packet to the container.
+//! 2. A DNAT rule in the container rewrites the destination to 10.94.2.2.
+//! 3. Connection tracking in the container reverses that DNAT, so the reply has the source 240.16.0.1.
+//! 4. Host 2 sees that this source is in the range of host 1, and sends the reply to host 1.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -15,9 +18,10 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use crate::Family;
 
-/// The range of IPv4 ingress addresses, which a host uses as destinations when it forwards a published port to a
-/// container on another host. The range is reserved (class E, RFC 1112), so hardly any network uses it, but Linux
-/// routes it.
+/// The range of IPv4 ingress addresses. An ingress address stands in for a container's own address when another host
+/// forwards a client's connection to the container.
+///
+/// The range is reserved (class E, RFC 1112), so hardly any network uses it, but Linux routes it.
 const ADDRESSES4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(240, 0, 0, 0), 4);
 /// The range of IPv6 ingress addresses, the counterpart of [`ADDRESSES4`]. Each address consists of a fixed, randomly
 /// chosen prefix (RFC 4193) and the 32 bits of an IPv4 ingress address.
@@ -59,8 +63,9 @@ pub fn is_ingress_address(address: IpAddr) -> bool {
 
 /// A container whose ports are published on every host of an overlay.
 ///
-/// Other hosts forward the clients' packets to special destination addresses ([`ingress_addresses`]). NAT rules in the
-/// container redirect these packets to the container's own address.
+/// Other hosts forward the clients' packets to the container. As the destination, they use a stand-in address from
+/// [`ingress_addresses`], which identifies the forwarding host. DNAT rules in the container then rewrite the
+/// destination to the container's own address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IngressTarget {
     /// The name of the container's interface in the overlay, for example `eth0`.

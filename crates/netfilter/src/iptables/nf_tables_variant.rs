@@ -44,13 +44,15 @@ pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<wire::Rule> {
         }
     }
     if let Some(number) = rule.protocol {
-        // The xtables matches require that the rule also declares its protocol.
+        // Set the protocol twice. `l4proto` matches the packet's protocol. `declare_protocol` sets the rule's attribute
+        // `NFTA_RULE_COMPAT`, in which xtables matches such as `-m tcp` look for the value of `-p`.
         nft_rule = nft_rule.l4proto(number).declare_protocol(number);
     }
 
     for (net, selector) in [(&rule.source, Selector::saddr(family)), (&rule.destination, Selector::daddr(family))] {
         if let Some(condition @ Condition { is_negated, value }) = net {
-            // Refuse a negated /0: `address` writes no match for /0, so the rule would match every packet.
+            // Refuse a subnet of the other family. Also refuse a negated /0, as in `! -s 0.0.0.0/0`, which should match
+            // no packet. The method `address` emits no comparison for a /0, so the rule would match every packet.
             if Family::of(value.addr()) != family || (*is_negated && value.prefix_len() == 0) {
                 return None;
             }
@@ -160,11 +162,13 @@ struct Parser<'a> {
     family: Family,
     /// The packet field or metadata that the rule has last loaded into the first nf_tables register.
     loaded: Option<Selector>,
+    /// The mask that a `bitwise` expression has applied to the loaded value, if any.
     mask: Option<&'a [u8]>,
     rule: Rule,
 }
 
 impl<'a> Parser<'a> {
+    /// Parses the rule's next expression. `name` is the expression's type with a terminating NUL, such as `cmp\0`.
     fn add(&mut self, name: &[u8], data: Attributes<'a>) {
         let parsed = match name {
             b"meta\0" => {
@@ -295,7 +299,10 @@ fn parse_interface(is_negated: bool, bytes: &[u8]) -> Option<Condition<String>> 
     bytes.contains(&0).then(|| Condition { is_negated, value: read_text(bytes) })
 }
 
-/// Parses the subnet in an address comparison. Without a mask, `bytes` holds exactly the prefix.
+/// Parses the subnet with which a rule compares a packet's address.
+///
+/// If the rule has no `mask`, it compares only the address's leading bytes, so the number of `bytes` gives the prefix
+/// length. For example, `[10, 1]` means 10.1.0.0/16.
 fn parse_subnet(family: Family, bytes: &[u8], mask: Option<&[u8]>) -> Option<IpNet> {
     let address = |bytes: &[u8]| {
         let mut octets = [0; 16];

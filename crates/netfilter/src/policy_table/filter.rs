@@ -47,8 +47,9 @@ pub(super) fn chain(filter: &Filter, number: u32, sets: &BTreeMap<Condition, Con
         }
     }
 
-    // Add one refusing rule per policy, although packets reach only the first. `cnm trace` reads the policies' names
-    // from the rules' comments, and a single comment is too short for all names.
+    // End the chain with rules that refuse all remaining packets. One such rule would be enough for filtering, but the
+    // chain gets one per policy, with the policy's name in the rule's comment. `cnm trace` reads these names, and a
+    // single comment is too short for all of them.
     let refuse = |comment: &str| finish(Rule::default(), Verdict::Jump(REFUSE.into()), comment);
     rules.extend(filter.policies.iter().map(|policy| refuse(&format!("{ISOLATED_BY}{policy}"))));
     if filter.policies.is_empty() {

@@ -18,6 +18,7 @@ use crate::new_network::options::{self, ENABLE_IPV4, ENABLE_IPV6};
 use crate::new_network::{Driver, Families, complete_default_routes, may_differ_between_hosts, parsed_options};
 use crate::store;
 
+/// Network options as in `-o NAME=VALUE`: each name with its value.
 type OptionValues = BTreeMap<String, String>;
 
 /// What the user has chosen for a new network, besides the options of the driver.
@@ -78,8 +79,10 @@ impl Choices {
         !self.dhcp && self.other_ipam.is_none() && self.families.get(family).is_none()
     }
 
-    /// Whether the IPAM configuration has a default route to which the option `metric` can apply. Always true for
-    /// `host-local` and `dhcp`.
+    /// Whether the IPAM configuration has a default route to which the option `metric` can apply.
+    ///
+    /// Only a configuration that the user has supplied (`other_ipam`) is examined. For `host-local` and `dhcp`, cnm
+    /// generates the configuration itself, and the result is always `true`.
     fn has_default_route(&self) -> bool {
         self.other_ipam.clone().is_none_or(|mut ipam| !complete_default_routes(self.driver, &mut ipam).is_empty())
     }
@@ -124,9 +127,6 @@ impl Defaults {
     /// change the existing overlay's settings. In that case, all defaults are ignored except:
     /// - options that may differ between hosts, such as `underlay`;
     /// - `encrypted`, so that a host whose `cnm.toml` demands encryption fails to join an unencrypted overlay.
-    ///
-    /// # Errors
-    /// If the file is not valid.
     pub fn read_options(runtime: &Runtime, name: &str, driver: Driver) -> Result<OptionValues, Error> {
         let mut defaults = CreateSettings::read()?.network_options(driver.name())?;
         let exists_on_host = || {

@@ -178,10 +178,10 @@ impl NewNetwork {
             set("hairpinMode", json!(true));
             set("isGateway", json!(!self.subnets.is_empty() || ipam.is_some()));
             set("ipMasq", json!(!self.internal && !self.dhcp));
-            // Unless the user passes `-o isolate=false`, isolate the network as Docker does: other networks and
-            // machines may reach only its published ports. The gateway mode `nat` does exactly that. The `firewall`
-            // plugin's `ingressPolicy` would be too strict, because it keeps other networks even from the published
-            // ports.
+            // Unless the user passes `-o isolate=false`, isolate the network as Docker does: from outside of the
+            // network, only published ports are reachable. The gateway mode `nat` does exactly that. The `firewall`
+            // plugin's `ingressPolicy` would be too strict, because it also blocks connections from other networks to
+            // published ports.
             for (key, family) in [("gatewayModeIPv4", Family::V4), ("gatewayModeIPv6", Family::V6)] {
                 if options.isolated && !self.internal && (self.has_family(family) || ipam.is_some()) {
                     set(key, json!("nat"));

@@ -2,8 +2,11 @@
 //!
 //! The gossip library chitchat replicates *states*, which are sets of key-value pairs. Each agent process writes one
 //! state that describes its host and the host's networks. For each network, it writes a further state with the host's
-//! endpoints (containers). After an agent's restart, a random number, the *generation*, tells the new states from the
-//! old ones.
+//! endpoints (containers).
+//!
+//! A restarted agent writes new states, while other hosts still have the old ones. Two numbers tell them apart. The
+//! *generation* is a random number that changes with each restart. The *epoch* is a restart counter, so it shows which
+//! agent process is the newest.
 //!
 //! An update of a state can arrive in several parts. The state is *complete* when all pairs of its latest update have
 //! arrived. Only complete states are copied, so the agent never acts on half an update.
@@ -35,8 +38,8 @@ const STEADY_AFTER: Duration = Duration::from_secs(1);
 /// How long an agent's heartbeats can still arrive after it has exited, because other hosts relay them.
 const RELAYED_FOR: Duration = Duration::from_secs(3);
 
-/// The latest consistent copy of what each other host has advertised, and the times of the host's heartbeats. A copy
-/// stays even if its host is unreachable.
+/// This agent's copies of the other hosts' gossip states, and the arrival times of these hosts' heartbeats. A copy is
+/// updated only from a state that has arrived completely. It is kept even while its host is unreachable.
 ///
 /// When an agent restarts, the copy from its old process is used until the new process has advertised its complete
 /// state. So the containers on that host stay reachable during the restart.
@@ -69,13 +72,16 @@ struct StateVersion {
 /// A clock that does not advance while this process is suspended, for example by SIGSTOP. With a real clock, all
 /// heartbeats would look overdue when the process resumes, and all other hosts would seem unreachable.
 struct Clock {
+    /// The clock's reading: the time since its creation, without the suspensions.
     now: Duration,
+    /// The real time at which `now` was last updated.
     last: Instant,
 }
 
 impl Clock {
-    /// Advances the clock by the time since the last call, but by at most twice `CHECK_INTERVAL`, the normal gap
-    /// between calls. A longer gap means that this process was suspended and could receive no heartbeats.
+    /// Advances the clock by the time since the last call. Calls are normally `CHECK_INTERVAL` apart. A gap of more
+    /// than two intervals means that this process was suspended and could receive no heartbeats, so the clock advances
+    /// by two intervals at most.
     fn advance(&mut self) {
         let now = Instant::now();
         self.now += (now - self.last).min(CHECK_INTERVAL * 2);
@@ -106,6 +112,7 @@ struct Heartbeat {
 /// The result of [`Replicas::copy_endpoints`].
 #[derive(Default)]
 pub(in crate::cluster) struct CopiedEndpoints {
+    /// For each host whose state has changed: the endpoints that have changed, with their old values.
     pub(in crate::cluster) changed: Vec<(SocketAddr, ChangedEndpoints)>,
     /// Hosts of the network that are alive, but whose endpoints have not arrived yet.
     pub(in crate::cluster) missing: Vec<SocketAddr>,
@@ -142,6 +149,7 @@ impl Replicas {
         self.histories.get(&address).map_or(Duration::MAX, |history| self.clock.now - history.last_heartbeat)
     }
 
+    /// Whether a heartbeat of the host at `address` has arrived within the last [`HEARTBEAT_TIMEOUT`].
     pub(in crate::cluster) fn is_alive(&self, address: SocketAddr) -> bool {
         self.heartbeat_age(address) < HEARTBEAT_TIMEOUT
     }
@@ -198,13 +206,14 @@ impl Replicas {
             let address = id.gossip_advertise_addr;
             let last_heartbeat = self.store_heartbeat(id, state.heartbeat().into());
             let has_arrived = is_complete(state) || is_joining(state);
+            // An incomplete state matters only while its agent process still sends heartbeats.
             self.has_all_states &= has_arrived || self.clock.now - last_heartbeat >= HEARTBEAT_TIMEOUT;
             if self.histories[&address].forgotten {
                 continue;
             }
 
-            // The epoch is stored in the `HostRecord`. Decode that record only if the state has changed and is
-            // complete. Otherwise, take the record from the existing copy.
+            // Get the state's `HostRecord`, which contains the epoch (the agent's restart counter). If the state is
+            // unchanged or has only partly arrived, use the record that was decoded earlier. Otherwise, decode it.
             let copy = self.hosts.get(&address).filter(|replica| replica.source.generation == id.generation_id);
             let is_new = copy.is_none_or(|replica| replica.source.version != state.max_version());
             let new_record =
@@ -231,8 +240,8 @@ impl Replicas {
         let last = history.heartbeats.entry(id.generation_id).or_default();
         if heartbeat > last.number {
             *last = Heartbeat { number: heartbeat, arrived: now };
-            let has_returned = now - history.last_heartbeat >= HEARTBEAT_TIMEOUT;
-            if has_returned || history.alive_since.is_none() {
+            let is_after_gap = now - history.last_heartbeat >= HEARTBEAT_TIMEOUT;
+            if is_after_gap || history.alive_since.is_none() {
                 history.alive_since = Some(now);
             }
             history.last_heartbeat = now;

@@ -39,7 +39,8 @@ pub(crate) struct Objects {
     pub(crate) key: Option<String>,
 }
 
-/// Starts the watches of the nodes and of the Secret.
+/// Starts watching the Kubernetes nodes and the Secret with the cluster key. The returned receiver has their latest
+/// values.
 pub(crate) fn follow(client: Client) -> watch::Receiver<Objects> {
     let (sender, receiver) = watch::channel(Objects::default());
     tokio::spawn(follow_nodes(client.clone(), sender.clone()));
@@ -47,6 +48,7 @@ pub(crate) fn follow(client: Client) -> watch::Receiver<Objects> {
     receiver
 }
 
+/// Keeps the nodes in `objects` up to date with the Kubernetes API.
 async fn follow_nodes(client: Client, objects: watch::Sender<Objects>) {
     let mut events = api::watch_nodes(&client, None);
     let mut failure = LastFailure::default();
@@ -64,6 +66,7 @@ async fn follow_nodes(client: Client, objects: watch::Sender<Objects>) {
                 Some(node) => nodes.insert(name, node.clone()) != Some(node),
                 None => nodes.remove(&name).is_some(),
             },
+            // Ignore a change of a single node until the list of all nodes has arrived.
             (NodeEvent::One(..), None) => false,
         });
     }
