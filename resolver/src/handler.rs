@@ -45,7 +45,9 @@ pub(crate) struct Handler {
     /// How each upstream server has responded to earlier queries that were sent from the container's network namespace.
     /// For queries from the host's namespace, `upstream.health` has this information.
     health: HealthByServer,
+    /// Counts each client's queries that are being forwarded, up to `MAX_FORWARDED`.
     forwarded: Limit,
+    /// Counts each client's open TCP connections, up to `MAX_CONNECTIONS`.
     connections: Limit,
 }
 
@@ -53,7 +55,7 @@ pub(crate) struct Handler {
 pub(crate) enum Reply {
     /// Send this response.
     Response(Vec<u8>),
-    /// Wait for the upstream servers.
+    /// Forward the query to upstream servers by awaiting [`Forwarding::response`], and then send that response.
     Forward(Forwarding),
     /// Send nothing: the message is not a query, or its sender may not use this resolver.
     Nothing,
@@ -143,8 +145,9 @@ impl Handler {
             Err(Invalid::NoQuery) => return Reply::Nothing,
             Err(Invalid::Rejected(response)) => return Reply::Response(response),
         };
-        // This query comes from the resolver itself, because an upstream server is one of its own addresses. Handling
-        // it normally could loop, or reveal another network's container names to the original client.
+        // If an upstream server's address is one at which this resolver listens, the resolver receives its own
+        // forwarded queries. Treating such a query like a client's query could cause a loop, or reveal another
+        // network's container names to the original client.
         if self.upstream.has_sent(&query, peer) {
             return self.reply_to_own_query(query, &networks);
         }
@@ -168,9 +171,12 @@ impl Handler {
 
     /// Handles a query that this resolver has forwarded to itself.
     ///
-    /// This happens if a network configures its own gateway as the upstream server, as many do, and no other DNS server
-    /// listens there. For such a network, the query is passed on to the servers in the host's `resolv.conf`. Servers at
-    /// the host's own non-loopback addresses are skipped, because they could lead back to this resolver again.
+    /// Many networks configure their own gateway as the upstream server. If no other DNS server listens at the gateway,
+    /// this resolver receives the forwarded query. It then passes the query on to the servers in the host's
+    /// `resolv.conf`. It skips servers at the host's own non-loopback addresses, because they could lead back to this
+    /// resolver again.
+    ///
+    /// The response is SERVFAIL if the network is internal, or if the query has come back for another reason.
     fn reply_to_own_query(&self, query: Query, networks: &[Rc<NetworkIndex>]) -> Reply {
         let uses_gateway_as_upstream =
             |network: &Rc<NetworkIndex>| !network.internal && network.forwards_only_to_gateways();
@@ -193,13 +199,17 @@ impl Handler {
 
     /// Chooses the upstream servers for a query, and the network namespace from which each server is queried.
     ///
-    /// The servers come from the first of `networks` that configures any. If the query has arrived inside a container's
-    /// namespace, these servers are normally queried from that namespace. Otherwise they are queried from the host.
+    /// The servers come from the first of `networks` that configures any. If no network does, they come from the host's
+    /// `resolv.conf`.
     ///
-    /// If no network configures servers, the servers in the host's `resolv.conf` are queried from the host.
+    /// A server is queried from the container's namespace if all of these conditions hold, and from the host otherwise:
     ///
-    /// If all of a container's networks are internal, the host must not carry the container's queries to other
-    /// machines. A server is then queried from the host only if its address is the network's gateway.
+    /// - The query has arrived inside the container's namespace.
+    /// - The server is configured by a network.
+    /// - The server does not run on this host.
+    ///
+    /// A container that has only internal networks must not reach other machines through the host. So for such a
+    /// container, the host queries only a server at the network's gateway address.
     fn attempts(
         &self,
         query: &Rc<Query>,

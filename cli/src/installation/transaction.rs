@@ -15,7 +15,7 @@ use system::file;
 
 /// The staging subdirectory. It holds the new files, and hard links to the old files for a rollback.
 const STAGING: &str = ".cnm-install";
-/// COMPAT(0.2.0): the names of the temporary files that cnm 0.2.0 leaves behind if its installation is killed.
+/// COMPAT(0.2.0): the names of the temporary files that cnm 0.2.0 leaves behind if `cnm install` is killed.
 const EARLIER_STAGING: [&str; 2] = [".cnm-new", ".cnm-link"];
 
 /// The content of a file to install.
@@ -44,9 +44,8 @@ struct Staged {
 pub(super) struct Transaction {
     /// The modification time that all written files get.
     ///
-    /// Copies of one binary must have the same time. If a plugin's file and its IPAM plugin's file have the same size
-    /// and modification time, the plugin concludes that they are the same binary. It then calls the IPAM plugin
-    /// in-process instead of executing it.
+    /// A plugin can call its IPAM plugin in-process instead of executing it, if both are copies of the same binary. It
+    /// recognises such copies by their equal size and modification time, so all copies must get the same time.
     time: SystemTime,
     staged: Vec<Staged>,
     /// How many of the `staged` files have been renamed to their destinations.
@@ -94,6 +93,8 @@ impl Transaction {
         })
     }
 
+    /// Writes the new file to `.cnm-install/new-NAME` in the directory of `path`. If `path` exists, keeps the old file
+    /// as the hard link `.cnm-install/old-NAME`.
     fn try_stage(&mut self, path: &Path, content: Content<'_>) -> io::Result<()> {
         let directory = parent(path);
         if self.directories.insert(directory.to_owned()) {
@@ -161,6 +162,9 @@ impl Transaction {
     }
 
     /// Renames the staged files to their destinations, in the order in which they were staged.
+    ///
+    /// [`Self::run`] calls this at the end. Call it earlier if some files must be in place before the others are
+    /// staged. A rollback restores those files, too.
     pub(super) fn commit(&mut self) -> Result<(), Error> {
         while let Some(Staged { path, new, .. }) = self.staged.get(self.committed) {
             fs::rename(new, path).map_err(|error| Error::io("install", path, error))?;

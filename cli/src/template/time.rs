@@ -19,8 +19,8 @@ const MONTHS: [&str; 12] = [
 ];
 /// The weekdays, starting with Thursday because 1970-01-01 was a Thursday.
 const WEEKDAYS: [&str; 7] = ["Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday"];
-/// Go's zero time (the year 1) as a Unix timestamp. It is the creation time of a network that has no configuration
-/// file.
+/// Go's zero time, 0001-01-01 00:00:00 UTC, as a Unix timestamp. cnm prints this placeholder as the creation time of a
+/// network that has no configuration file.
 const ZERO_TIME: i64 = -62_135_596_800;
 const SECONDS_PER_DAY: i64 = 86_400;
 
@@ -34,7 +34,7 @@ pub(super) fn rfc3339(time: &str) -> String {
     time.replace(" +0000 UTC", "Z").replace(' ', "T")
 }
 
-/// Converts the output of [`go_time`] to a Unix timestamp.
+/// Converts the output of [`go_time`] to a Unix timestamp. Returns [`ZERO_TIME`] if the time is invalid or before 1970.
 pub(super) fn unix_seconds(time: &str) -> i64 {
     let since_epoch =
         humantime::parse_rfc3339(&rfc3339(time)).ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
@@ -72,10 +72,12 @@ pub(super) fn format(time: &str, mut layout: &str) -> Option<String> {
     let mut replacements = Vec::from(texts.map(|(part, text)| (part, text.to_owned())));
     replacements.extend([("2006", format!("{year:04}")), ("15", two_digits(hour)), ("06", two_digits(year % 100))]);
     replacements.extend([("pm", am_or_pm.to_lowercase()), ("_2", format!("{day:2}"))]);
+    // These elements have two forms: `01` prints the month with a leading zero, and `1` prints it without.
     for (padded, number) in [("01", month), ("02", day), ("03", hour_of_12), ("04", minute), ("05", second)] {
         replacements.extend([(padded, two_digits(number)), (&padded[1..], number.to_string())]);
     }
 
+    // Replace each element of the layout with its text, and copy all other characters.
     let mut printed = String::new();
     while let Some(letter) = layout.chars().next() {
         let (part, text) = match replacements.iter().find(|(part, _)| layout.starts_with(part)) {

@@ -7,8 +7,8 @@ use ipnet::IpNet;
 /// The result of ADD. The result of an IPAM plugin has no interfaces.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AddResult {
-    /// Interfaces that the plugin created. Callers rely on their order: for `bridge` it is bridge, host end of the veth
-    /// pair, container end.
+    /// Interfaces that the plugin created. Callers rely on their order. For example, the plugin `bridge` lists the
+    /// bridge first, then the host's end of the veth pair, and then the container's end.
     pub interfaces: Vec<Interface>,
     /// IP addresses of the container.
     pub ips: Vec<Ip>,

@@ -68,7 +68,8 @@ pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) 
     drop(lock);
     // Record the subnets even if `install` has failed, because some of their rules may exist.
     device::apply(kernel, &[Change::Alias(LinkName::Index(tunnel.index), alias)])?;
-    // Add the subnets to their firewalld zone without the host lock, because firewalld can be slow.
+    // If the host runs firewalld, the subnets may also have to be added to a firewalld zone. Do that after releasing
+    // the host-wide lock, because firewalld can be slow.
     installed.and_then(|()| kernel.firewall().add_to_zones())?;
     Ok(1)
 }

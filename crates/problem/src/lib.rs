@@ -25,7 +25,7 @@ pub enum Severity {
 pub struct Problem {
     /// The name of the affected network.
     pub network: Option<String>,
-    /// The VNI of the affected overlay. `overlay-agent` identifies networks by it.
+    /// The VNI of the affected overlay network. `overlay-agent` identifies overlays by their VNI.
     pub vni: Option<u32>,
     /// The name or address of the other host that the problem concerns.
     pub host: Option<String>,

@@ -14,8 +14,8 @@ use nix::libc::LOG_DAEMON;
 /// The environment variable in which [`Daemon::start`](crate::daemon::Daemon::start) passes a daemon its own name. The
 /// daemon uses the name as its syslog tag.
 pub(crate) const DAEMON_NAME: &str = "CNM_DAEMON";
-/// The size at which a daemon truncates its log file. If a plugin has started the daemon, the file is on a tmpfs, and
-/// nothing rotates it.
+/// The size at which a daemon empties its log file. A daemon that a plugin has started needs this limit, because its
+/// log file is on a tmpfs, and nothing rotates the file.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The severity of a log message. The values are syslog's priorities.

@@ -63,7 +63,10 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
     print_or_disconnect(&response, runtime, driver, netns, request)
 }
 
-/// Prints the response to `setup`. If that fails, the caller is gone, so the container is disconnected again.
+/// Prints the response to `setup`, or disconnects the container if stdout cannot be written.
+///
+/// A failed write means that the reading process has died: netavark, or the parent if this process is the child. podman
+/// will then not call `teardown`.
 fn print_or_disconnect(
     response: &Value,
     runtime: &Runtime,

@@ -5,8 +5,11 @@
 //! hide the client's address.
 //!
 //! So this host gives each remote container with published ports a virtual IP address, its ingress address, and DNATs
-//! the connections to that address. The address comes from a range that only this host uses. Replies have the ingress
-//! address as their source, so the container's host sees from the range that they must go back to this host.
+//! the connections to that address. The address comes from a range that only this host uses.
+//!
+//! NAT rules inside the container translate the ingress address to the container's own address, and back for the
+//! replies. So the replies have the ingress address as their source. The container's host sees that this address is in
+//! this host's range, and sends the replies back to this host.
 //!
 //! Each assignment is stored in the kernel, as a route that leads from the ingress address to the container. A
 //! restarted agent reads these routes and keeps the assignments, so open connections survive.
@@ -18,7 +21,7 @@ use model::{Family, ingress_address, ingress_subnet};
 
 use crate::networks::{IngressNetworks, Vni};
 
-/// A container's own address in a network.
+/// A container's own IP address, with the VNI of the container's overlay.
 pub(super) type ContainerAddress = (Vni, IpAddr);
 
 /// Assigns an ingress address to each remote container in `targets`. An ingress address is a virtual IP address that
@@ -48,12 +51,12 @@ pub(super) fn assign(
 
         // Find a free address. `subnet` is an IPv4 range, but serves both IP families: for an IPv6 container address,
         // `ingress_address` puts a fixed IPv6 prefix before the IPv4 address.
-        let number = next.entry((*vni, family)).or_insert(1);
+        let offset = next.entry((*vni, family)).or_insert(1);
         let count = 1_u32 << (32 - u32::from(subnet.prefix_len()));
-        while *number < count {
-            let v4 = Ipv4Addr::from_bits(subnet.network().to_bits() | *number);
+        while *offset < count {
+            let v4 = Ipv4Addr::from_bits(subnet.network().to_bits() | *offset);
             let free = ingress_address(family, v4);
-            *number += 1;
+            *offset += 1;
             if used.insert(free) {
                 assigned.insert(*target, free);
                 break;

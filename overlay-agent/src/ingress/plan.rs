@@ -3,9 +3,10 @@
 //! An *ingress port* is a port that every host of the overlay publishes. Its *targets* are the containers, on any host,
 //! to which this host load-balances the port's connections.
 //!
-//! This host does not DNAT a connection to a remote container's own address, but to an *ingress address*: an alias for
-//! the container, from a range that only this host uses. The container's replies have the alias as their source. From
-//! that source, the container's host can tell that the replies must go back through this host. So no SNAT is needed.
+//! A *remote* container is one on another host. Its replies must return through this host, but SNAT would hide the
+//! client's address. So this host DNATs the connection to an *ingress address*: a virtual IP address for the container,
+//! from a range that only this host uses. NAT rules inside the container accept that address, and make it the source of
+//! the replies. From that source, the container's host can tell to which host the replies must go.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -48,7 +49,7 @@ impl IngressNetwork<'_> {
     }
 
     /// Returns the target containers of each ingress port. `addresses` maps each remote container to its ingress
-    /// address: the alias to which this host DNATs the container's connections.
+    /// address: the virtual IP address to which this host DNATs the container's connections.
     fn ports(&self, addresses: &BTreeMap<ContainerAddress, IpAddr>) -> BTreeMap<(Protocol, u16), PortTargets> {
         let mut ports: BTreeMap<_, BTreeMap<SocketAddr, Readiness>> = BTreeMap::new();
         let mut add_target = |port: &IngressPort, address: IpAddr, readiness| {
@@ -75,12 +76,14 @@ impl IngressNetwork<'_> {
         ports.into_iter().map(|(port, containers)| (port, select_targets(&self.device, &containers))).collect()
     }
 
-    /// Returns, for each other host, the MAC address of its gateway interface, and its range of ingress addresses (its
-    /// aliases for remote containers).
+    /// Returns what this host must know about the overlay's other hosts to send replies back to them: each host's range
+    /// of ingress addresses, and the MAC address of its gateway interface.
     ///
-    /// If another host has forwarded a connection to a local container, the replies have a source address from that
-    /// host's range. The bridge uses the range to recognise these replies, and sends them to that host's MAC address.
+    /// For example, a host with the range 240.16.0.0/12 forwards a connection to a local container by DNAT to
+    /// 240.16.0.1. The container then replies from 240.16.0.1. The local bridge finds the range that contains this
+    /// source address, and sends the reply to the MAC address of that range's host.
     fn hosts(&self) -> impl Iterator<Item = IngressHost> {
+        // The firewall identifies an overlay by the link group (`IFLA_GROUP`) of its veths.
         let group = network_group(self.name());
         let gateways = [self.remote, &self.unreachable].into_iter().flat_map(|network| {
             let gateways = network.endpoints.iter().filter(|(_, remote)| remote.endpoint.is_gateway());
@@ -174,8 +177,10 @@ pub(super) fn probe_targets(networks: &[IngressNetwork<'_>]) -> BTreeMap<Gateway
     targets
 }
 
-/// Returns the other hosts of all ingress networks. If the ingress addresses of two hosts overlap, as they can briefly
-/// after a partition, only the first host is kept.
+/// Returns the other hosts' ranges of ingress addresses and their MAC addresses, for all `networks`.
+///
+/// After a network partition, two hosts can briefly have overlapping ranges in one overlay. Only the first of these
+/// hosts is returned.
 pub(super) fn hosts(networks: &[IngressNetwork<'_>]) -> Vec<IngressHost> {
     let mut hosts: Vec<IngressHost> = Vec::new();
     for host in networks.iter().flat_map(IngressNetwork::hosts) {
@@ -188,11 +193,11 @@ pub(super) fn hosts(networks: &[IngressNetwork<'_>]) -> Vec<IngressHost> {
 
 /// Returns this host's ingress ports with their targets, and a problem for each port conflict.
 ///
-/// `addresses` maps each remote container to its ingress address: the alias to which this host DNATs the container's
-/// connections. `held` lists all host ports that local containers publish, with or without ingress.
+/// `addresses` maps each remote container to its ingress address: the virtual IP address to which this host DNATs the
+/// container's connections. `held` lists all host ports that local containers publish, with or without ingress.
 ///
-/// A port that a local container publishes without ingress stays with that container. If two networks publish the same
-/// port, the network with containers on this host wins, or else the network with the lower VNI.
+/// A port that a local container publishes without ingress stays with that container. If two networks have targets for
+/// the same port, the network whose local containers publish the port wins, or else the network with the lower VNI.
 pub(super) fn ports(
     networks: &[IngressNetwork<'_>],
     addresses: &BTreeMap<ContainerAddress, IpAddr>,
@@ -254,7 +259,7 @@ struct Conflict<'a> {
     /// The network's name.
     name: &'a str,
     protocol: Protocol,
-    /// Who has the ports, in words for the problem's message.
+    /// The part of the error message that says who already uses the ports, such as "a container of this host".
     taken_by: String,
 }
 

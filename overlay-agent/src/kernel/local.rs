@@ -44,6 +44,7 @@ pub(super) fn apply_notifications(
             return false;
         }
 
+        // Remove the cached version of the changed entry, if there is one.
         let replaced = tables.entries.iter().position(|listed| {
             Key::from(listed.entry) == Key::from(changed.entry) && network_of(listed.link, tables, devices) == Some(vni)
         });
@@ -77,8 +78,9 @@ impl Overlay<'_> {
 
     /// Whether each local container has its FDB and neighbour entries.
     ///
-    /// Entries are missing while an ADD is in progress. They can also be lost when a container moves to this host: the
-    /// agent may overwrite ADD's new entries, because it still takes the container for a remote one.
+    /// Entries are missing while an ADD is in progress. They can also be missing after a container has moved to this
+    /// host. If ADD creates the entries while the agent still believes that the container is remote, the agent may
+    /// overwrite them.
     pub(super) fn has_all_entries(&self) -> bool {
         let ports: HashSet<u32> = self.static_ports().map(|(_, port)| port.link.index).collect();
         self.ports.keys().all(|port| ports.contains(port)) && self.plan_local_repairs(&self.entries_by_key()).is_empty()

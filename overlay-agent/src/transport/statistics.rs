@@ -30,8 +30,8 @@ pub(crate) enum Rejection {
     Unconfirmed,
     /// The datagram has arrived before, or is much older than the newest one.
     Replayed,
-    /// Gossip messages list the agent processes that their sender knows. The refused message names so many new
-    /// processes that this agent's own list would not fit into one message.
+    /// The datagram announces more new agent processes than this agent can keep track of. An agent lists all agent
+    /// processes that it knows in its own gossip messages, and that list must fit into one message.
     TooManyProcesses,
 }
 
@@ -48,7 +48,8 @@ pub(crate) struct Statistics {
     pub(crate) senders: BTreeMap<(IpAddr, Rejection), Instant>,
     /// The time at which expired entries were last removed from `senders`. `None` before the first refused datagram.
     senders_pruned_at: Option<Instant>,
-    /// For each host behind NAT, by its advertised address: the source address with which its datagrams arrive.
+    /// The hosts whose datagrams arrive through NAT. The key is the address that a host advertises, and the value is
+    /// the source address with which its datagrams arrive.
     pub(crate) translated: BTreeMap<SocketAddr, SocketAddr>,
     /// The source addresses that other hosts see instead of this host's address. Empty unless this host is behind NAT.
     pub(crate) public_addresses: BTreeSet<IpAddr>,
@@ -60,6 +61,7 @@ pub(crate) struct Statistics {
 }
 
 impl Statistics {
+    /// Counts a refused datagram, and remembers its sender so that the agent can report the problem.
     pub(super) fn reject(&mut self, sender: IpAddr, rejection: Rejection) {
         *self.rejected.entry(rejection).or_default() += 1;
         // Remove expired senders to make room for new ones. Scan the map at most once per `REPORT_TIME`, so that a
@@ -73,6 +75,7 @@ impl Statistics {
         }
     }
 
+    /// Counts an accepted datagram, and records that its sender has a valid cluster key.
     pub(super) fn accept(&mut self, sender: SocketAddr, bytes: usize) {
         self.received += bytes as u64;
         self.authenticated.insert(sender);
@@ -83,7 +86,8 @@ impl Statistics {
         self.has_removed_key = true;
     }
 
-    /// Notes from which address the datagrams of a host arrive.
+    /// Records that a host's datagrams arrive through NAT, if their `source` address differs from the address that the
+    /// host has `advertised`.
     pub(super) fn note_source(&mut self, advertised: SocketAddr, source: SocketAddr) {
         if advertised != source && self.translated.len() < MAX_SENDERS {
             self.translated.insert(advertised, source);

@@ -14,8 +14,10 @@ use model::{Adjustment, Chained, Cleanup, Context, Host, KernelFeature, Need, Ow
 /// The plugin `vrf`, with its parsed and validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Vrf {
-    /// The VRF's name. `None` only for DEL and GC, if the configuration has become invalid.
+    /// The VRF's name, from the key `vrfname`. If that key is missing or invalid, ADD fails, but DEL and GC continue
+    /// with `None`.
     name: Option<String>,
+    /// The number of the VRF's routing table. With `None`, ADD chooses an unused number.
     table: Option<u32>,
 }
 

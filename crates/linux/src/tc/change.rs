@@ -64,7 +64,8 @@ fn ratespec(rate: u64) -> [u32; 3] {
     [u32::from_ne_bytes([0, TC_LINKLAYER_ETHERNET, 0, 0]), 0, u32::try_from(rate).unwrap_or(u32::MAX)]
 }
 
-/// Adds an attribute for a rate that has more than 32 bits.
+/// Adds `rate` to the message as a 64-bit attribute of the type `kind`, if the rate is too large for the 32-bit field
+/// in `struct tc_ratespec`. Otherwise does nothing.
 fn rate64(batch: &mut Batch, kind: u16, rate: u64) {
     if rate > u32::MAX.into() {
         batch.attribute(kind, &rate.to_ne_bytes());
@@ -99,6 +100,7 @@ fn create_htb(batch: &mut Batch, link: u32, default: u16) {
     });
 }
 
+/// Creates a class with a rate limit, directly under the link's root HTB qdisc.
 fn create_class(batch: &mut Batch, link: u32, class: &HtbClass) {
     batch.message(RTM_NEWTCLASS, CREATE, &header(link, ROOT_HANDLE | u32::from(class.minor), ROOT_HANDLE, 0));
     batch.text(TCA_KIND, "htb");
@@ -116,7 +118,8 @@ fn create_class(batch: &mut Batch, link: u32, class: &HtbClass) {
     });
 }
 
-/// `tcm_info` of a filter: priority and protocol.
+/// Encodes the header field `tcm_info` for a filter. The upper 16 bits are the filter's priority. The lower 16 bits are
+/// the EtherType of the packets that the filter examines, in network byte order.
 fn filter_info(priority: u16, protocol: u16) -> u32 {
     u32::from(priority) << 16 | u32::from(protocol.to_be())
 }

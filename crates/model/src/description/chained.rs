@@ -20,7 +20,7 @@ pub struct Adjustment {
     pub result: AddResult,
 }
 
-/// What DEL and GC remove for a chained plugin: one kind of object that it may have created.
+/// One kind of object that a chained plugin may have created, and that DEL and GC must remove.
 ///
 /// The objects are found by network name, container id and interface name alone, because the runtime may call DEL
 /// without prevResult, runtimeConfig and sandbox.
@@ -37,8 +37,8 @@ pub enum Cleanup {
     Dns,
     /// The sandbox's policy routing rules that match the link's addresses as source.
     SourceRouting,
-    /// The sandbox's NAT rules for an overlay's routing mesh (`ingress`), in which every host publishes the container's
-    /// ports. The rules accept the connections that other hosts forward to the container.
+    /// The DNAT rules in the sandbox that accept connections from an overlay's routing mesh (`ingress`). In the routing
+    /// mesh, every host publishes the container's ports, and forwards the connections to the container.
     IngressTarget,
     /// The membership of the container's link in the VRF with this name.
     VrfPort(String),
@@ -53,7 +53,8 @@ pub trait Chained: Sized {
     const HELP: &'static str;
     /// The configuration's keys that the plugin reads. [`cni::COMMON_KEYS`] are not listed.
     const KEYS: &'static [&'static str];
-    /// The error of ADD and CHECK if prevResult is missing: the same text as in the reference plugin.
+    /// The error message with which ADD and CHECK fail if prevResult is missing. The text is the same as in the
+    /// reference plugin.
     const UNCHAINED: &'static str;
 
     /// Reads and checks a configuration, and fills in defaults.

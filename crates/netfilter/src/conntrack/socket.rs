@@ -1,4 +1,7 @@
 //! Lists and deletes tracked connections over netlink (`linux/netfilter/nfnetlink_conntrack.h`).
+//!
+//! The kernel describes a connection by two *tuples*, each with a protocol, addresses and ports. The *original* tuple
+//! matches the client's packets before NAT, and the *reply* tuple matches the server's replies.
 
 mod single;
 
@@ -17,7 +20,7 @@ use crate::errors::refused;
 use crate::socket::NetfilterSocket;
 use crate::wire::{be32, nfproto};
 
-/// `NFNL_SUBSYS_CTNETLINK`.
+/// The number of netfilter's conntrack subsystem (`NFNL_SUBSYS_CTNETLINK`). It is the upper byte of a message type.
 const SUBSYSTEM: u16 = 1;
 const GET: u16 = SUBSYSTEM << 8 | 1;
 const DELETE: u16 = SUBSYSTEM << 8 | 2;
@@ -45,16 +48,17 @@ const CTA_PROTO_DST_PORT: u16 = 3;
 const CTA_FILTER_ORIG_FLAGS: u16 = 1;
 const CTA_FILTER_REPLY_FLAGS: u16 = 2;
 
-/// `IPS_SEEN_REPLY`.
+/// The status bit of a connection that has had a reply packet (`IPS_SEEN_REPLY`).
 const SEEN_REPLY: u32 = 1 << 1;
-/// `NLA_F_NESTED`.
+/// The flag in an attribute's type that marks the attribute as containing other attributes (`NLA_F_NESTED`).
 const NESTED: u16 = 0x8000;
-/// `CTA_FILTER_F_CTA_PROTO_NUM` and `CTA_FILTER_F_CTA_PROTO_DST_PORT`: the parts of the original tuple that the kernel
-/// compares.
+/// The flag that makes the kernel filter a dump by protocol (`CTA_FILTER_F_CTA_PROTO_NUM`).
 const BY_PROTOCOL: u32 = 1 << 3;
+/// The flag that makes the kernel filter a dump by destination port (`CTA_FILTER_F_CTA_PROTO_DST_PORT`).
 const BY_PORT: u32 = 1 << 5;
 
-/// The number of deletions in one send. The kernel's replies must fit into the socket's buffer.
+/// The maximum number of delete requests that are sent to the kernel at once. The kernel acknowledges each request, and
+/// all acknowledgements must fit into the socket's receive buffer.
 const DELETIONS_PER_SEND: usize = 64;
 
 /// One tracked connection.
@@ -112,6 +116,7 @@ impl Conntrack {
 
         let write_request = |batch: &mut Batch| {
             batch.message(GET, flags::DUMP, &header(family));
+            // `CTA_TUPLE_ORIG` has the values to search for, and `CTA_FILTER` says which of them the kernel compares.
             batch.nest(CTA_TUPLE_ORIG, |tuple| {
                 tuple.nest(CTA_TUPLE_PROTO, |transport| {
                     transport.u8(CTA_PROTO_NUM, protocol.number());

@@ -68,16 +68,17 @@ fn plan_deletion(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> R
         .jumps(NAT, &[POSTROUTING], chain)?
         .into_iter()
         .partition(|jump| addresses.is_empty() || addresses.iter().any(|address| is_for(&jump.rule, address)));
-    // Only a remaining jump from POSTROUTING keeps the container's chain in use. `remaining_jumps` may also contain
-    // jumps from other chains, because `Tables::jumps` searches all chains if it reads the output of `iptables-save`.
-    let is_last = remaining_jumps.iter().all(|jump| jump.chain != POSTROUTING);
-    if is_last {
+    // The container's chain is unused if no jump from POSTROUTING remains. `remaining_jumps` may also contain jumps
+    // from other chains, which do not count. (`Tables::jumps` searches the whole table when it has to use
+    // `iptables-save` instead of netlink.)
+    let is_chain_unused = remaining_jumps.iter().all(|jump| jump.chain != POSTROUTING);
+    if is_chain_unused {
         // The container's chain cannot be deleted while a rule jumps to it, so delete other programs' jumps, too.
         to_delete.extend(remaining_jumps);
     }
 
     let mut changes: Vec<Change> = to_delete.into_iter().map(|jump| Change::Delete(NAT, jump)).collect();
-    if is_last {
+    if is_chain_unused {
         changes.push(Change::DeleteChain(NAT, chain.to_owned()));
     }
     Ok(changes)
@@ -89,11 +90,12 @@ fn unused_chains(
     network: &str,
     keep: &dyn Fn(&str) -> bool,
 ) -> Result<BTreeSet<String>, KernelError> {
+    // A rule's comment names its network and container, like `name: "web" id: "c0ffee"`.
     let prefix = format!("name: {network:?} id: \"");
-    let container = |rule: &Rule| Some(rule.comment()?.strip_prefix(&prefix)?.strip_suffix('"')?.to_owned());
+    let container_id = |rule: &Rule| Some(rule.comment()?.strip_prefix(&prefix)?.strip_suffix('"')?.to_owned());
     let mut chains = BTreeSet::new();
-    for listed in tables.all_rules(NAT, &|rule| container(rule).is_some_and(|id| !keep(&id)))? {
-        let id = container(&listed.rule).unwrap_or_default();
+    for listed in tables.all_rules(NAT, &|rule| container_id(rule).is_some_and(|id| !keep(&id)))? {
+        let id = container_id(&listed.rule).unwrap_or_default();
         // The interface name is empty, because the chain's name does not depend on it.
         let chain = Owner::new(network, id, "").masquerade_chain();
         // Another program's rule may have a similar comment, so check that the rule is in the container's chain or

@@ -19,6 +19,7 @@ use crate::wire::{Element, Nft, Step};
 /// cnm must check this itself, because the kernel accepts a range that contains another range. Which of the two a
 /// packet matches would depend on the order of their creation.
 pub(super) fn find_overlap(nft: &mut Nft, wanted: &Element, steps: &[Step]) -> Result<Option<Element>, KernelError> {
+    // An element without `end` is a single key, not a range.
     if wanted.end.is_none() {
         return Ok(None);
     }
@@ -33,10 +34,12 @@ pub(super) fn find_overlap(nft: &mut Nft, wanted: &Element, steps: &[Step]) -> R
 /// Builds the error for two elements of a verdict map that have the same key, but jump to different chains. `existing`
 /// is in the kernel, and `wanted` is the element that cnm needs to add.
 ///
-/// Returns that error in `Ok`. It names the networks that use the chain of `existing`. Returns `Err` if these networks
-/// cannot be read from the kernel.
+/// The error's message names the networks that use the chain to which `existing` jumps. Looking up these networks in
+/// the kernel can fail. So `Ok` contains the error for the conflict, and `Err` means that the lookup has failed.
 pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element) -> Result<KernelError, KernelError> {
     let name = wanted.target().unwrap_or_default();
+    // The name of a chain for a bridge or subnet, like `ipmasq-cni0-10.1.2.0/24`, shows what kind of chain it is. Each
+    // kind has its own message templates, `purpose` and `conflict`. Other chains get a general message.
     let Some(SharedChain { kind, device, .. }) = SharedChain::parse(name, &KINDS) else {
         return Ok(owner_conflict(wanted, existing));
     };

@@ -52,7 +52,8 @@ fn check_address(
         let msg = format!("{key}: this host does not have the address {address}, so {effect}");
         let error = Error::new(Code::LimitedConnectivity, msg)
             .with_details("add the address to an interface, or create the network with an address from `ip address`");
-        // If the user has set the key through an option of the network, name that option in the message.
+        // The message names a plugin's configuration key. If the user has set that key through an option
+        // (`cnm network create -o`), show the option's name instead.
         return Err(replace_key_with_option(error, &network.metadata.options, None));
     }
     Ok(())

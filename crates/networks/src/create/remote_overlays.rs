@@ -74,8 +74,10 @@ pub fn is_remote_overlay(network: &NetworkConfig) -> bool {
 /// Returns the settings with which `cnm network create` can create another host's overlay on this host.
 ///
 /// # Errors
-/// If the overlay is unknown, or was not created with `cnm`. If Docker or podman created it, the error tells the user
-/// to run that engine's `network create` on this host. A copy made by `cnm` would take the name that the engine needs.
+/// If the overlay is unknown, or was not created with `cnm`.
+///
+/// An overlay from Docker or podman must be created with the same engine on this host, and the error shows the command.
+/// `cnm` must not create such an overlay, because the engine would then find the name already in use.
 pub(crate) fn settings_for_creation(name: &str) -> Result<NewNetwork, Error> {
     let error = Error::config(format!("network {name} exists only on other hosts"));
     let Some(network) = definitions::find(name) else {
@@ -83,6 +85,7 @@ pub(crate) fn settings_for_creation(name: &str) -> Result<NewNetwork, Error> {
             error.with_details("overlay-agent has not returned its definition; check `cnm status`, and try again")
         );
     };
+    // Collect the flags for the `docker network create` command in the advice below.
     let mut flags: String = network.subnets.iter().map(|subnet| format!(" --subnet {subnet}")).collect();
     if network.subnets.iter().any(|subnet| subnet.addr().is_ipv6()) {
         flags += " --ipv6";
@@ -105,7 +108,7 @@ pub(crate) fn settings_for_creation(name: &str) -> Result<NewNetwork, Error> {
     Err(error.with_details(advice))
 }
 
-/// Creates a network on this host if only other hosts have it.
+/// Creates an overlay on this host if only other hosts have it. `argument` is the overlay's name or id.
 ///
 /// # Errors
 /// If the overlay belongs to Docker or podman, or cannot be created on this host.

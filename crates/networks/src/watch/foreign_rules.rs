@@ -4,10 +4,12 @@
 //! During DEL, the reference plugins delete a container's link before its iptables chains. In between, the chains look
 //! stale. If the watcher deleted them, that DEL could fail on a rule that disappears between two iptables calls.
 //!
-//! The kernel's state does not show whose plugin will run the DEL. cnm's plugins create the same chains as the
-//! reference plugins. cnm does mark its bridges with a link alias, but that mark stays when
-//! `cnm uninstall --restore-plugins` brings the reference plugins back. So the watcher checks which plugin binaries are
-//! installed.
+//! So the watcher must know whether the runtime uses cnm's plugins or another project's. To find out, it checks which
+//! plugin binaries are installed. The kernel's state would not tell:
+//!
+//! - cnm's plugins create the same chains as the reference plugins.
+//! - cnm marks its bridges with a link alias, but the alias stays when `cnm uninstall --restore-plugins` brings the
+//!   reference plugins back.
 
 use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
@@ -18,7 +20,8 @@ use crate::store;
 /// The reference plugins that create a chain for each container.
 const PLUGINS_WITH_CHAINS: [&str; 3] = ["bridge", "portmap", "ptp"];
 
-/// Whether another project's plugin, not cnm's, may run the DEL that deletes the firewall rules of `rule_owner`.
+/// Whether the runtime may call another project's plugin, instead of cnm's, to delete the firewall rules of the
+/// container that `rule_owner` identifies.
 ///
 /// That is the case if the container's network uses `bridge`, `portmap` or `ptp`, and the installed binary of that
 /// plugin is from another project. If the network's configuration cannot be found, all three plugins are checked.

@@ -25,15 +25,17 @@ use super::saved_mtu::with_mtu;
 pub(crate) struct Pods {
     /// The attachments whose sandbox was gone at the last call of `visit`.
     ///
-    /// The runtime gets until the next `visit` to call DEL for them. Then `visit` frees their addresses itself.
+    /// `visit` does not free their addresses at once, because the runtime may be about to call DEL. If an attachment
+    /// still exists at the next call, `visit` runs DEL itself.
     without_sandbox: Vec<Attachment>,
-    /// The addresses of the pods that were running at the last call of `visit`.
+    /// The addresses of the running pods whose MTU the last call of `visit` has checked or corrected.
     pub(crate) running: Vec<PodAddress>,
 }
 
 impl Pods {
-    /// Corrects the MTU of each pod, and frees the addresses of pods whose sandbox is gone. Returns the remaining
-    /// problems.
+    /// Sets the MTU of each pod to `mtu`, and frees the addresses of pods whose sandbox is gone.
+    ///
+    /// Returns the problems that it could not fix, such as a pod whose address is outside this node's `pod_cidrs`.
     pub(crate) fn visit(&mut self, pod_cidrs: &[IpNet], mtu: u32) -> anyhow::Result<Vec<Problem>> {
         let runtime = Runtime::from_environment();
         let locator = Locator::default();
@@ -61,16 +63,16 @@ impl Pods {
             } else if attachment.ips().any(|ip| !pod_cidrs.iter().any(|subnet| subnet.contains(&ip))) {
                 outside_pod_cidr.push(pod);
             } else if endpoint.link_state != LinkState::Marked {
-                // cnm recognizes the links that it has created by their name or alias, and has found no such link for
-                // this pod. Another project's plugin may have connected the pod, so leave the pod alone.
+                // Do nothing in this case: cnm does not recognise the pod's link as one that it manages. cnm marks its
+                // links by their name or alias, so an unmarked link may come from another project's plugin.
             } else if endpoint.netns_state != NetnsState::Exists {
-                // The pod is still in use, but its network namespace is not visible from cnm's container. That
-                // container also runs `cnm repair --watch`, which needs the namespace to restore deleted host port
-                // rules.
+                // The pod exists, but its network namespace is not visible from cnm's container. Report this, because
+                // `cnm repair --watch` runs in cnm's container, too. Without access to the namespace, it cannot restore
+                // the pod's `hostPort` rules if they are deleted.
                 with_invisible_netns.push(format!("{pod} in {}", attachment.netns));
             } else if endpoint.is_renamed(&attachment.ifname) {
-                // The pod has renamed its interface, as KubeVirt does. Such a pod manages the interface itself, so
-                // leave the MTU alone.
+                // Do nothing in this case: a pod that has renamed its interface, as KubeVirt does, manages the
+                // interface and its MTU itself.
             } else if let Err(error) = set_mtu(&runtime, &attachment, &endpoint.netns, mtu) {
                 problems.push(Problem::warning(
                     format!("cannot change the MTU of {pod}: {error:#}"),
@@ -110,6 +112,7 @@ impl Pods {
 /// The alternative, draining the node so that its pods are recreated with the new MTU, would miss some pods:
 /// `kubectl drain` does not evict DaemonSet pods.
 fn set_mtu(runtime: &Runtime, attachment: &Attachment, netns: &str, mtu: u32) -> anyhow::Result<()> {
+    // `with_mtu` returns the updated cache entry, or `None` if there is nothing to change.
     let Some(changed) = with_mtu(attachment, mtu)? else { return Ok(()) };
 
     // `cnm repair` resets a pod's MTU to the value in the CNI cache. Hold the sandbox's lock until the cache is

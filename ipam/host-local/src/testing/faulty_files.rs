@@ -8,13 +8,13 @@ use std::path::Path;
 
 use crate::file_system::{FileSystem, HostFiles, Stat};
 
-/// The fault that a test injects into one system call.
+/// The fault that a test injects into one system call. If that call is a `write`, it stores the first half of its bytes
+/// before it fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// The system call fails with this errno. Later calls work.
     Error(i32),
-    /// Simulates that the process is killed during the system call: that call and all later calls fail. If the
-    /// interrupted call is a `write`, it still stores the first half of its bytes.
+    /// Simulates that the process is killed during the system call: that call and all later calls fail.
     Kill,
 }
 

@@ -19,8 +19,8 @@ use crate::nftables::upgrade::LOOPBACK_CHAIN;
 use crate::nftables::{ingress, port_maps};
 use crate::wire::{Nft, Step, Table};
 
-/// The firewall features that need an upgrade if a table uses them. Either a feature's own base chains have changed
-/// since cnm 0.1.0, or it depends on another feature whose base chains have changed.
+/// The firewall features whose base chains have changed since cnm 0.1.0, and the features that depend on them. The
+/// upgrade updates only the features that the old table uses.
 static CHANGED: [&Base; 6] = [
     &forward_filter::MINIMAL_BASE,
     &gateway_mode::BASE,
@@ -62,8 +62,9 @@ pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError
         }
     }
 
-    // Each masqueraded subnet has a chain whose name contains the subnet. Add these subnets to the sets that
-    // `firewall-forward` uses to drop invalid packets and to clamp the MSS.
+    // The chain `firewall-forward` drops invalid packets and clamps the MSS for masqueraded subnets, which it looks up
+    // in sets. Fill these sets. The subnets can be read from the names of the existing masquerading chains, like
+    // `ipmasq-cni0-10.1.2.0/24`.
     let shared = existing.iter().filter_map(|chain| SharedChain::parse(&chain.name, &KINDS));
     let filtered =
         shared.filter(masquerade::is_masquerading_chain).filter_map(|chain| masquerade::filter_element(&chain));
