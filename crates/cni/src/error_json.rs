@@ -7,7 +7,8 @@ use crate::quote::quote;
 use crate::{Code, Error, Version};
 
 impl Error {
-    /// Prints the error object for stdout, indented by 4 spaces and without a newline at the end.
+    /// Returns the error as the JSON object that a plugin prints on stdout. The JSON is indented by 4 spaces, and has
+    /// no newline at the end.
     ///
     /// `version` is the `cniVersion` of the configuration, if it is known. The specification requires it in the object;
     /// the reference plugins omit it.
@@ -28,8 +29,8 @@ impl Error {
     /// Parses the error that another plugin printed on stdout. `ended` describes how its process ended, for example
     /// `exit status 1` or `signal: killed`.
     ///
-    /// If stdout does not contain an error with a message, returns the error that libcni reports in that case, with
-    /// the error code 0, which libcni uses for an unknown error.
+    /// If stdout does not contain an error with a message, returns a "netplugin failed" error in the style of Go's
+    /// libcni. Its code is 0, which libcni uses for an unknown error.
     #[must_use]
     pub fn from_delegate(stdout: &[u8], stderr: &[u8], ended: impl Display) -> Self {
         let unknown = |msg: String| Self::new(Code::Other(0), msg);

@@ -60,6 +60,7 @@ impl Metadata {
             _ => Origin::Other,
         };
         Self {
+            // If the file stores no id, the id is the hash of the name, as in podman and nerdctl.
             id: id.map_or_else(|| network_id(name), str::to_owned),
             labels,
             options: strings(&conf["args"]["podman_options"]),

@@ -27,8 +27,8 @@ pub struct OwnKey {
     pub name: &'static str,
     /// What is lost if the key is ignored.
     pub purpose: Purpose,
-    /// The value that turns the key's feature off. With this value, it does no harm if another project's plugin ignores
-    /// the key.
+    /// The value that turns the key's feature off, such as `false` for `internal`. A network with that value does not
+    /// need cnm's plugin.
     off_value: Option<&'static str>,
 }
 
@@ -57,9 +57,8 @@ const OWN_KEYS: &[OwnKey] = &[
     OwnKey::new("macvlan", "hostAddress", Feature),
     OwnKey::new("portmap", "defaultHostIP", Safety),
     OwnKey::new("portmap", "ingress", Feature).turned_off_by("false"),
-    // With this key, `ptp` adds `unreachable` routes, so that packets for pod subnets never take the host's default
-    // route. That restricts traffic, but the key is still not classed as `Safety`: if a plugin ignores the key, cnm's
-    // Kubernetes daemon adds the same routes anyway.
+    // This key makes `ptp` add `unreachable` routes, which keep packets for pod subnets off the host's default route.
+    // Ignoring the key does not weaken isolation, because cnm's Kubernetes daemon adds the same routes.
     OwnKey::new("ptp", "unreachableSubnetsFile", Feature),
     OwnKey::new("tuning", "unreachable", Safety),
 ];

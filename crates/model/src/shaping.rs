@@ -20,8 +20,8 @@ use crate::Owner;
 const TICKS_IN_8_US: u64 = 125;
 /// Ticks of the packet scheduler in a second.
 const TICKS_PER_SECOND: u64 = 15_625_000;
-/// The longest burst duration, in packet scheduler ticks of 64 ns, on kernels that store it as a 32-bit number of
-/// nanoseconds.
+/// The longest burst duration that some kernels can store: about 4.3 s, because they keep it in nanoseconds in 32 bits.
+/// This constant is in packet scheduler ticks of 64 ns.
 const LONGEST_BUFFER: u32 = u32::MAX / 64;
 /// The burst that stands for "not set" in runtimes that use the go-cni library, such as containerd. They pass 2^32 - 1
 /// bits; this constant is in bytes.
@@ -31,8 +31,8 @@ const UNSET_BURST: u32 = u32::MAX / 8;
 const UNSET_BURST_OF_CRI_O: u32 = u32::MAX - 1;
 /// The largest packet before segmentation (GSO), 64 KiB. A smaller token bucket would never let such a packet pass.
 const LARGEST_PACKET: u64 = 65_536;
-/// Dividing a rate in bytes per second by this number gives the bytes that are sent in 25 ms. As in the reference
-/// plugin, a queue holds that many bytes plus the burst.
+/// Determines the size of a queue in bytes: `rate / 40 + burst`, as in the reference plugin. `rate / 40` is 25 ms of
+/// traffic.
 const QUEUE_RATE_DIVISOR: u64 = 40;
 /// The rate of the htb class for unlimited traffic, as in the reference plugin. Bytes per second.
 pub const UNLIMITED_RATE: u64 = 100_000_000_000;
@@ -119,8 +119,10 @@ impl RateLimit {
         if have.limit != want.limit && have.limit != reference.limit {
             return Err(format!("has the limit {}, not {} (the size of its queue, in bytes)", have.limit, want.limit));
         }
+        // Some kernels cap the burst duration at `LONGEST_BUFFER`, so accept the capped value, too.
         let is_same = |buffer: u32| have.buffer == buffer || have.buffer == buffer.min(LONGEST_BUFFER);
-        // COMPAT(0.3.0): that release used CRI-O's placeholder for an unset burst as a real size, so accept that, too.
+        // COMPAT(0.3.0): if the user has set no burst, CRI-O passes a huge placeholder, and 0.3.0 used it as the real
+        // burst size. So also accept `literal_bucket`, which computes the token bucket in that way.
         if !is_same(want.buffer) && !is_same(reference.buffer) && !is_same(self.literal_bucket().buffer) {
             return Err(format!(
                 "has a burst duration (buffer) of {} ticks instead of {}; a tick is 64 ns",

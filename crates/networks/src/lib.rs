@@ -11,17 +11,17 @@
 //! | [`watch`] | `cnm repair --watch` |
 //! | [`status`] | `cnm status` |
 //! | [`upgrade`] | `cnm upgrade`: migrates firewall settings, and reports the effect on published ports |
-//! | [`repair`] | restores what other programs have changed |
-//! | [`connect`] | connects, disconnects and checks the container that the user names |
-//! | [`create`] | creates networks: settings, defaults, subnet pools, checks, and the overlays of other hosts |
+//! | [`repair`] | restores containers' links, addresses, routes and firewall rules that other programs have changed |
+//! | [`connect`] | `cnm connect`, `cnm disconnect` and `cnm check` |
+//! | [`create`] | creates networks, including overlays that so far exist only on other hosts |
 //! | [`remove`] | removes networks, prunes, uninstalls, and reverts to the reference plugins |
 //! | `held_ports` | which container publishes each host port |
 //! | [`cni_status`] | CNI's STATUS: whether containers can be connected to a network |
-//! | [`trace`] | `cnm trace`, and the probes of `cnm status` |
+//! | [`trace`] | `cnm trace`, and the test packets of `cnm status` |
 //! | [`default_drop`] | which networks and published ports are blocked by firewalls that drop by default |
 //! | [`ingress`] | sets up an overlay's links and rules on a host that has no container in the overlay |
-//! | [`engines`] | overlays that several engines share, and copies of podman's overlays |
-//! | [`cluster`] | requests to `overlay-agent`, membership, and the definitions of overlays |
+//! | [`engines`] | keeps track of the overlay configurations that `cnm`, podman and Docker each store |
+//! | [`cluster`] | requests to `overlay-agent`, cluster membership, and the overlay settings that all hosts share |
 //! | [`store`] | finds the networks of CNI, podman and Docker, and the subnets in use |
 //! | [`properties`] | the driver, scope and address families of a network |
 //! | [`new_network`] | translates the options of Docker and podman to a CNI configuration, and writes its JSON |

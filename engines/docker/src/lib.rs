@@ -87,7 +87,8 @@ fn serve() -> Result<(), Error> {
     if has_succeeded { run_after_response(&runtime, &call, &request) } else { Ok(()) }
 }
 
-/// Adds the advice to set up a cluster to an error of `docker network create`, if this host is not in a cluster.
+/// If `docker network create` fails on a host that is not in a cluster, extends the error with advice on how to set up
+/// a cluster.
 ///
 /// Docker's protocol has no warnings, so an error is the only message from the driver that the user sees.
 fn add_cluster_advice(call: &str, error: Error) -> Error {
@@ -104,8 +105,9 @@ fn add_cluster_advice(call: &str, error: Error) -> Error {
 /// endpoint or network only after the response.
 fn run_after_response(runtime: &Runtime, call: &str, request: &Value) -> Result<(), Error> {
     match call {
-        // After a boot, recreate the bridge and VXLAN device of each network with the option `ingress`. This host
-        // publishes the ports of such a network even if all its containers run on other hosts.
+        // Docker has just started, possibly after a reboot. Recreate the bridge and VXLAN device of each network with
+        // the option `ingress`: this host publishes the ports of such a network even if all its containers run on other
+        // hosts.
         "Plugin.Activate" => ingress::join_all(runtime, |network| network.metadata.origin == Origin::Docker),
         "NetworkDriver.CreateNetwork" => network::announce(runtime, &parse(request)?),
         "NetworkDriver.Join" => container::update_after_join(runtime, &parse(request)?),
@@ -116,7 +118,7 @@ fn run_after_response(runtime: &Runtime, call: &str, request: &Value) -> Result<
 /// Handles a call from Docker, and returns the JSON response.
 fn handle_call(runtime: &Runtime, call: &str, request: &Value) -> Result<Value, Error> {
     match call {
-        // The first call after each start of Docker.
+        // This is Docker's first call after each start. Use it to disconnect the containers that have been deleted.
         "Plugin.Activate" => {
             clean_up::clean_up(runtime);
             Ok(json!({"Implements": ["NetworkDriver", "IpamDriver"]}))

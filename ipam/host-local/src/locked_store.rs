@@ -55,13 +55,11 @@ impl<F: FileSystem> Store<F> {
     /// files). This always happens when a network is first locked after a boot, because an index from an earlier boot
     /// is invalid.
     ///
-    /// A reservation predates the boot in any of these cases:
+    /// Normally, the timestamp of a reservation's file shows whether it predates the boot. But if the clock went back
+    /// at boot, old files look new. So the index from the earlier boot is consulted, too:
     ///
-    /// - Its file's timestamp is earlier than the boot.
-    /// - The directory has not changed since the previous boot's index was written.
-    /// - The previous boot's index lists its container, and its file's timestamp is in the future.
-    ///
-    /// The last two cases are needed if the clock went back at boot, which makes old files look new.
+    /// - If the directory has not changed since that index was written, all reservations predate the boot.
+    /// - Otherwise, a reservation with a timestamp in the future predates the boot if that index lists the container.
     fn release_earlier_boot(&self, directory: &Stat) -> Result<(Index<'_, F>, Vec<Error>), Error> {
         let Self { files, paths, boot, .. } = self;
         let cutoff = boot.stale_cutoff();
@@ -74,13 +72,14 @@ impl<F: FileSystem> Store<F> {
                 || earlier.as_mut().is_some_and(|earlier| {
                     earlier.is_directory_unchanged || (modified > now && !earlier.index.find(id).is_empty())
                 });
-            // Keep an old file without an interface name: an administrator may have written it to block the address.
-            // When the range runs out of addresses, `release_old_reservations` deletes such a file.
+            // Keep even an old file if it has no interface name: an administrator may have written it to block the
+            // address. Such a file is deleted only as a last resort, by `release_old_reservations`, when the range runs
+            // out of addresses.
             !predates_boot || !reservation.has_interface()
         })
     }
 
-    /// Locks the network's directory, and creates it if it is missing.
+    /// Locks the network's directory. Creates the directory first if it is missing.
     pub(crate) fn lock(&self) -> Result<LockedStore<'_, F>, Error> {
         if let Some(locked) = self.lock_existing()? {
             return Ok(locked);
@@ -112,16 +111,18 @@ impl<F: FileSystem> Store<F> {
 }
 
 impl<'a, F: FileSystem> LockedStore<'a, F> {
-    /// Opens the index, the cache of the reservation files. If the index is missing or outdated, rebuilds it from these
-    /// files, and releases the reservations from before the last boot.
+    /// Creates the `LockedStore` after `lock` has been acquired, and opens the index (the cache of the reservation
+    /// files). If the index is missing or outdated, rebuilds it and releases the reservations from before the last
+    /// boot.
     fn new(store: &'a Store<F>, lock: File) -> Result<Self, Error> {
         let Store { files, paths, boot, .. } = store;
         let directory = files.stat(&paths.directory).map_err(|source| Error::io("stat", &paths.directory, source))?;
         let (index, errors) = match Index::open(files, &paths.index, &directory, boot) {
             Some(index) => (index, Vec::new()),
             None => {
-                // A process that was killed in `replace` may have left its temporary file. Deleting it only in this
-                // branch is enough: creating that file has changed the directory, and so has invalidated the index.
+                // Delete the temporary file that a process may have left if it was killed in `replace`. Creating that
+                // file changes the directory and so invalidates the index. With a valid index, there is therefore
+                // nothing to delete.
                 let _missing = files.delete(&paths.temporary);
                 store.release_earlier_boot(&directory)?
             }
@@ -293,11 +294,11 @@ impl<F: FileSystem> Drop for LockedStore<'_, F> {
         // Give the directory a new modification time, and save the same time in the index. The index is valid only
         // while the two times are equal.
         //
-        // On a file system with coarse timestamps, a later change of the directory could get the same time and go
-        // unnoticed. So the index must never be valid there. `| 1` ensures this: such a file system cannot store an odd
-        // number of nanoseconds, so the two times always differ.
+        // That test is unsafe on a file system with coarse timestamps: a later change of the directory could get the
+        // same time and go unnoticed. So `| 1` makes the number of nanoseconds odd. Such a file system rounds an odd
+        // time, so the two times differ, and the index is never trusted there.
         let directory = Stat { modified: wall_clock() | 1, ..self.directory };
-        // Ignore errors: the next process rebuilds the index.
+        // Ignore errors: if the index is not saved, the next process rebuilds it from the reservation files.
         let _unwritten = files
             .set_modified(&paths.directory, directory.modified)
             .and_then(|()| self.index.write(&paths.index, &directory, boot));

@@ -77,11 +77,12 @@ impl Paths {
 /// machine that uses the address, such as `the host` or `the host's router`, or `None` if no such machine is known.
 pub(crate) type FindLanUser = fn(IpAddr) -> Result<Option<&'static str>, cni::Error>;
 
-/// The reservations of a network.
+/// Access to the reservation files of one network. [`Store::lock`] locks them for reserving and releasing addresses.
 #[derive(Debug)]
 pub(crate) struct Store<F> {
     pub(crate) files: F,
     pub(crate) paths: Paths,
+    /// The host's last boot. Reservations from before that boot are stale.
     pub(crate) boot: Boot,
     pub(crate) find_lan_user: FindLanUser,
 }
@@ -128,6 +129,7 @@ impl<F: FileSystem> Store<F> {
     ) -> Result<(Index<'_, F>, Vec<Error>), Error> {
         let mut reservations = Vec::new();
         let mut errors = Vec::new();
+        // The earliest modification time among the containers' reservations that are kept.
         let mut oldest = i64::MAX;
 
         // `visit` returns the file's content if the address stays reserved, and `None` if the address is free.

@@ -17,8 +17,8 @@ pub(crate) type Fingerprint = u64;
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct PresharedKeys(Vec<(Fingerprint, [u8; KEY_SIZE])>);
 
-/// Whose order of cluster keys decides if two hosts have several keys in common. Both hosts use the first common key in
-/// that host's list.
+/// Says which of two hosts determines the preshared key when they have several cluster keys in common. Both hosts use
+/// the first common key in that host's list.
 #[derive(Clone, Copy)]
 pub(super) enum KeyOrder {
     ThisHost,
@@ -45,9 +45,10 @@ impl PresharedKeys {
         self.0.iter().map(|(fingerprint, _)| *fingerprint).collect()
     }
 
-    /// Returns the preshared key to use with a host that has `offered` these key fingerprints. During a key rotation,
-    /// two hosts have several keys in common, but must pick the same one. So both take the first common key in one
-    /// host's list, and `order` says whose list that is.
+    /// Returns the preshared key to use with another host. `offered` holds the fingerprints of that host's keys.
+    ///
+    /// During a key rotation, two hosts have several keys in common, but must pick the same one. So both take the first
+    /// common key in one host's list, and `order` says whose list that is.
     pub(super) fn common(&self, offered: &[Fingerprint], order: KeyOrder) -> Option<[u8; KEY_SIZE]> {
         let first = match order {
             KeyOrder::ThisHost => self.0.iter().find(|(fingerprint, _)| offered.contains(fingerprint)),

@@ -41,15 +41,15 @@ pub(crate) struct LocalSettings<'a> {
 /// What `overlay-agent` returns after it has accepted this host's settings for an overlay ([`LocalSettings::ask`]). If
 /// the agent does not run, the plugin fills in the fields from the agent's state file.
 pub(crate) struct Response {
-    /// COMPAT(0.1.0-beta): whether the agent is from an earlier release, which lists the allowed VXLAN senders in
-    /// nftables sets that this plugin's rules do not read.
+    /// COMPAT(0.1.0-beta): whether the agent is from an earlier release. The agent fills nftables sets with the hosts
+    /// that may send VXLAN packets. An old agent fills sets that this plugin's firewall rules do not read.
     pub(crate) has_old_firewall_layout: bool,
     /// The address ranges (host subnets) that the agent has reserved for this host's containers.
     ///
-    /// `None` if the configuration does not ask for a subnet to be divided among the hosts. Also `None` if the agent
-    /// has never run; the plugin then derives the ranges from this host's tunnel address.
+    /// `None` if the configuration states this host's ranges itself, for example with `rangeStart`. Also `None` if the
+    /// agent has never run; the plugin then derives the ranges from this host's tunnel address.
     ///
-    /// COMPAT(0.1.0-beta): an agent of that release claims no host subnets, so the field is `None`.
+    /// COMPAT(0.1.0-beta): the field is also `None` if the agent is from that release, which reserves no ranges.
     pub(crate) host_subnets: Option<HostSubnets>,
 }
 
@@ -161,17 +161,19 @@ impl LocalSettings<'_> {
             }
         } else if upgrade::uses_unclaimed_subnets(context, self.vxlan, divided) {
             // COMPAT(0.1.0-beta): that release derived the host's address ranges from its tunnel address, and saved no
-            // reservation. The bridge still uses these ranges. Keep them: the other hosts treat them as taken.
+            // reservation. The bridge still uses these ranges, and the other hosts treat them as taken. So return
+            // `None`, which makes the caller derive the same ranges again.
             return Ok(None);
         }
 
+        // This host has no usable reservation. That is an error only for ADD and STATUS.
         let code = match request.command {
             Command::Add => Code::TryAgain,
             Command::Status => Code::NotAvailable,
             Command::Check | Command::Del | Command::Gc | Command::Version => return Ok(None),
         };
-        // A host on which the agent has never run gets no error: `None` makes the caller derive the address ranges from
-        // the tunnel address. Such a host lacks the state file `id`, in which the agent saves the host's id.
+        // If the agent has never run on this host, return `None` instead of an error, so that the caller derives the
+        // address ranges from the tunnel address. The agent has run if its state file `id` (the host's id) exists.
         if read_state_file(context, "id").is_none() {
             return Ok(None);
         }
@@ -239,8 +241,11 @@ fn parse_host_subnets(response: &Node<'_>) -> Result<Option<HostSubnets>, Error>
     }))
 }
 
-/// Reports that the agent does not answer. STATUS fails if `cnm status` has called it. ADD succeeds, and prints a
-/// warning to stderr for the runtime's log. All other calls ignore the problem.
+/// Reports that the agent does not answer, in a way that depends on the CNI command:
+///
+/// - STATUS returns an error, but only if the caller asks for all problems, as `cnm status` does.
+/// - ADD succeeds, and prints a warning to stderr for the runtime's log.
+/// - All other commands ignore the problem.
 fn report_missing_agent(request: &Request, context: &Context<'_>, reason: &str) -> Result<(), Error> {
     match request.command {
         Command::Status if request.asks_for_all_problems() => {

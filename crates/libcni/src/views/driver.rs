@@ -13,7 +13,7 @@ use crate::plugin_kind::PluginKind;
 /// The bridge that the plugin `bridge` uses if its configuration names none.
 const DEFAULT_BRIDGE: &str = "cni0";
 
-/// The configuration of a plugin that connects containers.
+/// The configuration of a network's driver: the plugin that creates the container's interface, such as `bridge`.
 #[derive(Debug)]
 pub struct DriverConf<'a>(Node<'a>);
 
@@ -24,7 +24,7 @@ pub enum GatewayMode {
     Nat,
     /// `nat-unprotected`: other machines reach all ports.
     NatUnprotected,
-    /// `routed`, `isolated` or an unknown mode.
+    /// Any other gateway mode, such as `routed` or `isolated`.
     WithoutNat,
 }
 
@@ -36,7 +36,7 @@ impl Plugin {
 }
 
 impl NetworkConfig {
-    /// Returns the configuration of the main plugin.
+    /// Returns the configuration of the network's driver: the plugin that creates the container's interface.
     pub fn driver_conf(&self) -> DriverConf<'_> {
         self.main_plugin().driver_conf()
     }
@@ -80,7 +80,7 @@ impl<'a> DriverConf<'a> {
         self.0.flag("internal").unwrap_or_default()
     }
 
-    /// Whether the host is the containers' gateway.
+    /// Whether the host acts as the containers' gateway, because `isGateway` or `isDefaultGateway` is true.
     pub fn is_gateway(&self) -> bool {
         self.0.flag("isGateway").unwrap_or_default() || self.0.flag("isDefaultGateway").unwrap_or_default()
     }

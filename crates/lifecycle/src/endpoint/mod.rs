@@ -49,11 +49,11 @@ pub(crate) fn create(
         return moved::move_into_sandbox(kernel, owner, from).map(|()| None);
     }
 
-    // Take the host lock in the two cases in which a concurrent DEL or GC could delete what this ADD has just created:
-    // - `UntilLastEndpoint`: the network's shared links, such as a VLAN parent, are deleted when no container uses
-    //   them. They look unused until this container's link exists.
-    // - `InSandboxes`: ADD first creates the container's link, and then sets the alias that identifies the container.
-    //   Between these steps, the link looks stale.
+    // Take the host lock if a concurrent DEL or GC could delete what this ADD has just created. There are two cases:
+    // - The network's shared links, such as a VLAN parent, are deleted with its last container (`UntilLastEndpoint`).
+    //   They look unused until this container's link exists.
+    // - The container has a link only in its own namespace, as with macvlan (`InSandboxes`). The link looks stale until
+    //   ADD has written the container's id into the link's alias, which is a separate step.
     let needs_lock = network.lifetime == LinkLifetime::UntilLastEndpoint
         || matches!(network.endpoint_links, EndpointLinks::InSandboxes { .. });
     if !needs_lock {
@@ -189,6 +189,7 @@ fn name_taken(session: &mut Session<'_>, owner: &Owner, spec: &LinkSpec, error: 
         ))
         .with_details("disconnect the container from this network first (call DEL)"),
         Ok(None) if matches!(spec.kind, LinkKind::Vlan { .. }) => vlan_taken(session, spec, error),
+        // The name `spec.name` is free, so the conflict is at the other end of the veth pair, in the container.
         Ok(None) => Error::internal(format!(
             "container veth name ({:?}) peer provided ({:?}) already exists",
             owner.ifname, spec.name

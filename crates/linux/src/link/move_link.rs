@@ -15,9 +15,10 @@ use crate::sockets::{Sockets, refused};
 /// Moves the link `index` from the host into the sandbox or back, and renames it to `name`.
 pub(crate) fn move_link(sockets: &mut Sockets, from: Netns, index: u32, name: &str) -> Result<(), KernelError> {
     let to = if from == Netns::Host { Netns::Sandbox } else { Netns::Host };
-    // For example: "move link 7 on the host to eth0 in the sandbox".
+    // Describe the move for errors and traces, like "move link 7 on the host to eth0 in the sandbox".
     let what = format!("move link {index} {from} to {name} {to}");
-    // Check the name first: the kernel would move the link, and only then fail to rename it.
+    // Check first that `name` is free in the target namespace. Otherwise the kernel would move the link, and only then
+    // fail to rename it.
     if get(sockets, to, &LinkName::Name(name.to_owned()))?.is_some() {
         return Err(KernelError::new(what, Errno::EEXIST as i32, ""));
     }

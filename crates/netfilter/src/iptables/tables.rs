@@ -8,7 +8,8 @@
 //! these two binaries only in the following cases:
 //!
 //! - The variant is `iptables-legacy`, or `iptables` is a wrapper script.
-//! - A rule has a match that cnm does not use itself, from portmap's keys `conditionsV4` and `conditionsV6`.
+//! - A rule has a match that cnm cannot encode for netlink. Users can add arbitrary matches with portmap's keys
+//!   `conditionsV4` and `conditionsV6`.
 //! - The kernel refuses to delete a chain, because rules of other programs jump to it. `iptables-save` finds these
 //!   jumps in every chain.
 
@@ -126,7 +127,7 @@ impl<'a> Tables<'a> {
             || rules.iter().any(|(rule_table, listed)| (*rule_table, listed.chain.as_str()) == (table, name))
     }
 
-    /// Whether a base chain has the policy drop.
+    /// Whether a built-in chain has the policy `DROP`.
     pub(crate) fn has_policy_drop(&mut self, table: &'static str, name: &str) -> Result<bool, KernelError> {
         match self {
             Self::Netlink { nft, family } => {
@@ -195,7 +196,8 @@ impl<'a> Tables<'a> {
         let mut checked = HashSet::new();
         for RequiredRule { table, chain, place, rule } in rules {
             for name in [Some(&*chain), rule.jump()].into_iter().flatten() {
-                // Built-in chains like `FORWARD` have a hook, and need no `CreateChain`.
+                // Check each user-defined chain once. Skip built-in chains like `FORWARD`, which `hook` recognizes: a
+                // missing built-in chain is created automatically with its first rule.
                 let needs_check = hook(table, name).is_none() && checked.insert((table, name.to_owned()));
                 if needs_check && !self.has_chain(table, name)? {
                     changes.push(Change::CreateChain(table, name.to_owned()));
@@ -321,6 +323,7 @@ impl<'a> Iptables<'a> {
         if let Some(nft) = &mut self.nft {
             let mut has_plan_failed = false;
             let result = nft.transact(|nft| {
+                // Read the ruleset's version counter before `plan` runs, so that a concurrent change is detected.
                 let generation = nft.generation()?;
                 let changes = plan(&mut Tables::Netlink { nft, family }).inspect_err(|_| has_plan_failed = true)?;
                 Ok((Some(generation), nf_tables_variant::steps(nft, family, &changes)?))

@@ -53,8 +53,8 @@ pub fn check_bursts(network: &NetworkConfig) -> Result<(), NetworkError> {
     const HEADER_BYTES: u64 = 18;
     let mtu = u64::from(network.driver_conf().mtu().unwrap_or(mtu::DEFAULT));
     for BandwidthLimit { rate, burst, burst_key: key } in network.bandwidth_limits() {
-        // The kernel stores the burst as the time needed to send it at the configured rate, and that time is rounded.
-        // So add two microseconds of traffic as a margin.
+        // The kernel stores the burst as the time needed to send it at the configured rate. Rounding that time can
+        // shrink the burst. So require a margin on top of one packet: the bits that are sent in two microseconds.
         let margin_bits = rate / 500_000;
         let packet_bits = mtu.saturating_add(HEADER_BYTES).saturating_mul(8);
         let min_burst = packet_bits.saturating_add(margin_bits);
@@ -102,8 +102,8 @@ pub fn has_dns(runtime: &Runtime) -> bool {
 /// that has none.
 ///
 /// `families` says whether the user has explicitly enabled or disabled IPv4 and IPv6. As in Docker, subnets of a
-/// disabled family are dropped. By default, a family is enabled if the user has given a subnet for it, and a network
-/// without subnets gets IPv4.
+/// disabled family are dropped. By default, IPv6 is enabled if the user has given an IPv6 subnet. IPv4 is enabled by
+/// default, except that giving only IPv6 subnets without `--ipv6` means "IPv6 only".
 ///
 /// # Errors
 /// If a subnet overlaps a subnet in use, no free subnet is left, or both families are disabled.
@@ -134,9 +134,9 @@ pub fn complete_subnets(
 
     let has_v4_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv4());
     let has_v6_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv6());
-    // Apply the defaults for an address family that the user has neither enabled nor disabled:
-    // - IPv4 is on, with one exception: giving only IPv6 subnets, without `--ipv6`, means "IPv6 only".
-    // - IPv6 is on if the user has given an IPv6 subnet.
+    // Decide which families need a subnet. An explicit `--ipv4` or `--ipv6` wins. Otherwise, IPv6 is wanted if the user
+    // has given an IPv6 subnet. Such a subnet also suppresses the automatic IPv4 subnet, unless the user has passed
+    // `--ipv6` as well.
     let wants_v4 = families.v4.unwrap_or(families.v6 == Some(true) || !has_v6_subnet);
     let wants_v6 = families.v6.unwrap_or(has_v6_subnet);
     if !wants_v4 && !wants_v6 {
@@ -150,6 +150,7 @@ pub fn complete_subnets(
         subnets.insert(0, subnet.into());
     }
     if wants_v6 && !has_v6_subnet {
+        // If the pools have no free IPv6 subnet, derive a unique local (ULA) subnet from the network's name.
         let subnet = CreateSettings::read()?.pools().next_free(Family::V6, &used).unwrap_or_else(|| derived_ula(name));
         check_free(&subnet, &used)?;
         subnets.push(subnet.into());

@@ -2,6 +2,9 @@
 //!
 //! [`examine_host`] checks everything, and [`examine_network`] checks one network. Both collect [`Findings`]: the
 //! problems, the checks that were run ("examined"), and the checks that were skipped ("not examined").
+//!
+//! Containers are known from the CNI results that their runtimes have saved. Each saved result describes one
+//! [`Attachment`]: one interface of a container in one network.
 
 mod cluster;
 mod containers;
@@ -71,7 +74,7 @@ pub struct NetworkStatus {
 pub struct Report {
     /// The state of each of cnm's daemons on this host.
     pub daemons: Vec<Daemon>,
-    /// The host's networks. A built-in network is listed only if it has containers.
+    /// The host's networks. A built-in network, such as `bridge`, is listed only if it has containers.
     pub networks: Vec<NetworkStatus>,
     /// The other hosts of the cluster.
     pub hosts: Vec<Host>,
@@ -154,7 +157,8 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     Ok(report)
 }
 
-/// Returns the severity of an invalid configuration file: an error in these two cases, and otherwise a warning.
+/// Decides whether an invalid configuration file is reported as an error or only as a warning. It is an error in either
+/// of these cases:
 ///
 /// - The file configures the network of Kubernetes pods.
 /// - The file mentions a network that has containers, and no valid file defines that network.
@@ -258,8 +262,8 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     }
 
     let probes = probes::run(std::slice::from_ref(&network), &attachments, ProbedPorts::OfNetworks);
-    // COMPAT(0.3.0): that release fails with `Code::LimitedConnectivity` if a firewall's policy or catch-all rule drops
-    // the network's packets. Scripts may rely on that, so return the same error instead of a report.
+    // COMPAT(0.3.0): if a firewall's policy or catch-all rule drops the network's packets, fail with
+    // `Code::LimitedConnectivity` instead of returning a report. 0.3.0 does that, and scripts may rely on it.
     if findings.problems.is_empty()
         && let Some(cut_off) = probes.cut_off.iter().find(|cut_off| cut_off.is_default_drop)
     {
@@ -283,7 +287,8 @@ impl Report {
             self.findings.add(Problem::error(error.to_string(), "correct or delete the file"));
         }
         self.default_drop_chains = default_drop_chains()?;
-        // COMPAT(0.3.0): that release opened published ports despite ufw. Warn until `cnm upgrade` has run.
+        // COMPAT(0.3.0): on a host with ufw, that release added its own rules to open published ports. The next reboot
+        // deletes these rules, which can close the ports. Warn about that until `cnm upgrade` has run.
         if self.default_drop_chains.iter().any(|chain| chain.has_ufw) && netfilter::is_settings_upgrade_pending() {
             let msg = "the next reboot deletes the rules that open published ports in ufw, because a cnm older than \
                        0.4.0 added them";

@@ -30,9 +30,9 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
     let Some(file) = first_file(&own_file.with_file_name(""))?.filter(|file| file != own_file) else { return Ok(None) };
     let content: Value = serde_json::from_slice(&fs::read(&file).unwrap_or_default()).unwrap_or_default();
 
-    // Find out whether the other file passes pods on to cnm's network. The best evidence is the network of the pods
-    // that were started with that file. If no such pod is running, search the file for cnm's network name or file name:
-    // Multus may refer to either.
+    // Find out whether the other file delegates to cnm's network. Preferably, look at the running pods that the runtime
+    // has set up with that file, and see which network they are in. If there is no such pod, search the file for the
+    // name of cnm's network or of cnm's file: Multus may refer to either.
     let text = content.to_string();
     let mentions_cnm = text.contains(&format!("\"{NETWORK}\"")) || text.contains("/10-cnm.conflist\"");
     let delegates_to_cnm = match examine_recent_pods(&file, conflist::network_name(&content).unwrap_or_default())? {
@@ -73,8 +73,8 @@ enum RecentPods {
     NoneRunning,
 }
 
-/// Checks whether the pods that were started with the CNI configuration file `file` have an interface in cnm's network.
-/// Considers only the running pods that have started since the file was last changed.
+/// Checks whether the pods that the runtime has set up with the CNI configuration in `file` have an interface in cnm's
+/// network. Considers only the running pods that have started since the file was last changed.
 ///
 /// `network` is the network name in `file`.
 fn examine_recent_pods(file: &Path, network: &str) -> anyhow::Result<RecentPods> {
@@ -82,9 +82,10 @@ fn examine_recent_pods(file: &Path, network: &str) -> anyhow::Result<RecentPods>
     let changed_at = fs::metadata(file).and_then(|metadata| metadata.modified()).ok();
     let mut host = Linux::open(None)?;
 
-    // A pod is in cnm's network if the host has a veth with the name that cnm's `ptp` plugin derives for the pod. But
-    // the installed `ptp` may be another implementation, which names veths differently. So a pod also counts if the CNI
-    // cache has a result for it in cnm's network.
+    // Either of two signs shows that a pod is in cnm's network:
+    // - The host has a veth with the name that cnm's `ptp` plugin derives for the pod.
+    // - The CNI cache has a result for the pod in cnm's network. This sign is needed because the installed `ptp` may be
+    //   another project's plugin, which names veths differently.
     let delegated = cache.read_network(NETWORK).unwrap_or_default().attachments;
     let mut recent_pods = RecentPods::NoneRunning;
     for pod in cache.read_network(network).unwrap_or_default().attachments {

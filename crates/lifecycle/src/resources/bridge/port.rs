@@ -10,12 +10,14 @@ fn flags_of(session: &mut Session<'_>, link: &str) -> Result<Option<PortFlags>, 
     Ok(session.link(Netns::Host, link)?.and_then(|link| link.port))
 }
 
+/// Queues a change that sets the flags of the bridge port `link`.
 pub(crate) fn set(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let index = session.index(Netns::Host, link)?;
     session.queue(Netns::Host, Change::Port(LinkName::Index(index), flags));
     Ok(())
 }
 
+/// Queues a change that turns on the flag `isolated` of the bridge port `link`, and keeps its other flags.
 pub(crate) fn isolate(session: &mut Session<'_>, link: &str) -> Result<(), Error> {
     let flags = flags_of(session, link)?.unwrap_or_default();
     set(session, link, PortFlags { isolated: true, ..flags })
@@ -24,9 +26,9 @@ pub(crate) fn isolate(session: &mut Session<'_>, link: &str) -> Result<(), Error
 /// Sets the flags of the bridge port `link`, if they differ from `flags`.
 pub(crate) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
-    // COMPAT(0.1.0-beta): never turn hairpin mode off. In `vxlan-overlay`, the mode is on by default, but only ADD
-    // applies that default, because containers of 0.1.0-beta may lack the mode. So during REPAIR, `flags.hairpin` can
-    // be false for a port on which ADD has turned hairpin mode on.
+    // COMPAT(0.1.0-beta): never turn hairpin mode off, because `flags.hairpin` can be false for a port that should keep
+    // the mode. `vxlan-overlay` enables the mode by default during ADD. But it omits that default during CHECK and
+    // `cnm repair`, because 0.1.0-beta may have connected containers without the mode.
     let flags = PortFlags { hairpin: actual.hairpin || flags.hairpin, ..flags };
     if actual == flags {
         return Ok(());
@@ -35,11 +37,13 @@ pub(crate) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) ->
     session.flush()
 }
 
+/// Checks that the bridge port `link` has the wanted `flags`.
 pub(crate) fn check(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
-    // Ignore two flags if they are on although `flags` does not ask for them:
-    // - `isolated`: a chained plugin may have set it.
-    // - `hairpin`: `vxlan-overlay` enables it by default during ADD, but does not require it during CHECK.
+    // Two flags may be on even if `flags` has them off:
+    // - `isolated`, because a later plugin in the chain may have turned it on.
+    // - `hairpin`, because `vxlan-overlay` turns it on by default during ADD, but omits that default from `flags`
+    //   during CHECK.
     let actual =
         PortFlags { isolated: actual.isolated && flags.isolated, hairpin: actual.hairpin && flags.hairpin, ..actual };
     if actual == flags {

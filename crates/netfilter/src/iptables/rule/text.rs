@@ -35,6 +35,7 @@ impl Rule {
             ("-i" | "-o", [interface]) if interface.ends_with('+') => return None,
             ("-i", [interface]) => self.in_interface = Some(Condition { is_negated, value: (*interface).to_owned() }),
             ("-o", [interface]) => self.out_interface = Some(Condition { is_negated, value: (*interface).to_owned() }),
+            // `Rule` cannot represent a negation of the remaining options, so treat such an option as unknown.
             (..) if is_negated => return None,
             ("-p", [name]) => self.protocol = Some(PROTOCOLS.iter().find(|(_, known)| known == name)?.0),
             ("-m", [name, option, value]) => self.matches.push(Match::parse(name, option, value)?),
@@ -152,12 +153,14 @@ fn unquote(quoted: &str) -> (usize, Cow<'_, str>) {
     (quoted.len() + 1, value.into())
 }
 
-/// Returns the option that adds a comment. A string of more than 255 bytes is cut, because iptables refuses it.
+/// Returns the iptables option `-m comment --comment TEXT`. Truncates `text` to 255 bytes, because iptables refuses
+/// longer comments.
 pub(crate) fn comment(text: &str) -> String {
     format!("-m comment --comment {}", quote(truncate(text, MAX_COMMENT_LENGTH)))
 }
 
-/// Returns the option that adds a comment. A string of more than 255 bytes is cut, and ends with `...`.
+/// Returns the iptables option `-m comment --comment TEXT`. If `text` exceeds the limit of 255 bytes, it is truncated
+/// and ends with `...`.
 pub(crate) fn comment_with_ellipsis(text: &str) -> String {
     match text.len() {
         0..=MAX_COMMENT_LENGTH => comment(text),
