@@ -12,7 +12,7 @@
 //!   whole network. The comment identifies the owner by hashes, which form an `OwnerTag`.
 //! - A *marker chain* says which subnet needs accept rules. It is an empty chain in cnm's nftables table `inet cnm`,
 //!   and all its information is in its name. For example, `accept-cni0-10.1.2.0/24` stands for the subnet 10.1.2.0/24
-//!   on the bridge `cni0`. The module `records` handles these chains.
+//!   on the bridge `cni0`. The module `marker_chains` handles these chains.
 
 use std::collections::HashSet;
 
@@ -23,10 +23,10 @@ use crate::errors::Errors;
 use crate::firewall::host::HostFirewall;
 use crate::foreign::firewalld::{self, Member};
 use crate::foreign::forward_accept::{ForwardAccept, has_accept_rules};
-use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
-use crate::foreign::records::{
-    ACCEPT_BESIDE_IPTABLES, accepts, has_other_accept_setting, owner_element, records_of, setting_requests,
+use crate::foreign::marker_chains::{
+    ACCEPT_BESIDE_IPTABLES, accepts, has_other_accept_setting, marker_chains_of, owner_element, setting_requests,
 };
+use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
 use crate::foreign::{iptables_accept, zones};
 use crate::iptables::cni_forward;
 use crate::iptables::programs::{Program, has_legacy_table};
@@ -114,7 +114,7 @@ impl HostFirewall {
         nft.transact(|nft| {
             let generation = nft.generation()?;
             // List the empty chains in `inet cnm` whose names say which of the network's subnets need accept rules.
-            let mut marker_chains = records_of(nft, forwarding.device.as_deref())?;
+            let mut marker_chains = marker_chains_of(nft, forwarding.device.as_deref())?;
             let mut steps = other_tables::plan_correction(nft, &accepts(&marker_chains))?;
             // The remaining steps update iptables. Leave out the chains `nftaccept-…`, which stand for containers with
             // `backend: iptables`. Those containers already have iptables rules for each of their addresses, and

@@ -20,7 +20,7 @@ use model::{Family, KernelError};
 
 use crate::foreign::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
 use crate::foreign::iptables_inbound::{self, INBOUND, IptablesForward, accept_rule, is_forbidden};
-use crate::foreign::records::{setting_requests, with_settings, with_settings_from_replies};
+use crate::foreign::marker_chains::{setting_requests, with_settings, with_settings_from_replies};
 use crate::iptables::change::Change;
 use crate::iptables::cni_forward::entry_rules;
 use crate::iptables::nf_tables_variant;

@@ -8,7 +8,7 @@
 //! [`chain_default`] finds that position.
 //!
 //! To remember that a subnet needs accept rules, cnm creates an empty marker chain in `inet cnm`, with a name like
-//! `accept-cni0-10.1.2.0/24` (see [`records`]).
+//! `accept-cni0-10.1.2.0/24` (see [`marker_chains`]).
 //!
 //! For example, a client connects to the host's port 8080, which is published for port 80 of the container 10.1.2.3 on
 //! the bridge `cni0`. The client's first packet takes the following path. The chains of steps 2 to 4 usually have the
@@ -44,6 +44,6 @@ pub(crate) mod firewalld;
 pub(crate) mod forward_accept;
 pub(crate) mod iptables_accept;
 pub(crate) mod iptables_inbound;
+pub(crate) mod marker_chains;
 pub(crate) mod other_tables;
-pub(crate) mod records;
 pub(crate) mod zones;

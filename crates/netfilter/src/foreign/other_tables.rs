@@ -14,7 +14,7 @@ use model::{Family, KernelError};
 
 use crate::foreign::chain_default::{ChainDefault, Effect};
 use crate::foreign::forward_accept::{FORWARD, ForwardAccept, InboundConnections};
-use crate::foreign::records::with_settings;
+use crate::foreign::marker_chains::with_settings;
 use crate::nftables::definition::INET;
 use crate::wire::{
     Hook, ListedChain, ListedRule, Nft, Operator, Request, Rule, Selector, Step, Table, TableFamily, Verdict,

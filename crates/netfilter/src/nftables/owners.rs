@@ -19,7 +19,7 @@ use ipnet::IpNet;
 use model::{Intent, KernelError, Owner, OwnerTag, RuleOwner};
 
 use crate::foreign::forward_accept::InboundConnections;
-use crate::foreign::records;
+use crate::foreign::marker_chains;
 use crate::nftables::definition::{CHAIN_OWNERS, Scope, SharedChain};
 use crate::nftables::features::{ingress_policy, masquerade};
 use crate::nftables::required::{ENDPOINT_SETS, KINDS, RequiredObjects};
@@ -107,11 +107,11 @@ fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
     // When cnm adds accept rules to other programs' firewalls, it notes this in an empty *marker chain* with a name
     // like `accept-cni0-10.1.2.0/24`. For a marker chain, `inbound` says which new connections those rules accept: all,
     // or only the connections that the host has redirected by DNAT. For other chains, it is `None`.
-    let inbound = records::accept_of(chain).map(|accept| accept.inbound);
+    let inbound = marker_chains::accept_of(chain).map(|accept| accept.inbound);
     match intent {
         Intent::Forward(forwarding) => {
             // A marker chain's name can also record the value of `acceptPublishedPorts`.
-            let recorded = records::accept_of(chain).and_then(|accept| accept.accepts_published);
+            let recorded = marker_chains::accept_of(chain).and_then(|accept| accept.accepts_published);
             let has_other_accept_setting = recorded.is_some() && recorded != forwarding.accepts_published;
             has_other_accept_setting
                 || (is_loaded(chain_owner) && is_policy && forwarding.device.as_ref() == Some(&chain.device))

@@ -7,7 +7,7 @@
 //! runs.
 //!
 //! Some shared chains are empty, and serve only as notes. For example, the name `accept-cni0-10.1.2.0/24` means that
-//! this subnet needs accept rules in other programs' firewalls. The module [`records`] defines these *marker chains*.
+//! this subnet needs accept rules in other programs' firewalls. The module [`marker_chains`] defines these *marker chains*.
 //!
 //! To add a firewall feature, describe its objects in a new module, and add entries to [`BASES`], [`KINDS`] and
 //! [`RequiredObjects::for_intents`].
@@ -18,7 +18,7 @@ use ipnet::IpNet;
 use model::{Backend, Family, Forwarding, ForwardingBackend, Inbound, Intent, Owner, ingress_addresses};
 
 use crate::foreign::forward_accept::ForwardAccept;
-use crate::foreign::records;
+use crate::foreign::marker_chains;
 use crate::nftables::definition::{Base, ChainKind, SharedChain};
 use crate::nftables::features::{
     forward_filter, gateway_mode, ingress_policy, isolation, masquerade, overlay, router_advertisements, spoof_check,
@@ -55,9 +55,9 @@ pub(super) static KINDS: [&ChainKind; 19] = [
     &overlay::OVERLAY,
     &ingress_policy::SAME_BRIDGE,
     &ingress_policy::ISOLATED,
-    &records::ACCEPT,
-    &records::ACCEPT_ALL,
-    &records::ACCEPT_BESIDE_IPTABLES,
+    &marker_chains::ACCEPT,
+    &marker_chains::ACCEPT_ALL,
+    &marker_chains::ACCEPT_BESIDE_IPTABLES,
     &gateway_mode::NAT4,
     &gateway_mode::NAT6,
     &gateway_mode::ROUTED4,
@@ -123,12 +123,15 @@ impl RequiredObjects {
                     // range (240.0.0.0/4 for IPv4). Like a container subnet, this range needs accept rules in other
                     // programs' firewalls.
                     let addresses = ingress_addresses(*family);
-                    required.add_network_chain(owner, SharedChain::of_subnet(&records::ACCEPT_ALL, device, addresses));
+                    required.add_network_chain(
+                        owner,
+                        SharedChain::of_subnet(&marker_chains::ACCEPT_ALL, device, addresses),
+                    );
                     required.add_network_chain(owner, ingress::addresses_chain(device, *family));
                     required.add_base(&ingress::hosts::BASE);
                 }
                 Intent::Forward(forwarding) => required.add_forwarding(owner, forwarding),
-                Intent::AcceptRouted(subnet) => required.add_network_chain(owner, records::routed_chain(*subnet)),
+                Intent::AcceptRouted(subnet) => required.add_network_chain(owner, marker_chains::routed_chain(*subnet)),
                 Intent::DropRouterAdvertisements => required.add_base(&router_advertisements::BASE),
                 Intent::SpoofCheck { .. } => {
                     required.add_base(&spoof_check::BASE);
@@ -147,7 +150,7 @@ impl RequiredObjects {
     /// Returns the accept rules that cnm must add to other programs' firewalls, so that these let the containers'
     /// packets through.
     pub(crate) fn accepts(&self) -> Vec<ForwardAccept> {
-        records::accepts(&self.chains)
+        marker_chains::accepts(&self.chains)
     }
 
     /// Stops requiring accept rules in other programs' firewalls.
@@ -155,7 +158,7 @@ impl RequiredObjects {
     /// In `self`, such rules are represented by empty marker chains (`accept-…`). This function removes these chains,
     /// and the elements of the map `chain_users` that refer to them.
     pub(crate) fn remove_accepts(&mut self) {
-        for marker in self.chains.extract_if(.., |chain| records::accept_of(chain).is_some()) {
+        for marker in self.chains.extract_if(.., |chain| marker_chains::accept_of(chain).is_some()) {
             self.elements.retain(|owner_element| owner_element.target() != Some(&marker.name()));
         }
     }
@@ -228,7 +231,7 @@ impl RequiredObjects {
     /// `acceptall` if these firewalls must accept all new inbound connections, and otherwise with `accept`.
     fn add_inbound(&mut self, owner: &Owner, device: &str, address: IpNet, mode: Inbound, trusted: &[String]) {
         let only_host_ports = mode == Inbound::HostPorts && trusted.is_empty();
-        let accept = if only_host_ports { &records::ACCEPT } else { &records::ACCEPT_ALL };
+        let accept = if only_host_ports { &marker_chains::ACCEPT } else { &marker_chains::ACCEPT_ALL };
         self.add_network_chain(owner, SharedChain::of_subnet(accept, device, address));
 
         if !only_host_ports && mode != Inbound::Everything {
@@ -245,13 +248,13 @@ impl RequiredObjects {
     /// Returns the chains, sets and elements that the plugin `firewall` needs in `inet cnm` if its backend is iptables.
     pub(crate) fn beside_iptables(owner: &Owner, forwarding: &Forwarding) -> Self {
         let mut required = Self::default();
-        required.add_forwarding_chains(owner, forwarding, records::chains_beside_iptables(forwarding));
+        required.add_forwarding_chains(owner, forwarding, marker_chains::chains_beside_iptables(forwarding));
         required
     }
 
     fn add_forwarding(&mut self, owner: &Owner, forwarding: &Forwarding) {
         if forwarding.forwarding_backend != ForwardingBackend::Iptables {
-            self.add_forwarding_chains(owner, forwarding, records::firewall_plugin_chains(forwarding));
+            self.add_forwarding_chains(owner, forwarding, marker_chains::firewall_plugin_chains(forwarding));
         }
     }
 
@@ -274,7 +277,7 @@ impl RequiredObjects {
             self.add_chain(owner_element, chain);
         }
         if !forwarding.shared {
-            self.elements.push(records::owner_element(owner));
+            self.elements.push(marker_chains::owner_element(owner));
         }
     }
 }

@@ -35,7 +35,7 @@ pub(crate) use self::deletion::{
 };
 use self::snapshot::has_same_range_and_verdict;
 pub(super) use self::snapshot::{Snapshot, compare_rules, look_up};
-use crate::foreign::{other_tables, records};
+use crate::foreign::{marker_chains, other_tables};
 use crate::nftables::conflict::{chain_conflict, find_overlap, owner_conflict};
 use crate::nftables::definition::{CHAIN_OWNERS, SharedChain};
 use crate::nftables::owners;
@@ -97,7 +97,7 @@ pub(crate) fn install_with(
         for (wanted, existing) in snapshot.elements {
             steps.extend(plan_element(nft, wanted, existing, &steps)?);
         }
-        steps.extend(other_tables::plan_correction(nft, &records::accepts(&new_chains))?);
+        steps.extend(other_tables::plan_correction(nft, &marker_chains::accepts(&new_chains))?);
         steps.extend(plan_more(nft, &snapshot.replies)?);
         Ok((Some(snapshot.generation), steps))
     })?;

@@ -16,7 +16,7 @@ use model::{Family, KernelError};
 use crate::errors::Errors;
 use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept};
 use crate::foreign::iptables_inbound::IptablesForward;
-use crate::foreign::records::existing_accepts;
+use crate::foreign::marker_chains::existing_accepts;
 use crate::foreign::{iptables_accept, other_tables};
 use crate::iptables::change::Change;
 use crate::iptables::cni_forward;

@@ -7,7 +7,7 @@
 use model::KernelError;
 
 use crate::foreign::forward_accept::ForwardAccept;
-use crate::foreign::records::parse_comment;
+use crate::foreign::marker_chains::parse_comment;
 use crate::iptables::rule::Target;
 use crate::iptables::tables::{FILTER, Tables};
 

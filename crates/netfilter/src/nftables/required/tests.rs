@@ -52,8 +52,8 @@ fn names_of_shared_chains_can_be_parsed() {
         (SharedChain::of_device(&isolation::INTERNAL_WITHOUT_ICC, "br@%é"), "isolate-all-br/40/25/c3/a9"),
         (SharedChain::of_device(&ingress_policy::SAME_BRIDGE, "a-b"), "ingress-same-bridge-a-b"),
         (SharedChain::of_device(&ingress_policy::ISOLATED, "cni0"), "ingress-isolated-cni0"),
-        (subnet(&records::ACCEPT, "br-a", "10.1.2.0/24"), "accept-br-a-10.1.2.0/24"),
-        (subnet(&records::ACCEPT, "", "fd00::3/128"), "accept--fd00__3/128"),
+        (subnet(&marker_chains::ACCEPT, "br-a", "10.1.2.0/24"), "accept-br-a-10.1.2.0/24"),
+        (subnet(&marker_chains::ACCEPT, "", "fd00::3/128"), "accept--fd00__3/128"),
     ];
     for (chain, name) in chains {
         assert_eq!(chain.name(), name);

@@ -16,7 +16,7 @@ use model::{Intent, KernelError, Owner, OwnerTag};
 
 use super::snapshot::{has_same_range_and_verdict, look_up};
 use crate::foreign::forward_accept::ForwardAccept;
-use crate::foreign::{other_tables, records};
+use crate::foreign::{marker_chains, other_tables};
 use crate::nftables::definition::{CHAIN_OWNERS, INET, SharedChain};
 use crate::nftables::features::spoof_check::port_element;
 use crate::nftables::required::{ENDPOINT_SETS, KINDS, RequiredObjects, endpoint_elements};
@@ -197,7 +197,7 @@ fn plan_deletion(
     // Some of the chains may be empty marker chains with a name like `accept-cni0-10.1.2.0/24`. The name says that cnm
     // has added accept rules for this interface and subnet to other programs' firewalls. These rules must be deleted
     // together with the marker chain.
-    let accepts = records::accepts(&chains);
+    let accepts = marker_chains::accepts(&chains);
     // Look up the chains in the kernel, together with the map elements that jump to them.
     let snapshot = look_up(nft, &RequiredObjects { chains, ..RequiredObjects::default() }, &[])?;
 

@@ -29,7 +29,7 @@ use firewall_settings::UPGRADE_STAMP;
 use model::{Family, KernelError, OwnerTag};
 
 use crate::foreign::firewalld::Member;
-use crate::foreign::{other_tables, records};
+use crate::foreign::{marker_chains, other_tables};
 use crate::nftables::definition::{
     BRIDGE, Base, CHAIN_OWNERS, COMPATIBLE_VERSIONS, Chain, ChainKind, INET, SharedChain, VERSION,
     create_versioned_table, hash_to_key, set,
@@ -305,9 +305,9 @@ impl Upgrade {
             // these additions, and gives firewalld's nftables table a new handle. So each element includes the handle,
             // and ADD trusts the element only if the handle is still the same. Write the handle 0, which no table has,
             // so that the next ADD adds the address to its zone again.
-            self.new.elements.push(records::zone_member_element(0, &Member::Source(address.into())));
+            self.new.elements.push(marker_chains::zone_member_element(0, &Member::Source(address.into())));
             // Pass an empty interface name, because the old set does not record the address's interface.
-            let chain = SharedChain::of_subnet(&records::ACCEPT, "", address.into());
+            let chain = SharedChain::of_subnet(&marker_chains::ACCEPT, "", address.into());
             self.new
                 .elements
                 .push(chain.owner_element(hash_to_key(&OwnerTag::short_hash(&tag.to_string())), element.comment));
@@ -368,7 +368,7 @@ impl Upgrade {
         steps.extend(new.map(Step::AddElement));
         // cnm also keeps rules in other programs' nftables tables, so that these firewalls accept the containers'
         // packets. Bring those rules up to date in the same transaction.
-        steps.extend(other_tables::plan_correction(nft, &records::accepts(&chains))?);
+        steps.extend(other_tables::plan_correction(nft, &marker_chains::accepts(&chains))?);
         Ok(steps)
     }
 }

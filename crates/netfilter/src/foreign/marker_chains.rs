@@ -137,7 +137,7 @@ pub(crate) fn with_settings_from_replies(
             // overlay's routing mesh reaches containers on other hosts (240.0.0.0/4 for IPv4). The look-up above has
             // searched for chains that are named after this range, but `acceptPublishedPorts` is stored in a chain that
             // is named after the network's subnet. So search all marker chains of the same interface.
-            let records = accepts(&records_of(nft, accept.device.as_deref())?);
+            let records = accepts(&marker_chains_of(nft, accept.device.as_deref())?);
             network_setting = records.iter().filter_map(|record| record.accepts_published).min();
         }
         let host_setting = FirewallSettings::read()?.accepts_published;
@@ -148,7 +148,7 @@ pub(crate) fn with_settings_from_replies(
 
 /// Returns the marker chains that exist in the kernel for an interface. These are empty chains whose names, like
 /// `accept-cni0-10.1.2.0/24`, say which subnets need accept rules in other programs' firewalls.
-pub(crate) fn records_of(nft: &mut Nft, device: Option<&str>) -> Result<Vec<SharedChain>, KernelError> {
+pub(crate) fn marker_chains_of(nft: &mut Nft, device: Option<&str>) -> Result<Vec<SharedChain>, KernelError> {
     let chains = nft.chains(Some(INET))?;
     let records = chains.iter().filter_map(|chain| SharedChain::parse(&chain.name, &ACCEPT_KINDS));
     Ok(records.filter(|record| record.device == device.unwrap_or_default()).collect())
