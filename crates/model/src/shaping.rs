@@ -125,7 +125,7 @@ impl RateLimit {
         // burst size. So also accept `literal_bucket`, which computes the token bucket in that way.
         if !is_same(want.buffer) && !is_same(reference.buffer) && !is_same(self.literal_bucket().buffer) {
             return Err(format!(
-                "has a burst duration (buffer) of {} ticks instead of {}; a tick is 64 ns",
+                "has the buffer {}, not {} (the duration of a burst, in ticks of 64 ns)",
                 have.buffer, want.buffer
             ));
         }

@@ -103,7 +103,7 @@ fn a_node_without_the_api_gets_no_network_and_says_why() {
     let mut node = TestNode::start(&lan, 1);
     node.daemon.handle(Err(anyhow!("connection refused")));
 
-    assert_unready(&node.run_round(), "connection refused; kube-proxy must run");
+    assert_unready(&node.run_round(), "connection refused; check that kube-proxy is running");
     assert_eq!(node.network_file(), None);
     assert!(!node.daemon.has_network());
 }

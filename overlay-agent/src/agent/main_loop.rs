@@ -324,8 +324,10 @@ impl<'a> Agent<'a> {
         let mut problems = Vec::new();
         for (&vni, network) in &self.dataplane.local {
             if network.vtep != agent_address && self.state.local_source(vni) == Some(LocalSource::Default) {
-                let what =
-                    format!("its tunnels use the local address {}, but the agent uses {agent_address}", network.vtep);
+                let what = format!(
+                    "its tunnels use {}, but the agent uses {agent_address} as this host's address",
+                    network.vtep
+                );
                 let advice = "the tunnel address does not change while the network has containers on any host, or \
                               while a host runs cnm 0.1.0. To change the address, remove the network on all hosts and \
                               create it again. To keep the address, set the network's option `local`";

@@ -33,7 +33,7 @@ fn add_explains_a_second_link_with_the_same_mac_address() {
     let mut driver = Described::on_parent(macvlan(MacvlanMode::Bridge));
     driver.endpoint.link.as_mut().unwrap().mac = Some(Mac([2, 0, 0, 0, 0, 1]));
     let error = driver.add(&mut host()).unwrap_err();
-    assert_says(&error, "bring eth0 up in the sandbox: ", "has this MAC address");
+    assert_says(&error, "bring eth0 up in the sandbox: ", "this MAC address is already used by the master");
     // On the host, the same errno has another cause.
     let bridge = Described::bridge();
     let mut bridged = bridge.clone();

@@ -60,7 +60,7 @@ fn two_modes_on_one_bridge_are_an_error_that_names_both() {
         firewall.install(&first_endpoint("web"), &inbound(Inbound::HostPorts)).unwrap();
         let before = ruleset();
         let error = firewall.install(&first_endpoint("db"), &inbound(Inbound::PublishedPorts)).unwrap_err().to_string();
-        assert!(error.contains("gateway-mode4-nat-cni0 of web") && error.contains("gatewayModeIPv4"), "{error}");
+        assert!(error.contains("gateway-mode4-nat-cni0 (used by web)") && error.contains("gatewayModeIPv4"), "{error}");
         assert_eq!(ruleset().matches("net: db").count(), 0, "{before}");
     });
 }

@@ -143,7 +143,7 @@ fn different_isolation_on_one_bridge_is_an_error_that_names_both() {
             let error = firewall.install(&first_endpoint(network), &other).unwrap_err().to_string();
             assert!(
                 error.starts_with("isolate cni0 by chain isolate-icc-cni0: File exists")
-                    && error.contains("chain isolate-internal-cni0 of web has other isolation settings"),
+                    && error.contains("chain isolate-internal-cni0 (used by web) has other isolation settings"),
                 "{error}"
             );
             firewall.remove(PluginRules::Driver, &first_endpoint(network), Some(&other)).unwrap();

@@ -242,8 +242,8 @@ fn check_names_missing_elements_and_add_creates_them() {
         assert_eq!(
             firewall.compare(&owner("a"), &intents).unwrap(),
             [
-                "port 8080/tcp of the host is missing in map publishers of table inet cnm",
-                "port 53/udp of the host is missing in map publishers of table inet cnm"
+                "published port 8080/tcp of the host is missing in the nftables map publishers of table inet cnm",
+                "published port 53/udp of the host is missing in the nftables map publishers of table inet cnm"
             ]
         );
         firewall.install(&owner("a"), &intents).unwrap();

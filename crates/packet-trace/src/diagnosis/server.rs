@@ -58,7 +58,7 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error>
     let value = namespace.read_proc(&format!("sys/{key}"));
     Ok(Cause::new(
         CauseKind::Server,
-        format!("{} ignores the echo request (ping); its sysctl {key} is {value}", namespace.name),
+        format!("{} ignores the echo request (ping) because of its sysctl {key}={value}", namespace.name),
     ))
 }
 

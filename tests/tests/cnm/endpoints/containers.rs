@@ -164,7 +164,10 @@ fn containers_of_podman_and_nerdctl_are_found_by_name_and_id() {
     assert!(has_link(&web, "eth0") && !has_link(&web, "eth1"));
     web.run("ip link delete eth0");
     let error = host.cnm_error("connect b web");
-    assert!(error.contains("container web does not run: /run/netns/netns-1 has no eth0"), "{error}");
+    assert!(
+        error.contains("container web is not running: the network namespace /run/netns/netns-1 has no interface eth0"),
+        "{error}"
+    );
     let error = host.cnm_error("connect b other");
     assert!(error.contains("there is no sandbox other") && error.contains("podman inspect"), "{error}");
 }
