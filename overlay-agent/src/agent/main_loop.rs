@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_protocol::{AdmitRequest, LocalSource, Request};
+use agent_protocol::{AdmitRequest, HostSubnets, LocalSource, Request};
 use anyhow::Context;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -30,7 +30,7 @@ use super::state::StateDirectory;
 use crate::api::socket::PendingRequest;
 use crate::clock::ticks;
 use crate::cluster::{Changes, Cluster};
-use crate::networks::EndpointChanges;
+use crate::networks::{EndpointChanges, Vni};
 use crate::notifications::{Notifications, Received};
 use crate::probe::paths::Paths;
 use crate::probe::port_test;
@@ -233,8 +233,26 @@ impl<'a> Agent<'a> {
         // `Drain` takes a container out of the routing mesh's load balancing, so the ports must be advertised again.
         let work = if matches!(request.request, Request::Drain { .. }) { Work::LocalPorts } else { Work::Nothing };
         self.process.remember_ingress_request(&request.request);
+
+        // A host keeps a gateway address in a host subnet that it has lost, but only while its bridge has that address.
+        // The last container's DEL may just have deleted the bridge, and the kernel's notification may still be queued.
+        // So read the kernel first. The update then answers the request.
+        if let Request::Admit(admit) = &request.request
+            && self.has_gateway_outside_host_subnets(admit.vni)
+        {
+            self.process.waiting_requests.push((request, Instant::now()));
+            return Work::Everything;
+        }
+
         self.respond(request, Instant::now()).await;
         work
+    }
+
+    /// Whether this host's gateway address in a network lies outside the ranges that this host has reserved. That
+    /// happens if another host reserved the same range during a network partition, and has kept it.
+    fn has_gateway_outside_host_subnets(&self, vni: Vni) -> bool {
+        let Some(HostSubnets { subnets, gateways, .. }) = self.cluster.host_subnets(vni) else { return false };
+        gateways.iter().any(|gateway| !subnets.iter().any(|subnet| subnet.contains(gateway)))
     }
 
     fn on_signal(&mut self, signal: Signal) -> Work {

@@ -67,8 +67,17 @@ impl Agents {
     /// If the agent is not running.
     #[track_caller]
     pub fn reload(&self, host: &Node) {
+        self.signal(host, Signal::SIGHUP);
+    }
+
+    /// Sends a signal to the agent of a host.
+    ///
+    /// # Panics
+    /// If the agent is not running.
+    #[track_caller]
+    pub fn signal(&self, host: &Node, signal: Signal) {
         let (pid, _) = process(host);
-        host.run(&format!("kill -HUP {pid}"));
+        host.run(&format!("kill -{signal} {pid}"));
     }
 
     /// Starts the agent of a host again, or for the first time.

@@ -1,9 +1,11 @@
 //! The host subnets that hosts claim through `overlay-agent`.
 
 use std::collections::BTreeSet;
+use std::thread;
 
-use cnm_tests::Conf;
 use cnm_tests::cluster::{Agents, Cluster, Family, Overlay, Plan};
+use cnm_tests::{Conf, eventually};
+use nix::sys::signal::Signal;
 use serde_json::json;
 
 use crate::own::control_plane::{Container, Fabric};
@@ -123,10 +125,21 @@ fn containers_stay_connected_if_both_sides_of_a_partition_claim_the_same_host_su
     let later = usize::from(new[0].1.ip().to_string().starts_with("10.94.1."));
     let host = cluster.host(later + 1);
     agents.wait_for_problem(cluster.host(3), &[&format!("On {}, stop all containers", host.label())]);
+    // The agent is busy meanwhile, so ADD's request arrives before the agent has seen that the bridge was deleted.
+    agents.signal(host, Signal::SIGSTOP);
     for (sandbox, result) in [&old[later], &new[later]] {
         host.del(&conf.clone().prev_result(result), sandbox).succeeds_silently();
     }
-    let (_again, result) = host.attach(&conf, "again");
+    let (_again, result) = thread::scope(|scope| {
+        let add = scope.spawn(|| host.attach(&conf, "again"));
+        eventually("ADD has connected to the agent's socket", || {
+            let sockets = host.run("ss --no-header --unix --listening src /run/overlay-agent.sock");
+            let waiting_connections = sockets.split_whitespace().nth(2);
+            if waiting_connections == Some("1") { Ok(()) } else { Err(sockets) }
+        });
+        agents.signal(host, Signal::SIGCONT);
+        add.join().unwrap()
+    });
     assert_ne!(result.gateway(0), old[later].1.gateway(0));
     cluster.assert_tables_exact(&Overlay::new("overlay", 94).with("bridge", "ov94"), &[1, 2, 3]);
     cluster.hosts().for_each(|host| agents.wait_for_no_problems(host));
