@@ -118,7 +118,10 @@ async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Si
             () = tokio::time::sleep_until(end) => return None,
             signal = process.signals.next() => return Some(signal),
             pending = process.server.next() => if matches!(pending.request, Request::Status {} | Request::Examine {}) {
-                let problem = Problem::error(reason, "the agent waits for the address, and needs no restart");
+                let problem = Problem::error(
+                    reason,
+                    "overlay-agent continues by itself once this host has its address; no restart is needed",
+                );
                 pending.respond(Response::Status(status::without_cluster(vec![problem])));
             } else {
                 // If the request is for a network with a routing mesh (`ingress`), save it. The mesh needs an address

@@ -97,7 +97,8 @@ impl Gateways {
                 }
             }
             Err(error) if self.has_redirected => log::warn(format!(
-                "cannot update the rules for DNS queries to the networks' gateways: {error}; run `cnm repair`"
+                "cannot update the firewall rules that redirect containers' DNS queries to the resolver: {error}; \
+                 run `cnm repair`"
             )),
             Err(error) => {
                 log::info(format!(

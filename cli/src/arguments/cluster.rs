@@ -7,7 +7,7 @@ use clap::Subcommand;
 /// A command for the cluster.
 #[derive(Debug, PartialEq, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Create a cluster with this host, and print the command with which other hosts join
+    /// Create a cluster on this host, and print the command that other hosts run to join it
     ///
     /// Writes a new secret key for the cluster to /etc/overlay-agent.toml, and starts overlay-agent.
     Init {
@@ -21,11 +21,11 @@ pub(crate) enum ClusterCommand {
     /// Writes /etc/overlay-agent.toml, starts overlay-agent, waits for the other hosts, and tests each host's VXLAN
     /// port. It is safe to run the command again.
     Join {
-        /// The token from `cnm cluster init`, which contains the cluster's secret key. If omitted or -, it is read from
-        /// standard input
+        /// The token from `cnm cluster init`, which contains the cluster's secret key. If the token is omitted or is -,
+        /// it is read from standard input
         token: Option<String>,
     },
-    /// Print the token with which other hosts join
+    /// Print the token that other hosts need to join the cluster
     Token,
     /// List the hosts
     #[command(alias = "list")]

@@ -86,7 +86,7 @@ pub(super) fn repair_containers(
     match host_changes {
         Ok(changes) => host_text.extend(changes.iter().map(|change| escape_control_characters(change) + "\n")),
         Err(error) => eprintln!(
-            "warning: cannot check or repair this host's stale firewall rules and `accept_ra` sysctls: {error}; \
+            "warning: cannot clean up stale firewall rules or check the `accept_ra` sysctls of this host: {error}; \
              correct that error, and run `cnm repair`"
         ),
     }

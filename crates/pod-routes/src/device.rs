@@ -96,8 +96,8 @@ impl Uplink {
                 let source = node.addresses.iter().find(|address| address.is_ipv4() == annotated.is_ipv4());
                 *source.with_context(|| {
                     format!(
-                        "{TUNNEL_ADDRESS_ANNOTATION}: {annotated} and this node's addresses have different IP \
-                         versions; correct that annotation, or kubelet's --node-ip"
+                        "the annotation {TUNNEL_ADDRESS_ANNOTATION} is {annotated}, but this node has no address of \
+                         that IP version; correct the annotation, or kubelet's --node-ip"
                     )
                 })?
             }
@@ -108,7 +108,10 @@ impl Uplink {
             None => None,
         };
         let Some(link) = link else {
-            bail!("no interface has {source}, the address of this node in the API; correct kubelet's --node-ip");
+            bail!(
+                "this node's address in Kubernetes is {source}, but no interface has that address; \
+                 correct kubelet's --node-ip"
+            );
         };
 
         // A node with several uplinks may have its address on lo. Its packets then leave by the default route.

@@ -42,7 +42,7 @@ pub(crate) fn request_pool(runtime: &Runtime, request: &PoolRequest) -> Result<V
         let kind = if request.v6 { "an IPv6 subnet" } else { "a subnet" };
         let examples: Vec<IpNet> = if request.v6 { IPV6_EXAMPLE.parse().into_iter().collect() } else { Vec::new() };
         let command = suggest_create_command(runtime, &examples, &NetworkSettings::default());
-        return Err(Error::config(format!("an overlay needs {kind}, the same on all hosts"))
+        return Err(Error::config(format!("an overlay needs {kind} that is the same on all hosts"))
             .with_details(format!("pass the same --subnet on every host, for example: {command}")));
     };
     // Use the subnet as the pool's id. `RequestAddress` and `ReleaseAddress` repeat this id, so the driver can find the

@@ -264,7 +264,7 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
     network.labels = info.labels;
     let networks = store::networks(runtime)?;
     if let Some(other) = find_overlay_with(&networks, &network.subnets).filter(|other| other.name != *name) {
-        return Err(Error::config(format!("network {name} has the subnet of the network {}", other.name))
+        return Err(Error::config(format!("network {name} uses the same subnet as the network {}", other.name))
             .with_details(format!(
                 "remove {name}, and create it again with another --subnet, or with the name {} to join that network",
                 other.name

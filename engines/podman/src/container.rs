@@ -90,8 +90,8 @@ fn interface_exists_error(request: &Request, other_attachment: Option<&Attachmen
         // After a failed `podman network connect`, podman still lists the container as connected. So the user must run
         // `podman network disconnect` before the other commands.
         Some(Attachment { network, .. }) => format!(
-            "`cnm connect` has created the interface, so podman does not know that the name is taken; free the \
-             name with these commands, then try again: \
+            "`cnm connect` has created {ifname}, so podman does not know that this interface name is taken; free \
+             the name with these commands, then try again: \
              podman network disconnect {} {container} && \
              cnm disconnect {network} {container} && cnm connect {network} {container} --ifname net1",
             request.network.name

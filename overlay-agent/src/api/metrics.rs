@@ -88,7 +88,7 @@ fn encode_metrics(status: &Status) -> Result<String, std::fmt::Error> {
     sent.inc_by(status.sent_bytes);
     received.inc_by(status.received_bytes);
 
-    registry.register("host_alive", "Whether heartbeats of a host's agent arrive", alive);
+    registry.register("host_alive", "Whether this host receives heartbeats from the other host", alive);
     registry.register_with_unit("host_round_trip", "Round trip time of a ping", Unit::Seconds, round_trip);
     registry.register("endpoints", "Containers and gateways", endpoints);
     registry.register("problems", "Problems that cnm overlay shows", problems);

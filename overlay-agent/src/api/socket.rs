@@ -121,7 +121,7 @@ async fn accept_connections(listener: UnixListener, client: Client) {
         match listener.accept().await {
             Ok((stream, _)) => drop(tokio::spawn(timeout(CONNECTION_TIMEOUT, serve(stream, client.clone())))),
             Err(error) => {
-                warn!("cannot accept a connection to the socket: {error}");
+                warn!("cannot accept a connection on the agent's Unix socket: {error}");
                 sleep(ACCEPT_PAUSE).await;
             }
         }

@@ -151,8 +151,7 @@ impl<'a> Owners<'a> {
         let winner_host = host_label(winner.host, this_host);
         let winner_name = winner.record.endpoint.short_name();
         let what = format!(
-            "address conflict: {address} of {id} on {loser_host} now belongs to an endpoint on {winner_host} \
-             ({winner_name})"
+            "address conflict: {id} on {loser_host} has lost its address {address} to {winner_name} on {winner_host}"
         );
 
         // During a network partition, two hosts can reserve the same host subnet (a range of addresses for their

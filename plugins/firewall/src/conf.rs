@@ -66,7 +66,7 @@ fn parse_backend(conf: &Node<'_>) -> Result<ForwardingBackend, Error> {
         None => Ok(ForwardingBackend::Auto),
         Some("firewalld") => Ok(ForwardingBackend::Firewalld),
         Some(name) => Backend::from_name(name).map(Into::into).ok_or_else(|| {
-            conf.key_error("backend", format!("unknown backend {name:?} (nftables, iptables, firewalld or \"\")"))
+            conf.key_error("backend", format!("unknown backend {name:?}; use nftables, iptables or firewalld"))
         }),
     }
 }
@@ -77,7 +77,7 @@ fn parse_ingress(conf: &Node<'_>) -> Result<Ingress, Error> {
         Some("same-bridge") => Ok(Ingress::SameBridge),
         Some("isolated") => Ok(Ingress::Isolated),
         Some(other) => {
-            let what = format!("unknown ingress policy: {other:?} (open, same-bridge or isolated)");
+            let what = format!("unknown ingress policy: {other:?}; use open, same-bridge or isolated");
             Err(conf.key_error("ingressPolicy", what))
         }
     }

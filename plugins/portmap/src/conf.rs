@@ -123,7 +123,9 @@ impl Portmap {
         let mut requested = None;
         if let Some(name) = conf.text("backend")? {
             let Some(backend) = Backend::from_name(name) else {
-                return Err(conf.key_error("backend", format!("unrecognized backend {name:?} (nftables or iptables)")));
+                return Err(
+                    conf.key_error("backend", format!("unrecognized backend {name:?}; use nftables or iptables"))
+                );
             };
             requested = Some(backend);
         }
@@ -184,7 +186,8 @@ fn check_ingress_limit(request: &Request, mappings: &[Mapping]) -> Result<(), Er
         return Ok(());
     }
     let what = format!(
-        "{count} ports, but a container can publish at most {MAX_INGRESS_PORTS} through ingress (on all hosts)"
+        "{count} ports are requested, but a container can publish at most {MAX_INGRESS_PORTS} through ingress \
+         (on all hosts)"
     );
     Err(Error::config(format!("runtimeConfig.portMappings: {what}"))
         .with_details("publish fewer ports, or set hostIP to publish them only on the container's host"))
@@ -211,7 +214,7 @@ fn check_ingress(conf: &Node<'_>) -> Result<(), Error> {
     match conf.text("backend")?.and_then(Backend::from_name) {
         Some(Backend::Iptables) => Err(conf
             .key_error("ingress", "cannot be used together with the backend iptables")
-            .with_details("leave out backend")),
+            .with_details("remove the key backend, or set it to nftables")),
         Some(Backend::Nftables) | None => Ok(()),
     }
 }

@@ -26,7 +26,7 @@ portmap: publishes ports of a container on the host. List it after the plugin th
 [{hostPort, containerPort, protocol (tcp, udp, sctp), hostIP}].
 Keys:
   backend               nftables or iptables; default: nftables if the kernel supports it
-  snat                  true (default): the ports can also be used from 127.0.0.1 and from the container's own network
+  snat                  true (default): the ports are also reachable at 127.0.0.1 and from the container's own network
   masqAll               true: masquerades all traffic to the ports, so the container sees the host as the sender
   defaultHostIP         the host address for port mappings without a hostIP; default: all addresses
   conditionsV4, conditionsV6
@@ -164,7 +164,7 @@ fn belongs_to(owner: &Owner, previous: &AddResult, position: usize, ip: &Ip) -> 
     match previous.interface_of(ip) {
         Some(interface) => Ok(interface.name == owner.ifname && !interface.sandbox.is_empty()),
         None => Err(Error::config(format!(
-            "prevResult.ips[{position}].interface: there is no interface {index} (counted from 0); \
+            "prevResult.ips[{position}].interface: there is no interface with index {index}; \
              prevResult.interfaces has length {}",
             previous.interfaces.len()
         ))),

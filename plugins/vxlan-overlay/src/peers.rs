@@ -56,7 +56,7 @@ impl Peers {
         if let [first, second, ..] = given_keys[..] {
             return Err(conf
                 .key_error(first, format!("cannot be used together with {second}"))
-                .with_details("each of them says how hosts find each other; remove one of the keys"));
+                .with_details("the two keys are alternative ways to find the other hosts; remove one of them"));
         }
 
         match (group, control_plane) {
@@ -161,7 +161,7 @@ fn check_vtep(node: &Node<'_>, address: IpAddr) -> Result<IpAddr, Error> {
 fn parse_mac(node: &Node<'_>) -> Result<Mac, Error> {
     match node.required_text("mac")?.parse::<Mac>() {
         Ok(mac) if mac.is_assignable() => Ok(mac),
-        Ok(_) => Err(node.invalid_value("mac", "expected the MAC address of one container")),
+        Ok(_) => Err(node.invalid_value("mac", "expected a unicast MAC address that is not all zeros")),
         Err(error) => Err(node.invalid_value("mac", error)),
     }
 }
@@ -186,9 +186,8 @@ fn parse_fdb(conf: &Node<'_>) -> Result<Vec<(Mac, IpAddr)>, Error> {
         let mac = parse_mac(&entry)?;
         let vtep = check_vtep(&entry, required_ip(&entry, "vtep")?)?;
         if fdb.iter().any(|(other_mac, other_vtep)| *other_mac == mac && *other_vtep != vtep) {
-            return Err(
-                entry.key_error("mac", format!("fdb lists {mac} with two hosts (vtep); remove one of the entries"))
-            );
+            return Err(entry
+                .key_error("mac", format!("fdb lists {mac} twice, with different vtep addresses; remove one entry")));
         }
         fdb.push((mac, vtep));
     }

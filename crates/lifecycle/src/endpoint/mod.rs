@@ -166,12 +166,13 @@ fn vlan_taken(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) ->
     };
 
     let msg = format!(
-        "failed to create vlan: {} has an interface for this VLAN already, {}",
+        "failed to create vlan: {} has an interface for this VLAN already ({})",
         parent.name,
         existing_vlan.escape_debug()
     );
     Error::internal(format!("{msg}: {error}")).with_details(
-        "each VLAN can have one container on a host; for more, use macvlan with the VLAN interface as master",
+        "the vlan plugin can connect only one container per VLAN on a host; to connect more, use macvlan with \
+         the VLAN interface as master",
     )
 }
 

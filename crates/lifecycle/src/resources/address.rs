@@ -260,7 +260,8 @@ fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpN
             continue;
         };
         return Err(Error::config(format!(
-            "the subnet {} of {name:?} contains {what} on {:?}: the host would lose its connection on that interface",
+            "the subnet {} of {name:?} contains {what} on {:?}, so the host would lose its connection on that \
+             interface",
             address.trunc(),
             other.name
         ))

@@ -279,7 +279,7 @@ pub(crate) fn require_foreign(
             Some(_) => continue,
         };
         return Err(drift(format!("{} {} on the host", spec.kind.name(), spec.name), state).with_details(format!(
-            "cnm has not created it, so you must restore this interface yourself; cnm waits for it: {action}"
+            "cnm did not create this interface and does not restore it; you must {action} yourself"
         )));
     }
     Ok(())

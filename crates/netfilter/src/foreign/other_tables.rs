@@ -155,8 +155,8 @@ fn compare_and_plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<Str
             let subnet = accept.subnet;
             let difference = if is_forbidden && !accept_indexes.is_empty() {
                 format!(
-                    "has cnm's rules that accept {subnet}, although the table blocks the host's own packets or \
-                     is in forbiddenTables; cnm's rules do not belong in such a table"
+                    "has cnm's rules that accept {subnet}, but cnm must not add rules to this table: it is listed in \
+                     forbiddenTables, or blocks the host's own packets like a VPN kill switch"
                 )
             } else if accept_indexes.len() > wanted.len() {
                 format!("has more of cnm's accept rules for {subnet} than the setting acceptPublishedPorts requires")

@@ -54,7 +54,7 @@ pub(super) fn chain(filter: &Filter, number: u32, sets: &BTreeMap<Condition, Con
     rules.extend(filter.policies.iter().map(|policy| refuse(&format!("{ISOLATED_BY}{policy}"))));
     if filter.policies.is_empty() {
         // The Kubernetes API does not list the pod, so its labels, and thus its policies, are unknown.
-        rules.push(refuse("the pod is not in the API"));
+        rules.push(refuse("the pod is unknown to the Kubernetes API"));
     }
     Chain { table: TABLE, name: chain_name(filter, number), hook: None, rules }
 }

@@ -220,7 +220,8 @@ impl Tracer {
                 true
             });
             if received.as_ref().is_err_and(|error| error.raw_os_error() == Some(nix::libc::ENOBUFS)) {
-                let reason = "too many events; look for another rule that sets nftrace, or has the target TRACE";
+                let reason = "too many events arrived; remove other firewall rules that trace packets (`nftrace` in \
+                              nftables, `-j TRACE` in iptables), and try again";
                 return Err(KernelError::other("read the kernel's packet trace", reason));
             }
             if !received.map_err(|error| KernelError::io("read the kernel's packet trace", &error))? {

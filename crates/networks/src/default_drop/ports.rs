@@ -156,8 +156,8 @@ fn ufw_advice(ports: &[Redirection]) -> String {
     }
     format!(
         "ufw blocks other machines from reaching {}, unless a `ufw route` rule allows them\n\
-         each command below lets every client reach that port on all containers and routed networks; to restrict it, \
-         add `from CLIENT`, or replace `any` with a container's address:\n{}",
+         to allow access, run the commands below. Each command opens a port to every client, on all containers and \
+         routed networks; to narrow a command, add `from CLIENT`, or replace `any` with a container's address:\n{}",
         format_ports(ports),
         ufw_commands(ports)
     )
@@ -196,15 +196,14 @@ impl ChainPorts {
         let mut text = format!("{} drops by default\n", self.chain);
         if !self.closed.is_empty() {
             text += &format!(
-                "  published ports that cnm leaves to this firewall, and that only its own rules open: {}\n",
+                "  published ports that are closed unless your own firewall rules open them: {}\n",
                 format_ports(&self.closed)
             );
         }
         if !self.open.is_empty() {
             let open = format_ports(&self.open);
             text += &format!(
-                "  published ports that cnm has opened, except where one of the chain's own rules \
-                 refuses the client: {open}\n"
+                "  published ports that cnm has opened (the chain's own rules can still refuse a client): {open}\n"
             );
         }
         if !self.closable.is_empty() {

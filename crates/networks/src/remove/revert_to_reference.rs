@@ -259,7 +259,7 @@ impl Successors<'_> {
                     convert_ports(self.runtime, firewall, network, plugin, &binary, attachment).map_err(|error| {
                         format!(
                             "the rules for its published ports will remain after the container stops, because cnm \
-                             cannot hand them over: {error}"
+                             cannot convert the rules for the reference plugin `portmap`: {error}"
                         )
                     })
                 }
@@ -302,8 +302,8 @@ impl Successors<'_> {
             }
             Successor::Unknown => None,
             Successor::Foreign(_) if PluginKind::from_name(name) == PluginKind::Dhcp => Some(
-                "the DHCP daemon of cnm renews its lease; while that daemon runs, the reference DHCP daemon \
-                 cannot open its socket"
+                "the DHCP daemon of cnm renews its lease; the reference DHCP daemon cannot start while cnm's daemon \
+                 is running"
                     .into(),
             ),
             Successor::Foreign(_) if PluginKind::from_name(name) == PluginKind::Dnsname => {

@@ -169,13 +169,14 @@ fn examine_ports_of_exited_containers(
             && reported.insert(&holder.container_id)
         {
             let advice = format!(
-                "that container has exited, but still holds the port; to release it, run: cnm prune {}",
+                "to release the port that the exited container still holds, run: cnm prune {}",
                 exited.holder.network
             );
             let waiting = describe(holder);
             let exited = describe(exited.holder);
-            let error =
-                Error::config(format!("{waiting} waits for port {port}/{protocol} of {exited}, which has ended"));
+            let error = Error::config(format!(
+                "{waiting} waits for port {port}/{protocol}, which is held by the exited container {exited}"
+            ));
             findings.add(network_problem(&holder.network, error.with_details(advice)));
         }
     }
@@ -207,7 +208,7 @@ pub(super) fn record_unsaved_as_not_examined(
     for (network, count) in counts {
         let containers = if count == 1 { "container has" } else { "containers have" };
         findings.not_examined.push(format!(
-            "network {network}: {count} {containers} no result of CNI ADD saved in /var/lib/cni/results"
+            "network {network}: {count} {containers} no saved network setup (CNI result) in /var/lib/cni/results"
         ));
     }
 }

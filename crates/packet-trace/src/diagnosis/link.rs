@@ -65,7 +65,7 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
             "the tunnel {place} sends nothing: it has no forwarding (FDB) entry for the destination, or no \
              route to the other host"
         );
-        return Ok(Cause::new(CauseKind::Link, text).with_advice("`cnm status` examines the other hosts"));
+        return Ok(Cause::new(CauseKind::Link, text).with_advice("run `cnm status` to check the other hosts"));
     }
     // The packet has gone out on a link. If its destination is in one of the traced namespaces, a route has sent it the
     // wrong way.
@@ -78,10 +78,11 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     }
 
     let source = headers.source.ip();
-    let mut text = format!("the packet for {destination} leaves by {place}, and nothing returns; the trace ends there");
+    let mut text =
+        format!("the packet for {destination} leaves by {place}, and nothing returns; cnm cannot trace it further");
     let is_routed_by_host = routed.is_some_and(|hop| hop.namespace.is_host());
     if is_routed_by_host && namespaces[1..].iter().any(|container| container.link_with(source).is_some()) {
-        text += &format!(". It is not masqueraded, so the other side needs a route to {source}");
+        text += &format!(". The packet is not masqueraded, so the destination needs a route to {source}");
     }
     Ok(Cause::new(CauseKind::Unknown, text))
 }

@@ -51,7 +51,7 @@ pub(super) fn explain_network_policy_drop(hop: &Hop<'_>) -> Result<Option<Cause>
 fn describe_isolation(decision: &Decision) -> String {
     let pod = if decision.direction == Direction::Ingress { "server" } else { "client" };
     if decision.policies.is_empty() {
-        return format!("the {pod} is isolated because its pod has ended or is unknown to the Kubernetes API");
+        return format!("cnm isolates the {pod} pod because it has ended or is unknown to the Kubernetes API");
     }
     format!("the {pod} is isolated by NetworkPolicy {}", decision.policies.join(", "))
 }

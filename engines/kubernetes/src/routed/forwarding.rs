@@ -117,5 +117,5 @@ fn blame_firewall(cause: DropCause) -> Option<Problem> {
         return None;
     }
     let msg = format!("a forward chain of this node drops the packets of pods: {}", cause.text);
-    Some(Problem::critical(msg, "let that chain accept packets from and to the --cluster-cidr"))
+    Some(Problem::critical(msg, "in that chain, accept packets from and to the pods' subnet (--cluster-cidr)"))
 }

@@ -29,14 +29,14 @@ pub struct Metrics {
 impl Metrics {
     fn text(&self) -> String {
         let metrics = [
-            ("ready", "gauge", "Whether this node is connected.", self.is_ready.into()),
+            ("ready", "gauge", "Whether this node's pod network works.", self.is_ready.into()),
             ("problems", "gauge", "Problems of the pod network on this node.", self.problems),
             ("peers", "gauge", "Other nodes with cnm.", self.peers),
             ("unreachable_peers", "gauge", "Ready nodes that do not answer the probes.", self.unreachable),
-            ("changes_total", "counter", "Routes, entries and rules that were changed.", self.changes),
+            ("changes_total", "counter", "Changes that cnm has made to routes and other kernel objects.", self.changes),
             ("policies", "gauge", "NetworkPolicies in the cluster.", self.policy.policies),
             ("policies_applied", "gauge", "Whether the newest policies are enforced.", self.policy.is_applied.into()),
-            ("policy_refusals_total", "counter", "Refused attempts to connect.", self.policy.refusals as usize),
+            ("policy_refusals_total", "counter", "Connections refused by policies.", self.policy.refusals as usize),
         ];
         let lines = metrics.map(|(name, kind, help, value)| {
             let name = format!("cnm_pod_network_{name}");

@@ -55,7 +55,7 @@ fn check_root(
     let object = format!("the queueing discipline of {name} on the host");
     // `classes()` is `None` if all traffic is limited.
     let result = match (&qdiscs.root, limited.classes()) {
-        (RootQdisc::Default, _) => Err("is missing: nothing is limited".into()),
+        (RootQdisc::Default, _) => Err("is missing, so the bandwidth is not limited".into()),
         (RootQdisc::Other(kind), _) => Err(format!("is {kind}, which another program has created")),
         (RootQdisc::Tbf(bucket), None) => limit.compare(bucket),
         (RootQdisc::Htb { .. }, None) => check_classes(qdiscs, limit, LIMITED_CLASS),

@@ -67,7 +67,8 @@ const fn kind(prefix: &'static str, rules: fn(&SharedChain) -> Vec<Rule>) -> Cha
         rules,
         elements: |chain| vec![chain.device_element(&CHAINS_BY_INPUT), chain.device_element(&CHAINS_BY_OUTPUT)],
         purpose: "isolate {device}",
-        conflict: "chain {other} (used by {networks}) has other isolation settings; \"internal\" and \"icc\" must be \
-                   the same for all networks on a bridge, and cannot change while containers are connected",
+        conflict: "the bridge's existing chain {other} (used by {networks}) has other isolation settings than this \
+                   network; \"internal\" and \"icc\" must be the same for all networks on a bridge, and cannot change \
+                   while containers are connected",
     }
 }

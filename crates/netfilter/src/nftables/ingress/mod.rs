@@ -145,9 +145,9 @@ pub(super) static ADDRESSES: ChainKind = ChainKind {
         vec![chain.device_element(if is_v6 { &CHAINS_BY_OUTPUT6 } else { &CHAINS_BY_OUTPUT4 })]
     },
     purpose: "publish the ports of {device} on all hosts",
-    conflict: "map `ingress_addresses4` or `ingress_addresses6` already sends this bridge's packets to chain {other} \
-               (used by {networks}); if no container needs that chain, delete the bridge's entry from the map \
-               (see `nft list table inet cnm`)",
+    conflict: "this bridge already has another ingress chain, {other} (used by {networks}); if no container needs \
+               that chain, delete the bridge's entry from the nftables map `ingress_addresses4` or \
+               `ingress_addresses6` (see `nft list table inet cnm`)",
 };
 
 /// Whether any overlay on this host uses the routing mesh (the network option `ingress`).

@@ -56,7 +56,7 @@ pub(super) fn explain(
                  dropped by {rule}"
             )
         }
-        None => format!("{lost_packet} is lost between {subnet} and other networks: {}", cause.text),
+        None => format!("traffic between {subnet} and other networks fails; {lost_packet} is lost: {}", cause.text),
     };
     let mut advice = format!("`cnm trace {from} SERVER:PORT` follows a real packet");
     if cause.kind == CauseKind::Firewall {
@@ -95,7 +95,8 @@ pub(super) fn explain(
         // so refer the user to that pod's log.
         _ if has_pod_routes(network) => {
             let all_pods = pod_routes::accepted_subnet(subnet).ok().flatten().unwrap_or(subnet);
-            advice = format!("check the log of cnm's pod, or let the chain accept packets from and to {all_pods}");
+            advice =
+                format!("check the log of cnm's pod, or add firewall rules that accept packets from and to {all_pods}");
         }
         _ if !has_accept_rules(network, family) => advice = firewall_plugin_advice(network),
         _ => {}
@@ -181,5 +182,8 @@ fn bypass_advice(network: &NetworkConfig, DroppingRule { table, chain, .. }: &Dr
         ]
     };
     let commands: Vec<_> = rules.iter().map(|rule| format!("insert rule {table} {chain} {rule} accept")).collect();
-    format!("to let the containers bypass that chain until its table is reloaded: nft '{}'", commands.join("; "))
+    format!(
+        "to let the containers bypass that chain, run this (it lasts until the firewall is reloaded): nft '{}'",
+        commands.join("; ")
+    )
 }

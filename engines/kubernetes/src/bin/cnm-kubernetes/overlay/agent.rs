@@ -93,9 +93,7 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
         // would exit, and this container would end with it. Then nothing would watch the Secret for a corrected key.
         files::write(files::UNCHECKED_AGENT_CONFIG, &new_config, Access::Private)?;
         let checked = run_command("overlay-agent", &["--check", "--config", files::UNCHECKED_AGENT_CONFIG]).await;
-        checked.context(
-            "the key in the Secret is not used, because it is invalid (restore the previous key in cnm's Secret)",
-        )?;
+        checked.context("the cluster key in cnm's Secret is invalid and is ignored (put the previous key back)")?;
         // Keep a copy of the cluster key. If the Kubernetes Secret becomes empty, it is restored from this copy.
         files::write(files::KEY, &key, Access::Private)?;
         files::write(files::AGENT_CONFIG, &new_config, Access::Private)?;
