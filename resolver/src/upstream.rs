@@ -128,7 +128,9 @@ impl Upstream {
 
         let mut response = vec![0; stream.read_u16().await?.into()];
         stream.read_exact(&mut response).await?;
-        query.accept_response(sent.id, response).ok_or_else(|| io::Error::other("not the response to the query"))
+        query
+            .accept_response(sent.id, response)
+            .ok_or_else(|| io::Error::other("the response does not match the query"))
     }
 }
 
@@ -165,7 +167,7 @@ impl Origin {
     fn connect(&self, server: SocketAddr, transport: Transport) -> io::Result<OwnedFd> {
         match self {
             Self::HostFallback(health) if health.is_reachable.get() => {
-                Err(io::Error::other("the server is queried from the sandbox instead"))
+                Err(io::Error::other("not queried from the host, because the container can reach the server"))
             }
             Self::Host | Self::HostFallback(_) => connect(server, transport),
             Self::Sandbox(listening_socket) => {

@@ -39,8 +39,8 @@ pub(crate) struct AttachmentArguments {
     /// Name or ID of a container, or name or path of a network namespace
     #[arg(add = ArgValueCandidates::new(candidates::sandboxes))]
     pub(crate) sandbox: String,
-    /// Name of the interface in the container. Default: the first unused name of eth0, eth1, …; for `disconnect` and
-    /// `check`, the connected interface
+    /// Name of the interface in the container. Default: eth0, or the next free name (eth1, eth2, …). `disconnect` and
+    /// `check` default to the connected interface
     #[arg(short, long, value_name = "NAME")]
     pub(crate) ifname: Option<String>,
     /// Arguments for the plugins: KEY=VALUE;KEY=VALUE. A plugin fails on an unknown key, unless you add
@@ -51,8 +51,8 @@ pub(crate) struct AttachmentArguments {
     /// configuration. `disconnect` and `check` default to the settings given to `connect`
     #[arg(long = "cap", value_name = "JSON", value_parser = parse_capabilities)]
     pub(crate) capabilities: Option<Object>,
-    /// Container ID for the plugins. Default: the container's own ID, or for a sandbox a hash of its path, as in
-    /// cnitool
+    /// Container ID for the plugins. Default: the container's own ID. For a sandbox, the default is a hash of its
+    /// path, as in cnitool
     #[arg(long)]
     pub(crate) id: Option<String>,
 }

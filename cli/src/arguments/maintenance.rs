@@ -22,7 +22,7 @@ pub(crate) struct RemoveArguments {
     #[arg(short, long)]
     pub(crate) force: bool,
     // podman's `network rm` has `--time`. cnm declares the option only to reject it with an explanation.
-    #[arg(short, long, hide = true, value_parser = unsupported("with -f, containers are disconnected, not stopped"))]
+    #[arg(short, long, hide = true, value_parser = unsupported("leave it out; cnm does not stop containers"))]
     time: Option<Infallible>,
 }
 

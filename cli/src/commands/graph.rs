@@ -168,7 +168,7 @@ fn describe_port(port: &PublishedPort) -> String {
 /// Returns the problems to show for a network whose configuration file was deleted: the deletion itself, and any host
 /// links that the network has left unused. Finding the links requires root; for other users, `kernel` is `None`.
 fn problems_without_file(kernel: Option<&mut Linux>, name: &str) -> Result<Vec<String>, Error> {
-    let mut problems = vec!["its file was deleted".to_owned()];
+    let mut problems = vec!["its configuration file was deleted".to_owned()];
     let links = kernel.map_or(Ok(Vec::new()), |kernel| lifecycle::unused_links(kernel, name))?;
     if !links.is_empty() {
         let links: Vec<String> = links.into_iter().map(|link| link.name).collect();

@@ -59,7 +59,7 @@ fn describe_other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Sta
         let reported = problems().filter(|problem| problem.vni == Some(overlay.vni)).map(|problem| problem.msg.clone());
         let mut reasons: Vec<String> = reported.collect();
         if host.down {
-            reasons.push(format!("down, so it is cut off from {name}"));
+            reasons.push(format!("cut off from network {name}: the host is down"));
         }
         graph_host
             .broken_paths

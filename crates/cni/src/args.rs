@@ -70,7 +70,8 @@ fn parse_bool(pair: &str, value: &str) -> Result<bool, Error> {
         _ => Err(invalid_args(format!(
             "error parsing value of pair {}: boolean unmarshal error: invalid input {value}",
             quote(pair)
-        ))),
+        ))
+        .with_details("use 1, 0, true or false")),
     }
 }
 

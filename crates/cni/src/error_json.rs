@@ -43,7 +43,7 @@ impl Error {
         }
         match Json::parse(stdout).and_then(|json| parse_error(&Node::root(&json))) {
             Ok(error) if error.msg.is_empty() && error.details.is_empty() => unknown(format!(
-                "netplugin failed with an error object without message {}: {ended}",
+                "netplugin failed with an error that has no message ({}): {ended}",
                 quote(&String::from_utf8_lossy(stdout))
             )),
             Ok(error) => error,
@@ -105,7 +105,7 @@ mod tests {
         for odd in [r#"{"code":-1,"msg":"m"}"#, r#"{"code":1.5,"msg":"m"}"#, r#"{"code":"x","msg":"m"}"#, "[]"] {
             assert!(parse(odd, "").1.starts_with("netplugin failed but error parsing"), "{odd}");
         }
-        assert_eq!(parse("{}", "").1, "netplugin failed with an error object without message \"{}\": exit status 1");
+        assert_eq!(parse("{}", "").1, "netplugin failed with an error that has no message (\"{}\"): exit status 1");
     }
 
     proptest! {

@@ -102,7 +102,7 @@ pub fn repair(
     let is_host_only = is_renamed || mode == RepairMode::HostOnly;
     let is_cnm_veth = endpoint.link_state == LinkState::Marked && matches!(endpoint.link, Some((Netns::Host, _)));
     if is_renamed && !is_cnm_veth {
-        not_checked = Some("it has renamed its interface".into());
+        not_checked = Some("the container has renamed its interface".into());
     }
     if not_checked.is_some() {
         return Ok(RepairReport { not_checked, ..RepairReport::default() });
@@ -311,7 +311,7 @@ fn reason_for_foreign(attachment: &Attachment) -> &'static str {
     if attachment.result.is_none() {
         "its CNI ADD is still running, or was interrupted"
     } else {
-        "another project's plugin has connected it"
+        "connected by a plugin that is not cnm's"
     }
 }
 

@@ -201,7 +201,7 @@ impl<'kernel> Session<'kernel> {
                 }
                 Err(Error::from(error).with_details(
                     "mount /proc/sys read-write, or set the sysctl beforehand; if the interface does not exist yet, \
-                     set the sysctl under conf/default",
+                     use `default` as the interface's name in the sysctl",
                 ))
             }
             other => Ok(other?),

@@ -65,7 +65,8 @@ impl Policy {
             Ok(selector) => policy.selected_pods.pod_labels = selector,
             Err(error) => {
                 policy.errors.push(format!(
-                    "NetworkPolicy {} isolates its whole namespace: invalid podSelector: {error}",
+                    "NetworkPolicy {} has an invalid podSelector, so it applies to all pods in its namespace and \
+                     allows nothing: {error}",
                     policy.full_name
                 ));
                 return policy;

@@ -167,7 +167,7 @@ fn find_address_conflict(local: &Node, name: &str, remote: &Node, tunnel_address
     if tunnel_address.is_none() {
         return Some(Problem::error(
             format!(
-                "node {name} has no address of the same IP version as this node's {}",
+                "node {name} has no address of the same IP version as this node's address {}",
                 local.all_addresses().next()?
             ),
             "the first address of kubelet's --node-ip must be IPv4 on all nodes, or IPv6 on all nodes",

@@ -9,8 +9,8 @@ pub(crate) fn refuse_rootless_overlay(driver: Driver) -> Result<(), Error> {
     if driver != Driver::Overlay || !is_rootless_podman() {
         return Ok(());
     }
-    let msg = "an overlay network needs podman with root privileges: other hosts reach it at an address of this \
-               host, and rootless podman has its own network namespace, without such an address";
+    let msg = "an overlay network needs podman with root privileges: rootless podman runs in its own network \
+               namespace, which other hosts cannot reach";
     Err(Error::new(Code::InvalidEnvironment, msg)
         .with_details("create the network and its containers as root: sudo podman network create -d overlay …"))
 }

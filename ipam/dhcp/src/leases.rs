@@ -202,7 +202,8 @@ impl Leases {
         if !ack.binding.has_subnet_mask() {
             let _ = client.release(ack.binding.address, ack.server);
             return Err(Error::internal("DHCP option Subnet Mask not found in DHCPACK").with_details(
-                "the DHCP server must send option 1; remove \"skipDefault\" from ipam.request if it is set",
+                "configure the DHCP server to send a subnet mask (option 1); if ipam.request has \"skipDefault\", \
+                 remove that key, so that the plugin asks for the mask",
             ));
         }
         Ok(ack)
@@ -347,7 +348,7 @@ impl Leases {
             self.select(|renewal| if renewal.lease.attachment.network == network { renewal.problem() } else { None });
         let Some(first) = problems.first() else { return Ok(()) };
         let details = format!(
-            "containers without a lease: {}; the daemon keeps trying, see: journalctl -t cni-dhcp",
+            "number of containers without a lease: {}; the daemon keeps trying, see: journalctl -t cni-dhcp",
             problems.len()
         );
         Err(Error::new(Code::LimitedConnectivity, format!("dhcp: {first}")).with_details(details))

@@ -19,8 +19,9 @@ impl Conf {
     /// Reads `ipam`, `CNI_ARGS`, `args.cni` and `runtimeConfig`.
     pub(crate) fn parse(request: &Request) -> Result<Self, Error> {
         let ipam = request.ipam()?.ok_or_else(|| {
-            Error::config("IPAM config missing 'ipam' key")
-                .with_details("static reads its settings from the object \"ipam\"; add that object to the network")
+            Error::config("IPAM config missing 'ipam' key").with_details(
+                "the plugin `static` reads its settings from the object \"ipam\"; add that object to the network",
+            )
         })?;
         let ips = match requested(request)? {
             Some(ips) => ips,

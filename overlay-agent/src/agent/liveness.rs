@@ -86,7 +86,7 @@ impl PingResult {
         let is_down = !is_running && members.others().any(|host| host.address == self.host && !members.is_alive(host));
         if is_down {
             let reason = if self.has_answered { "has sent nothing with a valid key" } else { "does not answer" };
-            info!("{} {reason}: this host stops sending to its containers until it returns", self.host);
+            info!("{} {reason}: no packets are sent to containers on that host until it is back", self.host);
         }
         is_down
     }

@@ -185,7 +185,7 @@ pub(super) fn find_host_inside_subnet(vni: Vni, definition: &LinkSettings, membe
 pub(super) fn duplicate_vtep_problem(vni: Vni, network: &str, host: &str, vtep: IpAddr) -> Problem {
     let advice = "give each host an address of its own, or set `local` in the network configuration to another \
                   address of this host";
-    network_problem(vni, network, host, &format!("{host} has the tunnel address {vtep}, too"), advice)
+    network_problem(vni, network, host, &format!("{host} and this host both use the tunnel address {vtep}"), advice)
 }
 
 fn describe_host(members: &Members, ip: IpAddr) -> String {

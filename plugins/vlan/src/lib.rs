@@ -29,8 +29,8 @@ pub struct Vlan {
 impl Driver for Vlan {
     const TYPE: &'static str = "vlan";
     const HELP: &'static str = "\
-vlan: an interface in a VLAN of a host interface, with the host interface's MAC address. Each VLAN can have one
-container on a host; for more, use macvlan with \"master\": \"eth0.10\".
+vlan: gives the container a VLAN interface on top of a host interface (master). Both have the same MAC address.
+Only one container per host can join each VLAN; for more, use macvlan with \"master\": \"eth0.10\".
 Keys: master (required), vlanId (0 to 4094), linkInContainer, mtu, ipam, dns";
     const KEYS: &'static [&'static str] = &["master", "vlanId", "linkInContainer", "mtu"];
 

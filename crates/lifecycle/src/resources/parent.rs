@@ -36,15 +36,15 @@ pub(super) fn ensure(
                 && session.link(netns, trunk)?.is_none()
             {
                 return Err(not_found(name).with_details(format!(
-                    "{name} is a VLAN interface: ADD creates it if {trunk} exists, but {trunk} is missing; set \
-                     `master` to an interface from `ip link show`"
+                    "cannot create the VLAN interface {name}, because {trunk} is missing; set `master` to an \
+                     interface from `ip link show`"
                 )));
             }
             link::create(session, network, spec)?
         }
         (None, None) => {
             return Err(not_found(name).with_details(format!(
-                "there is no such interface {netns}; name another one as master in the network configuration"
+                "there is no such interface {netns}; set `master` to an interface from `ip link show`"
             )));
         }
     };

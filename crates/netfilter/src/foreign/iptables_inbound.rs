@@ -107,7 +107,7 @@ impl IptablesForward {
                 if !existing.is_empty() {
                     correction
                         .differences
-                        .push(format!("{subject} must leave them to the host's firewall, but still has rules"));
+                        .push(format!("{subject} should be empty, so that the host's firewall can filter them"));
                     correction.changes.push(Change::Flush(FILTER, chain));
                 }
                 continue;

@@ -60,7 +60,7 @@ pub fn check_bursts(network: &NetworkConfig) -> Result<(), NetworkError> {
         let min_burst = packet_bits.saturating_add(margin_bits);
         if rate != 0 && burst < min_burst {
             let error = Error::config(format!(
-                "option {key}: {burst} bits are less than one packet of {mtu} bytes, so full-size \
+                "option {key}: a burst of {burst} bits is too small for one packet of {mtu} bytes, so full-size \
                  packets would be dropped"
             ))
             .with_details(format!("use at least {min_burst}, or leave the option out"));

@@ -72,7 +72,7 @@ impl NewNetwork {
     fn range_json(&self, new: &NewSubnet, host_prefix: Option<u8>) -> Result<Value, Error> {
         let NewSubnet { subnet, gateway, range } = new;
         if subnet.trunc() != *subnet {
-            return Err(Error::config(format!("subnet {subnet}: {} is not the first address", subnet.addr()))
+            return Err(Error::config(format!("subnet {subnet}: {} is not the network address", subnet.addr()))
                 .with_details(format!("use {}", subnet.trunc())));
         }
 
@@ -203,7 +203,8 @@ impl NewNetwork {
                 return refuse("is not in a subnet of the network", "add its subnet with --subnet");
             };
             if self.driver == Driver::Overlay && subnet.overlay_gateway(*address, host_prefix) == Some(*address) {
-                let advice = "the first address of each host subnet is a gateway; choose another --aux-address";
+                let advice =
+                    "each host's gateway is the first address of its host subnet; choose another --aux-address";
                 return refuse("is the gateway of a host", advice);
             }
             let gateway = subnet.gateway.or_else(|| first_address(subnet.subnet));
@@ -277,8 +278,10 @@ impl Conflist {
     /// an IPAM plugin.
     pub(crate) fn add_ipam_options(&mut self, driver: &IpamDriver, options: &[(String, String)]) -> Result<(), Error> {
         if !self.has_ipam() && !options.is_empty() {
-            return Err(Error::config("--ipam-opt: containers of this network have no addresses")
-                .with_details("leave out either --ipam-opt or --ipam-driver none"));
+            return Err(Error::config(
+                "--ipam-opt has no effect, because containers of this network have no addresses",
+            )
+            .with_details("leave out either --ipam-opt or --ipam-driver none"));
         }
 
         for (key, value) in options {

@@ -204,13 +204,13 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
     option(
         BRIDGES,
         &["com.docker.network.bridge.inhibit_ipv4"],
-        Unsupported("to use a bridge without an address of the host, create the bridge, and add -o mode=unmanaged"),
+        Unsupported("for a bridge without an IP address, create the bridge yourself, and add -o mode=unmanaged"),
         Scope::Unsupported,
     ),
     option(
         ALL_DRIVERS,
         &["com.docker.network.advertise_addr_nmsgs", "com.docker.network.advertise_addr_ms"],
-        Unsupported("leave it out: neighbours learn the MAC address of a new container without repeated messages"),
+        Unsupported("leave it out: the kernel announces a new container's addresses by itself"),
         Scope::Unsupported,
     ),
 ];

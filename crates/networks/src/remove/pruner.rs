@@ -163,8 +163,8 @@ impl<'a> Pruner<'a> {
             && !self.options.all
         {
             report.note = Some(format!(
-                "no plugin has cleaned up: {link} belongs to a container that cnm does not know, and a cleanup would \
-                 release its addresses; stop that container, and run `cnm prune` again"
+                "skipped the plugins' cleanup: it would release the addresses of an unknown container, which is \
+                 connected through {link}; stop that container, and run `cnm prune` again"
             ));
             return report.or_errors(&errors);
         }
@@ -196,28 +196,25 @@ impl<'a> Pruner<'a> {
             // attachments: GC would disconnect the running containers that are missing from the list. With cnm's
             // plugins, the list is complete, because cnm finds all their containers in the kernel.
             if network.disable_gc && !runtime.is_own_plugin(plugin_name) {
-                notes.push(format!("{plugin_name} has not cleaned up: the configuration has disableGC"));
+                notes.push(format!("skipped the cleanup by plugin {plugin_name}: the network sets disableGC"));
                 continue;
             }
             // Skip Multus, whose GC can disconnect running pods. It replaces cnm's list of valid attachments with its
             // own list, which lacks the pods that were started before Multus was installed.
             if plugin.kind() == PluginKind::Multus {
-                notes.push(format!(
-                    "{plugin_name} has not cleaned up: cnm skips its garbage collection (GC), because that could \
-                     disconnect running pods"
-                ));
+                notes.push(format!("skipped the cleanup by plugin {plugin_name}: it could disconnect running pods"));
                 continue;
             }
             let mut request = match gc_or_status_request(runtime, network, plugin) {
                 Ok(Some(request)) => request,
                 Ok(None) => {
-                    let reason = "that needs plugins for CNI 1.1.0; the network must also have \"1.1.0\" in \
+                    let reason = "the plugin must support CNI 1.1.0, and the network must have \"1.1.0\" in \
                                   cniVersion or cniVersions";
-                    notes.push(format!("{plugin_name} has not cleaned up: {reason}"));
+                    notes.push(format!("skipped the cleanup by plugin {plugin_name}: {reason}"));
                     continue;
                 }
                 Err(error) => {
-                    notes.push(format!("{plugin_name} has not cleaned up: {error}"));
+                    notes.push(format!("skipped the cleanup by plugin {plugin_name}: {error}"));
                     continue;
                 }
             };

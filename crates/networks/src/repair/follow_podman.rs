@@ -40,7 +40,8 @@ pub(crate) fn apply_changes(runtime: &Runtime) -> Result<PodmanChanges, Error> {
     for copy in outdated(runtime, &networks) {
         if let Err(error) = remove_network(runtime, &copy, IfInUse::Refuse) {
             changes.removal_errors.push(
-                error.context(format!("podman has removed the network {}, but cnm cannot remove its copy", copy.name)),
+                error
+                    .context(format!("podman has removed the network {}, but cnm cannot clean up after it", copy.name)),
             );
         }
     }

@@ -32,7 +32,7 @@ pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Att
         }
         if routing.lacks_internet_route {
             let reason = "the host itself has no route to the Internet for IPv4, IPv6 or both";
-            findings.not_examined.push(format!("network {network}: forwarding to other networks: {reason}"));
+            findings.not_examined.push(format!("network {network}: forwarding to other networks, because {reason}"));
         }
         Ok(misrouted)
     });
@@ -91,7 +91,7 @@ impl HostRouting<'_> {
             Some(route) if route.links.contains(&gateway_link.index) => return Ok(None),
             Some(route) => {
                 format!(
-                    "{} takes the container's packets elsewhere; they should go to {}",
+                    "{} sends packets for the container to the wrong interface; they should go to {}",
                     self.describe(packet, &route)?,
                     gateway_link.name
                 )

@@ -86,7 +86,7 @@ impl Pods {
 
         if !outside_pod_cidr.is_empty() {
             let pods = outside_pod_cidr.join(", ");
-            let msg = format!("these pods have addresses of a podCIDR that this node has lost: {pods}");
+            let msg = format!("these pods have addresses outside this node's current podCIDR: {pods}");
             problems.push(Problem::error(
                 msg,
                 "delete these pods, so that their replacements get addresses of the current podCIDR",
@@ -94,8 +94,7 @@ impl Pods {
         }
         if !with_invisible_netns.is_empty() {
             let msg = format!(
-                "if hostPort rules are deleted, cnm cannot restore them for these pods, whose network namespaces it \
-                 cannot see: {}",
+                "cnm cannot see the network namespaces of these pods, so it cannot repair their hostPort rules: {}",
                 with_invisible_netns.join(", ")
             );
             problems.push(Problem::warning(

@@ -132,11 +132,11 @@ impl Agent<'_> {
             self.dataplane.local.values().map(|network| network.definition.name.as_str()).collect();
         if !networks.is_empty() {
             let msg = format!(
-                "this host still uses its host subnets in {}, so it cannot leave the cluster",
+                "this host cannot leave the cluster, because it still uses these overlay networks: {}",
                 networks.join(", ")
             );
             let advice =
-                "first stop the containers of these overlay networks, and remove the networks that have `ingress`";
+                "first stop their containers on this host; if a network has the option `ingress`, also remove it";
             return pending.respond(Response::Refused { error: Problem::error(msg, advice) });
         }
 

@@ -36,7 +36,7 @@ pub(crate) fn check(session: &mut Session<'_>, entries: &BridgeEntries) -> Resul
     let mac = mac_of(session, link)?;
     let index = session.index(Netns::Host, port)?;
     if !session.kernel.fdb(Netns::Host, index)?.contains(&FdbEntry { mac, vtep: None }) {
-        return Err(missing(format!("forwarding entry {mac} master of {port} on the host")).with_details(format!(
+        return Err(missing(format!("forwarding entry for {mac} on bridge port {port}")).with_details(format!(
             "the bridge {bridge} has no static entry for the container's MAC address; `bridge fdb` lists such \
              entries with the flag `master`"
         )));

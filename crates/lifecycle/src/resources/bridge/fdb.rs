@@ -62,7 +62,7 @@ pub(crate) fn check(
     }
     match listed.iter().find(|entry| entry.floods_to().is_some() && !entries.contains(entry)) {
         Some(other) if floods_only_to_listed => {
-            Err(drift(object(other), "floods to a host that is no peer of this network"))
+            Err(drift(object(other), "sends broadcasts to a host that is not a peer of this network"))
         }
         Some(_) | None => Ok(()),
     }

@@ -67,7 +67,7 @@ pub(crate) fn check(
     }
     match port_vlans.iter().find(|vlan| !wanted.contains_key(&vlan.id)) {
         Some(other) if !keep_default && !port.alias.is_empty() => {
-            differs(format!("has {other}, too, which is not configured"))
+            differs(format!("has {other}, which is not in the network configuration"))
         }
         Some(_) | None => Ok(()),
     }
