@@ -133,7 +133,7 @@ impl Config {
         let settings: toml::Table = text.parse().map_err(|error| describe_toml_error(&error, text))?;
         ensure!(
             !settings.is_empty(),
-            "no key: the file has no settings. Delete it, and run `cnm cluster init` on the first host, or `cnm \
+            "the file has no settings. Delete it, and run `cnm cluster init` on the first host, or `cnm \
              cluster join TOKEN` on any other host. To configure the agent by hand instead, generate a key with \
              `overlay-agent --new-key`, and add it as `key = \"…\"`"
         );
@@ -255,8 +255,8 @@ fn parse_seed(seed: &str, port: u16) -> Result<&str, String> {
         Some((host, seed_port)) if seed_port.parse() == Ok(port) => host,
         Some((_, seed_port)) if seed_port.parse::<u16>().is_ok() => {
             return Err(format!(
-                "names another port, but overlay-agent uses {port}: omit the port, and set the same `port` on all \
-                 hosts"
+                "has a port that differs from this agent's ({port}): remove the port from the seed, and set the \
+                 same `port` on all hosts"
             ));
         }
         _ => seed,
@@ -301,7 +301,7 @@ pub fn new_key() -> String {
 
 fn read_host_name() -> anyhow::Result<String> {
     let name = nix::unistd::gethostname().context("read the host name")?;
-    name.into_string().ok().context("the host name is not UTF-8: write `name = \"…\"` to the file")
+    name.into_string().ok().context("the host name is not UTF-8: set `name = \"…\"` in the agent's configuration")
 }
 
 #[cfg(test)]
@@ -332,7 +332,7 @@ mod tests {
             assert_eq!(seeds(text).seed_errors, Vec::<String>::new());
         }
         for (text, error) in
-            [("'web:7946'", "another port"), ("'192.0.2.256'", "neither"), ("'https://web'", "neither")]
+            [("'web:7946'", "port that differs"), ("'192.0.2.256'", "neither"), ("'https://web'", "neither")]
         {
             assert!(seeds(text).seed_errors[0].contains(error), "{text}");
         }

@@ -42,7 +42,7 @@ pub(crate) type IpRange = (IpAddr, IpAddr);
 /// Parses the name and the address of `--aux-address`.
 pub(super) fn parse_aux_address(text: &str) -> Result<(String, IpAddr), String> {
     let parse = || text.split_once('=').and_then(|(name, address)| Some((name.to_owned(), address.parse().ok()?)));
-    parse().ok_or_else(|| "expected an address like router=10.7.0.5".to_owned())
+    parse().ok_or_else(|| "expected NAME=ADDRESS, like router=10.7.0.5".to_owned())
 }
 
 /// Parses `KEY=VALUE`. Without `=`, the value is empty, as in Docker.
@@ -82,7 +82,8 @@ pub(super) fn parse_route(text: &str) -> Result<Route, String> {
         parts.next().is_none().then_some(Route { destination, gateway, metric })
     };
     parse().ok_or_else(|| {
-        "expected a route like 10.9.0.0/16,10.7.0.2 or 10.9.0.0/16,10.7.0.2,100 or 10.9.0.0/16,unreachable".to_owned()
+        "expected a route like 10.9.0.0/16,10.7.0.2 (SUBNET,GATEWAY[,METRIC]); GATEWAY can also be `unreachable`"
+            .to_owned()
     })
 }
 

@@ -92,7 +92,8 @@ impl NetworkConfig {
         }
         if plugins.is_empty() {
             return Err(Error::config(format!(
-                "no plugins: add them to the list \"plugins\", or to the directory {name} next to this file"
+                "no plugins: add them to the list \"plugins\", or as .conf files to the directory {name}/ next to this \
+                 file"
             )));
         }
 

@@ -73,8 +73,8 @@ impl<'a> HostProbes<'a> {
         // Deleting the tracer's chains makes the kernel drop all packets that wait in an NFQUEUE.
         if !host.read_proc("net/netfilter/nfnetlink_queue").is_empty() {
             return Err(Error::internal(
-                "another program uses NFQUEUE, and probing would make the kernel drop its queued packets, so \
-                 cnm sends no probes; this is not a fault",
+                "cnm sends no probes, because they would make the kernel drop the packets in another program's \
+                 NFQUEUE; you do not need to do anything",
             ));
         }
 
@@ -178,8 +178,8 @@ impl<'a> HostProbes<'a> {
         if path.iter().any(|hop| hop.is_at(Layer::Ip, HookPoint::Input, Position::First)) {
             return Ok(Some(Cause::new(
                 CauseKind::Unknown,
-                "the request passes, but conntrack does not recognise the probe's reply; real connections may \
-                 still work",
+                "the outgoing probe passes, but conntrack does not match the simulated reply to it; real \
+                 connections may still work",
             )));
         }
         Ok(match self.observe(uplink, probe, &path)? {
@@ -228,8 +228,9 @@ impl<'a> HostProbes<'a> {
         // Avoid links with a rate limit, because they queue packets. A probe could wait in the queue until the tracer's
         // nftables chains are deleted. Nothing would then drop the probe, and it would reach a real server.
         let entrance = entrance.avoid_queues(self.host)?;
-        let entrance =
-            entrance.ok_or_else(|| Error::internal(format!("not probed, because {name} has a rate limit")))?;
+        let entrance = entrance.ok_or_else(|| {
+            Error::internal(format!("cnm sends no probes through {name}, which has a bandwidth limit"))
+        })?;
         let link = entrance.link();
         if !link.up || self.silent_links.contains(&link.index) {
             return Ok(Vec::new());

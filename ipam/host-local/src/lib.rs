@@ -242,10 +242,10 @@ impl Plugin for HostLocal {
         // Addresses outside of the configured subnets come from another IPAM plugin.
         let is_in_subnets = |address: &Address| range::find(&conf.sets, *address).is_some();
         match expected.find(|address| is_in_subnets(address) && !addresses.contains(address)) {
-            Some(address) => {
-                Err(missing()
-                    .with_details(format!("{address} is in prevResult, but is not reserved for the container")))
-            }
+            Some(address) => Err(missing().with_details(format!(
+                "the container's address {address} (from prevResult) is not reserved for it; run `cnm repair`, or \
+                 restart the container"
+            ))),
             None => Ok(()),
         }
     }

@@ -256,8 +256,8 @@ impl StateDirectory {
             let advice = format!(
                 "make {path} a writable directory with free space. If `systemctl cat overlay-agent` shows no \
                  StateDirectory, install the unit file that comes with this version of cnm, then run: systemctl \
-                 daemon-reload; systemctl restart overlay-agent. Until then, the agent uses {fallback}, so a reboot \
-                 may change this host's subnets"
+                 daemon-reload; systemctl restart overlay-agent. Meanwhile, the agent saves its state in {fallback}, \
+                 which is lost at a reboot, so this host's subnets may then change"
             );
             return Some(Problem::error(format!("overlay-agent cannot save its state: {error}"), advice));
         }

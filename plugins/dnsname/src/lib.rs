@@ -30,9 +30,9 @@ dnsname: lets the containers of a network find each other by name. List it after
 The daemon cnm-resolver, which is installed with the plugins, answers DNS queries at 127.0.0.11 in each container.
 Keys:
   domainName  optional domain for the container names. With dns.podman, the container web is also web.dns.podman
-  internal    true: queries for other names are not forwarded to the host's DNS servers. If the host is the network's
-              gateway, the default is the key internal of the main plugin (such as bridge). Otherwise, the default is
-              true if the container has no route through a gateway
+  internal    true: resolve only container names, and forward no queries to the host's DNS servers. Default:
+              - if the host is the network's gateway: the same as `internal` in the main plugin (such as bridge)
+              - otherwise: true if the container has no route through a gateway
 A container has these DNS names:
   - the name that the runtime passes as K8S_POD_NAME in CNI_ARGS
   - the first 12 characters of its id

@@ -28,7 +28,8 @@ impl AttachedContainer {
             let count = result.interfaces.len();
             if index >= count {
                 let what = format!(
-                    "prevResult.ips[{position}].interface: there is no interface {index}, prevResult.interfaces lists {count}"
+                    "prevResult.ips[{position}].interface: there is no interface {index} (counted from 0); \
+                     prevResult.interfaces has length {count}"
                 );
                 return Err(Error::config(what));
             }
@@ -53,8 +54,10 @@ impl AttachedContainer {
                 "interface needs to be set for ingress policy {:?}, make sure to chain \"firewall\" plugin with \"bridge\"",
                 ingress.as_str()
             );
-            return Err(Error::config(what)
-                .with_details("no earlier plugin has reported a host interface in prevResult.interfaces"));
+            return Err(Error::config(what).with_details(
+                "no earlier plugin has reported a host interface in prevResult.interfaces; in `plugins`, put \
+                 `firewall` after `bridge`, or remove ingressPolicy",
+            ));
         }
 
         // Do not share rules if the device is the container's own veth, as with `ptp`. Shared rules stay until the

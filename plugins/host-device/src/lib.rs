@@ -37,8 +37,9 @@ Select the interface with one of these keys:
   kernelpath  its path below /sys/devices/
   pciBusID    its PCI address, e.g. 0000:03:00.1
 The runtime can select it instead, in runtimeConfig.deviceID (a PCI address or the name of an auxiliary device).
-Other keys: ipam, dns, DPDKMode.
-A DPDK device is not moved. If you select it by PCI address, the plugin detects DPDK; otherwise set DPDKMode: true.";
+Other keys: ipam, dns, and
+  DPDKMode    true: a DPDK program drives the device, so there is no interface to move. Not needed if you select the
+              device by its PCI address, because the plugin then detects DPDK";
     const KEYS: &'static [&'static str] = &["device", "hwaddr", "kernelpath", "pciBusID", "DPDKMode"];
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {

@@ -99,7 +99,7 @@ impl Macvlan {
         }
 
         if self.mode != MacvlanMode::Bridge || netns == Netns::Sandbox {
-            let why = "the host can only reach containers in mode `bridge`, with a master that is on the host";
+            let why = "works only in mode `bridge`, and only if the master interface is on the host";
             return Err(conf.key_error("hostAccess", why).with_details("use mode `bridge` without linkInContainer"));
         }
         if self.ipam.is_none() {
@@ -111,8 +111,8 @@ impl Macvlan {
             return Err(conf
                 .key_error("hostAddress", "hostAccess needs an address for the host on this network")
                 .with_details(
-                    "choose an unused address of the subnet that the IPAM plugin does not assign (host-local: outside of \
-                 rangeStart to rangeEnd); at most one of each family",
+                    "set hostAddress to an unused address in the containers' subnet. The IPAM plugin must never assign \
+                     it (for host-local: choose one below rangeStart or above rangeEnd)",
                 ));
         }
         let ipv6_count = self.host_addresses.iter().filter(|address| address.is_ipv6()).count();

@@ -36,12 +36,12 @@ mtu, mac, bcqueuelen, ipam, dns
 Keys and values that the CNI reference plugin does not have:
   master: eth0.10       if this VLAN interface does not exist, cnm creates it, and deletes it with the last container
   parent                a synonym for master
-  bclim                 queue multicast frames that have more receivers than this number (default: 1; -1: never queue);
-                        needs Linux 6.4
+  bclim                 a multicast frame with more receivers than this number is queued instead of delivered at once.
+                        Default: 1. With -1, no frame is queued. Needs Linux 6.4
   internal: true        no connection to other networks: the master is a dummy interface
   hostAccess: true      the host and the containers can reach each other
-  hostAddress: ADDRESS  the host's address for hostAccess, or a list of one IPv4 and one IPv6 address. Choose an address
-                        in the subnet that the IPAM plugin never assigns. Default for internal networks: the gateway";
+  hostAddress: ADDRESS  the host's address for hostAccess, or a list of one IPv4 and one IPv6 address. It must be in the
+                        subnet, and the IPAM plugin must never assign it. Default for internal networks: the gateway";
     const KEYS: &'static [&'static str] = &[
         "master",
         "parent",

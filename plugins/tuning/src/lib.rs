@@ -27,8 +27,8 @@ Keys:
             list of subnets that get a route of type unreachable in the container. DEL deletes the routes
 Sysctls and attributes can also be set in args.cni, and mac also in CNI_ARGS and runtimeConfig. The order of
 precedence for mac is: args.cni (highest), runtimeConfig, CNI_ARGS, the top-level key.
-If /etc/cni/tuning/allowlist.conf exists, each sysctl must match one of its lines. The lines are regular expressions
-that match anywhere in the name; ^net\\.ipv4\\.x$ matches one name only.";
+If /etc/cni/tuning/allowlist.conf exists, each sysctl must match one of its lines. Each line is a regular expression
+that may match any part of the name. To allow exactly one sysctl, use ^ and $: ^net\\.core\\.somaxconn$";
     const KEYS: &'static [&'static str] =
         &["sysctl", "mac", "mtu", "promisc", "allmulti", "txQLen", "dataDir", "unreachable"];
     const UNCHAINED: &'static str = "Required prevResult missing";

@@ -91,7 +91,7 @@ fn check_ingress(conf: &Node<'_>, peers: &Peers, bridge: &Bridge, subnets: Optio
     } else if !bridge.is_gateway() {
         Some(("isGateway: false (the default)", "each host needs an address in the network; set isGateway"))
     } else if !is_divided {
-        Some(("rangeStart and rangeEnd", "each host needs its own host subnet; use ipam.hostPrefix instead"))
+        Some(("rangeStart and rangeEnd", "each host needs its own address range; use ipam.hostPrefix instead"))
     } else {
         None
     };
@@ -366,7 +366,8 @@ fn choose_mtu(request: &Request, requested: Option<u32>, underlay: &Underlay) ->
         return requested.ok_or_else(|| {
             conf.key_error(
                 "mtu",
-                "cannot be derived: there are no peers, and the local address is on lo or a dummy device",
+                "is not set, and cannot be derived from an interface: there are no peers, and the local address is on \
+                 lo or a dummy device",
             )
             .with_details(format!("set mtu to the MTU between the hosts, minus {overhead} bytes for the VXLAN headers"))
         });
@@ -384,8 +385,8 @@ fn choose_mtu(request: &Request, requested: Option<u32>, underlay: &Underlay) ->
         None if max < MIN_MTU => Err(conf.key_error(
             "mtu",
             format!(
-                "cannot be derived: underlay MTU {underlay_mtu} minus {overhead} bytes of VXLAN headers is below the \
-                 minimum of {MIN_MTU}; raise the underlay's MTU"
+                "the underlay interface's MTU ({underlay_mtu}) is too small: after {overhead} bytes of VXLAN headers, \
+                 less than the minimum of {MIN_MTU} remains; raise the underlay's MTU"
             ),
         )),
         None => Ok(max),

@@ -78,16 +78,17 @@ It accepts the bridge plugin's keys (except vlan, vlanTrunk and promiscMode), an
                    address that overlay-agent uses or, without the agent, the interface of the default route
   controlPlane     how hosts learn where containers are: overlay-agent (default), or evpn for a BGP daemon like FRR
   peers            instead of controlPlane: IP addresses of all hosts, including this one
-  group            instead of controlPlane: a multicast group. underlay must be an interface
+  group            instead of controlPlane: a multicast group address. Also set underlay to an interface name
   fdb, neighbours  instead of controlPlane: static lists of all containers. fdb maps MAC addresses to hosts:
-                   [{\"mac\", \"vtep\"}]. neighbours maps IP to MAC addresses: [{\"ip\", \"mac\"}]. Nothing is flooded
-  ipam.hostPrefix  with host-local: prefix length of the host subnet, the address range for one host's containers.
+                   [{\"mac\", \"vtep\"}]. neighbours maps IP to MAC addresses: [{\"ip\", \"mac\"}].
+                   Broadcasts and frames for unlisted MAC addresses are not sent to other hosts
+  ipam.hostPrefix  with host-local: prefix length of the address range that each host gets for its containers.
                    overlay-agent picks a free range; without the agent, the last bits of the host's IP determine it.
                    Default: 24 in a /16 subnet. With peers, group or fdb, the subnet is not divided by default
   ingress          true: published ports answer on every host of the network. Set it in the portmap plugin, too
   podNetwork       true for Kubernetes: the network outlives its pods, and kube-proxy's rules apply. Needs overlay-agent
   mtu              default: the MTU between the hosts minus 50 bytes, or minus 70 if the hosts use IPv6 or encryption
-With isGateway, each host is the gateway for its own containers, and takes the first address of its host subnet.";
+With isGateway, each host is the gateway for its own containers, and takes the first address of its range.";
     const KEYS: &'static [&'static str] = &KEYS;
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {

@@ -220,9 +220,8 @@ fn check_host_prefix(range: &Node<'_>, subnet: IpNet, prefix: Option<u8>) -> Res
 }
 
 /// The advice for the error that two hosts derive the same host subnet from their tunnel addresses.
-const OVERLAP_ADVICE: &str = "a host's range (its host subnet) is derived from the last bits of its tunnel address, \
-    and these bits are the same for both hosts; use a larger subnet, increase hostPrefix, or set rangeStart and \
-    rangeEnd on one of the hosts";
+const OVERLAP_ADVICE: &str = "the last bits of a host's IP address select its range, and both hosts' addresses end in \
+    the same bits; use a larger subnet, increase hostPrefix, or set rangeStart and rangeEnd on one of the hosts";
 
 /// Returns the CIDR blocks that exactly cover the addresses from `first` to `last`. Empty if the range is not valid.
 fn subnets_of_range(first: IpAddr, last: IpAddr) -> Vec<IpNet> {

@@ -144,7 +144,7 @@ impl UnderlayConf {
         if peers.group().is_some() && bound_device.is_none() {
             return Err(request
                 .conf()
-                .key_error("group", "for multicast, `underlay` must be an interface")
+                .key_error("group", "for multicast, `underlay` must name an interface that leads to the other hosts")
                 .with_details("set underlay to the interface on which this host joins the multicast group"));
         }
 

@@ -27,8 +27,9 @@ pub(super) fn apply(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
     let kernel = &mut *session.kernel;
     for (key, value) in &tuning.variables {
         kernel.set_sysctl(Netns::Sandbox, key, value).map_err(|error| match error.errno {
-            ENOENT => Error::config(error.to_string())
-                .with_details(format!("sysctl: the kernel has no {key} in the container's network namespace")),
+            ENOENT => Error::config(error.to_string()).with_details(format!(
+                "the kernel has no {key} in the container's network namespace; correct this name in `sysctl`"
+            )),
             _ => Error::from(error),
         })?;
     }
@@ -121,7 +122,8 @@ pub(super) fn check(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
     let kernel = &mut *session.kernel;
     let differs = |what: String, wanted: &dyn Display, actual: &dyn Display| {
         Err(Error::new(DRIFT, format!("Error: Tuning {what} is {wanted}, current value is {actual}")).with_details(
-            "the value in the container, or the tuning plugin's configuration, was changed after the container's start",
+            "the value was changed in the container or in the tuning plugin's configuration; restart the container to \
+             apply the configured value",
         ))
     };
     for (key, wanted) in &tuning.variables {

@@ -143,7 +143,7 @@ fn find_differences(
         // rules.
         if !plan_deletion(tables, accepts)?.is_empty() {
             differences.push(format!(
-                "iptables has cnm's accept rules for {}, although its table filter is in forbiddenTables",
+                "the iptables table `filter` has cnm's accept rules for {}, although forbiddenTables lists that table",
                 accepts[0].subnet
             ));
         }

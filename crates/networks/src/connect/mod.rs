@@ -333,7 +333,7 @@ pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOpt
     // container's namespace.
     match detach(runtime, &Locator::default().resolve(&attachment)) {
         Err(error) if options.force => {
-            runtime.warn(format!("{error}; --force ignores this, so stale state may remain"));
+            runtime.warn(format!("{error}; --force ignores this, so an address or firewall rules may be left behind"));
             runtime.cache.remove(&attachment)?;
         }
         detached => detached?,

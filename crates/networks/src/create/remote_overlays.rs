@@ -56,8 +56,8 @@ pub(crate) fn networks_hiding_overlays(local: &[NetworkConfig]) -> impl Iterator
 pub(crate) fn hidden_overlay_error(network: &NetworkConfig) -> Error {
     let name = &network.name;
     Error::config(
-        "other hosts have an overlay of this name, but on this host it is a local network, so its containers are not \
-         connected to the overlay",
+        "other hosts have an overlay of this name, but this host has a separate local network instead, so the \
+         containers here are not connected to the overlay",
     )
     .with_details(format!(
         "to use the overlay, remove the network {name} here; otherwise give the local network another name"

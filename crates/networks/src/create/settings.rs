@@ -76,7 +76,7 @@ fn check_driver(name: &str) -> Result<(), Error> {
     // The user may have written a driver's podman name, such as `cnm-bridge`.
     let advice = match DRIVERS.iter().find(|(podman_name, _)| *podman_name == name) {
         Some((_, driver)) => {
-            format!("use {}: the options under that name also apply to podman's {name}", driver.name())
+            format!("write `{}` instead; its options also apply to podman's driver {name}", driver.name())
         }
         None => most_similar(name, &Driver::ALL.map(Driver::name))
             .map_or(expected, |other| format!("did you mean {other}?")),

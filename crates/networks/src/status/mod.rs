@@ -152,7 +152,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
 
     containers::record_unsaved_as_not_examined(findings, &attachments, None);
     let host_result = report.add_host();
-    report.findings.record_check("firewall chains that drop by default", host_result);
+    report.findings.record_check("whether a firewall's default policy blocks published ports", host_result);
     report.findings.not_examined.push(NEVER_EXAMINED.into());
     Ok(report)
 }
@@ -191,7 +191,7 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
         && let Some(plugin) = network.plugins.iter().find(|plugin| !runtime.is_own_plugin(&plugin.name))
     {
         let reason = format!("cnm's `{}` plugin was not found in CNI_PATH", plugin.name);
-        findings.not_examined.push(format!("network {name}: {STATUS_SUBJECT}: {reason}"));
+        findings.not_examined.push(format!("{STATUS_SUBJECT} in network {name}, because {reason}"));
         return Ok(false);
     }
 
@@ -199,7 +199,7 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
     // also fail inside cnm's Kubernetes pod, where the socket of Multus's daemon is not mounted.
     if let Some(multus) = network.plugin(PluginKind::Multus) {
         runtime.find(multus)?;
-        findings.not_examined.push(format!("network {name}: {STATUS_SUBJECT}: cnm skips this check for Multus"));
+        findings.not_examined.push(format!("{STATUS_SUBJECT} in network {name}, because it uses Multus"));
         return Ok(false);
     }
 
@@ -208,8 +208,8 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
     if has_status {
         findings.record_check(STATUS_SUBJECT, Ok(()));
     } else if is_root() {
-        let reason = "a plugin or the configuration lacks CNI 1.1.0, which STATUS needs";
-        findings.not_examined.push(format!("network {name}: {STATUS_SUBJECT}: {reason}"));
+        let reason = "this check needs cniVersion 1.1.0 in the configuration, and plugins that support it";
+        findings.not_examined.push(format!("{STATUS_SUBJECT} in network {name}, because {reason}"));
     }
     Ok(has_status)
 }
@@ -245,7 +245,7 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     let mut findings = Findings::default();
     let has_status = examine_cni_status(&mut findings, runtime, &network)?;
     if !is_root() {
-        findings.not_examined.push("the host and the containers: run `cnm status` as root".into());
+        findings.not_examined.push("the host and the containers; to examine them, run `cnm status` as root".into());
         return Ok(NetworkReport { network, has_status, findings, unchecked: 0, probes: Probes::default() });
     }
 
@@ -281,7 +281,8 @@ impl Report {
     fn add_host(&mut self) -> Result<(), Error> {
         if let Some(names) = host::find_uplinks_without_advertisements()? {
             let msg = format!("router advertisements on {names} are ignored, because cnm has enabled IPv6 forwarding");
-            self.findings.add(Problem::error(msg, "`cnm repair` sets accept_ra to 2"));
+            self.findings
+                .add(Problem::error(msg, "run `cnm repair`; it sets accept_ra to 2, so that they are accepted"));
         }
         if let Err(error) = FirewallSettings::read() {
             self.findings.add(Problem::error(error.to_string(), "correct or delete the file"));
@@ -292,8 +293,9 @@ impl Report {
         if self.default_drop_chains.iter().any(|chain| chain.has_ufw) && netfilter::is_settings_upgrade_pending() {
             let msg = "the next reboot deletes the rules that open published ports in ufw, because a cnm older than \
                        0.4.0 added them";
-            let advice = "run `cnm upgrade`; on a Kubernetes node, host ports will be open to all clients instead: \
-                          to admit only some clients, add a `ufw route deny` rule after your `ufw route allow` rules";
+            let advice = "run `cnm upgrade`. On a Kubernetes node, the reboot does not close the pods' host ports, but \
+                          opens them to all clients. To admit only some clients there, add a `ufw route deny` rule \
+                          after your `ufw route allow` rules";
             self.findings.add(Problem::warning(msg, advice));
         }
         self.default_drop_chains.retain(ChainPorts::has_ports);

@@ -114,18 +114,20 @@ impl FirewallUpgrade {
         match &self.decision {
             Decision::NotNeeded => {}
             Decision::UfwInactive => {
-                text += "once ufw is enabled and denies routed packets, each published port needs `ufw route allow`\n";
+                text += "ufw does not block published ports now. If you enable ufw with its default `deny (routed)`, \
+                         open each published port with `ufw route allow`\n";
             }
             Decision::SettingOverridesAllowList => {
                 text += &format!(
-                    "\"{ACCEPT_PUBLISHED_PORTS}\": true in {FILE} overrides ufw's allow-list; remove that key\n"
+                    "\"{ACCEPT_PUBLISHED_PORTS}\": true in {FILE} opens published ports to all clients, and so \
+                     overrides ufw's allow-list (your `ufw route allow from` rules); remove that key\n"
                 );
             }
             Decision::KeepOpen => {
                 text += &format!(
                     "published ports stay open although ufw is active: the upgrade has set \
                      \"{ACCEPT_PUBLISHED_PORTS}\": true in {FILE}\n  \
-                     remove that key before you limit a port to some clients with `ufw route allow from`\n"
+                     to admit only some clients to a port, remove that key, then use `ufw route allow from`\n"
                 );
             }
             Decision::LeaveToUfw { rules, networks } => {
@@ -222,9 +224,9 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     ports.retain(|port| !subnets.iter().any(|subnet| rules.iter().any(|rule| rule.admits_clients_to(port, subnet))));
 
     let mut text = String::from(
-        "ufw has an allow-list: it admits only some clients to containers. To respect that list, cnm does not open \
-         published ports in ufw from now on. Each published port, even of a stopped container, \
-         needs a rule like `ufw route allow to any port CONTAINER_PORT proto tcp`\n",
+        "your ufw rules let only some clients reach containers (an allow-list). To respect these rules, cnm stops \
+         opening published ports in ufw. Open each published port yourself, including the ports of stopped \
+         containers, with a rule like `ufw route allow to any port CONTAINER_PORT proto tcp`\n",
     );
     if !ports.is_empty() {
         text += &format!("these ports are closed now: {}. To open them:\n", format_ports(&ports));
@@ -259,15 +261,16 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
         // Do not advise `ufw route allow to SUBNET`: it would also open the ports that the administrator has limited to
         // certain clients.
         text += &format!(
-            "network {} is nat-unprotected, but ufw now blocks direct connections to its containers. To open a \
-             port of a container:\n  ufw route allow to ADDRESS port PORT proto tcp\n",
+            "network {} is nat-unprotected (other machines may connect directly to its containers), but ufw now \
+             blocks such connections. To open a port of a container:\n  \
+             ufw route allow to ADDRESS port PORT proto tcp\n",
             network.name
         );
     }
     for network in networks.iter().filter(|network| accepts_published_ports(network)) {
         text += &format!(
-            "network {} has \"{ACCEPT_PUBLISHED_PORTS}\": true, which overrides ufw's allow-list once the network's \
-             containers are restarted or the firewall is reloaded; remove that key\n",
+            "network {} has \"{ACCEPT_PUBLISHED_PORTS}\": true, which overrides ufw's allow-list: after the next \
+             container restart or firewall reload, all clients can reach the published ports; remove that key\n",
             network.name
         );
     }
@@ -292,7 +295,9 @@ pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     cut_off.dedup_by(|ipv6, ipv4| ipv6.network == ipv4.network);
     Ok(cut_off
         .iter()
-        .map(|cut_off| format!("the containers of {} are cut off: {}", cut_off.network, cut_off.error))
+        .map(|cut_off| {
+            format!("the containers of {} are cut off from other networks: {}", cut_off.network, cut_off.error)
+        })
         .collect())
 }
 

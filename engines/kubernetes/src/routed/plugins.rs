@@ -34,8 +34,8 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
         // `wireguard`, this is critical, because the packets would bypass the encryption.
         let severity = if advertisement.mode == Mode::Wireguard { Severity::Critical } else { Severity::Warning };
         let msg = format!(
-            "another program has replaced the plugin {driver} on this node; after a reboot, traffic to pods on \
-             other nodes may leave unencrypted through the default route"
+            "another program has replaced the plugin {driver} on this node; after a reboot, this node may send \
+             traffic for other nodes' pods through its default route, without encryption"
         );
         problems.push(Problem::new(severity, msg, "delete cnm's pod on this node; the new pod installs the plugins"));
     }

@@ -187,14 +187,14 @@ pub(crate) fn check(session: &mut Session<'_>, routing: &SourceRouting) -> Resul
         let address = source.address.addr();
         let mut of_address = rules.iter().filter(|rule| rule.source == address);
         let Some(rule) = of_address.find(|rule| routing.table.is_none_or(|table| rule.table == table)) else {
-            return Err(missing(format!("routing rule for packets from {address} in the sandbox")));
+            return Err(missing(format!("routing rule for packets from {address} in the container")));
         };
 
         if let (None, Some(gateway)) = (routing.table, source.gateway)
             && !routes.iter().any(|route| route.table == Some(rule.table) && is_default_of(route, source))
         {
             let table = rule.table;
-            return Err(missing(format!("default route via {gateway} of table {table} in the sandbox")));
+            return Err(missing(format!("default route via {gateway} in the container's routing table {table}")));
         }
     }
     Ok(())

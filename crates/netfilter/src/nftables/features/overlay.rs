@@ -41,7 +41,7 @@ pub(crate) static OVERLAY: ChainKind = ChainKind {
     },
     elements: |chain| vec![chain.device_element(&CHAINS_BY_INPUT), chain.device_element(&OVERLAY_BRIDGES)],
     purpose: "separate {device} from other overlays",
-    conflict: "the nftables map `overlay_from` sends this bridge's packets to the wrong chain ({other}, used by \
-               {networks}); run `nft delete element inet cnm overlay_from { BRIDGE }` with the bridge's name for \
-               BRIDGE, and try again: cnm then adds the right entry",
+    conflict: "this bridge has a wrong entry in the nftables map `overlay_from`: it leads to chain {other} (used by \
+               {networks}). Delete the entry with `nft delete element inet cnm overlay_from { BRIDGE_NAME }`, and \
+               try again",
 };
