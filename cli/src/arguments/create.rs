@@ -39,7 +39,7 @@ Driver options (-o). Names on one line are synonyms from Docker, podman and the 
     com.docker.network.bridge.host_binding_ipv4   default host address for published ports
     com.docker.network.host_ipv4, outbound_addr4  source address of outbound traffic
     com.docker.network.host_ipv6, outbound_addr6
-    isolate                 true (default): other networks reach only published ports
+    isolate                 true (default): other networks can reach only the published ports
     acceptPublishedPorts    whether cnm opens published ports in another firewall, such as ufw
     ingressRate             limit for the traffic to a container, like 100M for 100 Mbit/s
     egressRate              limit for the traffic from a container
@@ -54,7 +54,7 @@ Driver options (-o). Names on one line are synonyms from Docker, podman and the 
     mode, macvlan_mode
     hostAccess              let the host and the containers reach each other
     hostAddress             the host's address for hostAccess
-    bclim                   queue multicast frames that have more receivers than this number
+    bclim                   multicast frames are queued if they have more receivers than this
   ipvlan
     parent, master
     mode, ipvlan_mode
@@ -64,7 +64,7 @@ Driver options (-o). Names on one line are synonyms from Docker, podman and the 
     port                    the UDP port of VXLAN (default: 4789)
     underlay                the interface or address by which other hosts reach this one
     controlPlane            overlay-agent (default) or evpn
-    hostPrefix              prefix length of the range from which each host assigns addresses
+    hostPrefix              prefix length of each host's share of the network's subnet
     encrypted               WireGuard encrypts the packets between the hosts
     ingress                 routing mesh: each published port is open on every host
 
@@ -115,8 +115,8 @@ pub(crate) struct CreateArguments {
     /// Driver option from the list below. Can be repeated
     #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) options: Vec<(String, String)>,
-    /// Additional route for the containers. To block the subnet instead, give unreachable, blackhole or prohibit as the
-    /// gateway. Can be repeated
+    /// Additional route for the containers. To block traffic to SUBNET, write unreachable, blackhole or prohibit as
+    /// GATEWAY. Can be repeated
     #[arg(long, value_name = "SUBNET,GATEWAY[,METRIC]", value_parser = parse_route)]
     pub(crate) route: Vec<Route>,
     /// Name of the bridge, or of the parent interface for macvlan and ipvlan
@@ -182,7 +182,7 @@ impl CreateArguments {
 /// The options of Docker and podman that cnm does not support. Each option's error says what to use instead.
 #[derive(Debug, Clone, PartialEq, Args)]
 struct UnsupportedOptions {
-    #[arg(long, hide = true, value_parser = unsupported("repeat the options of the other network in this command"))]
+    #[arg(long, hide = true, value_parser = unsupported("pass the network's options directly to this command"))]
     config_from: Option<Infallible>,
     #[arg(
         long,
@@ -199,7 +199,7 @@ struct UnsupportedOptions {
         num_args = 0..=1,
         default_missing_value = "true",
         require_equals = true,
-        value_parser = unsupported("use -o ingress, which any overlay can have")
+        value_parser = unsupported("use -o ingress instead; it works with any overlay network")
     )]
     ingress: Option<Infallible>,
 }

@@ -51,7 +51,7 @@ Environment variables:
   CNM_TRACE=1     Print each change of links, addresses, routes and sysctls, with its duration
   NO_COLOR=1      Print no colours
   CNI_IFNAME, CNI_ARGS, CAP_ARGS
-                  Used in place of --ifname, --args and --cap
+                  Defaults for --ifname, --args and --cap
 
 `cnm network ls` is the same as `cnm ls`. cnitool's command names work, too: add (connect),
 del (disconnect), gc (prune).
@@ -181,10 +181,11 @@ pub(crate) enum NetworkCommand {
     /// Examine the host, or one network, and print each problem with its remedy
     ///
     /// Checks the daemons, whether each network accepts new containers, whether connected containers are intact, and
-    /// how the kernel routes their packets. Traces a connection from each network to the outside, and to published
-    /// ports; these probes stay inside the host. Tests the round-trip time, VXLAN port and path MTU to each other host.
-    /// Lists what could not be examined. The exit status is 1 if a problem affects running or new containers. Warnings
-    /// do not change the exit status.
+    /// how the kernel routes their packets. Traces test packets from each network towards the outside, and to published
+    /// ports; these packets never leave the host. For every other host of the cluster, tests the round-trip time, VXLAN
+    /// port and path MTU. Lists what could not be examined.
+    ///
+    /// The exit status is 1 if a problem affects running or new containers. Warnings do not change the exit status.
     Status {
         /// Name or ID of the network. Default: the whole host
         #[arg(add = ArgValueCandidates::new(candidates::networks))]
@@ -204,15 +205,15 @@ pub(crate) enum NetworkCommand {
     /// removes only what deleted containers have left in this network.
     ///
     /// Connected containers stay connected, whichever runtime has started them: cnm finds their interfaces in the
-    /// kernel. But if a network uses other projects' plugins, these may disconnect containers that are not recorded in
-    /// /var/lib/cni. If your runtime records its containers elsewhere, name them with --keep, or add "disableGC": true
-    /// to the network's file.
+    /// kernel. But other projects' plugins may disconnect every container that is not recorded in /var/lib/cni. If a
+    /// network uses such plugins and your runtime records its containers elsewhere, list the containers with --keep, or
+    /// add "disableGC": true to the network's file.
     ///
     /// Do not run this command while podman or containerd starts containers in the same network: it could disconnect
     /// them.
     #[command(alias = "gc")]
     Prune(PruneArguments),
-    /// Undo the changes that other programs have made since containers were connected
+    /// Restore the networking of connected containers after other programs have changed it
     ///
     /// Restores what `cnm check` finds missing, for example firewall rules after `nft flush ruleset`, a deleted bridge,
     /// or a route in a container. Containers stay connected, and connections that work are not interrupted.

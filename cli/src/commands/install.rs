@@ -208,8 +208,8 @@ fn warn_of_hiding_files(layout: &Layout<'_>) {
     if !files.is_empty() {
         let files: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
         eprintln!(
-            "warning: another installation hides this one; these files will be used instead of the new ones: {}\n  \
-             remove the other installation, or install into its directories",
+            "warning: these files of another installation come earlier in the search path, and will be used instead \
+             of the new ones: {}\n  remove the other installation, or install into its directories",
             files.join(", ")
         );
     }
@@ -220,7 +220,8 @@ fn next_step(plugin_dir: &Path) -> String {
     let mut text = String::new();
     if !is_default_plugin_dir(plugin_dir) {
         text += &format!(
-            "set CNI_PATH={} for cnm, and make it the CNI plugin directory of your container runtime\n",
+            "set CNI_PATH={} when you run cnm, and configure your container runtime to load CNI plugins from that \
+             directory\n",
             plugin_dir.display()
         );
     }
@@ -229,7 +230,7 @@ fn next_step(plugin_dir: &Path) -> String {
         return text + "next: `cnm status` checks this host and its cluster\n";
     }
 
-    text += "next: to connect several hosts, run `cnm cluster init` on the first one. To create a network:\n";
+    text += "next: to connect several hosts, run `cnm cluster init` on one of them. To create a network:\n";
     let mut has_runtime = false;
     for (program, commands) in FIRST_NETWORK {
         // Check whether this runtime is installed. The second argument of `find` only appears in its error message,

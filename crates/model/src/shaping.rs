@@ -117,7 +117,7 @@ impl RateLimit {
             return Err(format!("has the rate {}, not {} bytes per second", have.rate, want.rate));
         }
         if have.limit != want.limit && have.limit != reference.limit {
-            return Err(format!("has the limit {}, not {} (the size of its queue, in bytes)", have.limit, want.limit));
+            return Err(format!("has a queue limit of {} bytes, not {}", have.limit, want.limit));
         }
         // Some kernels cap the burst duration at `LONGEST_BUFFER`, so accept the capped value, too.
         let is_same = |buffer: u32| have.buffer == buffer || have.buffer == buffer.min(LONGEST_BUFFER);
@@ -125,7 +125,7 @@ impl RateLimit {
         // burst size. So also accept `literal_bucket`, which computes the token bucket in that way.
         if !is_same(want.buffer) && !is_same(reference.buffer) && !is_same(self.literal_bucket().buffer) {
             return Err(format!(
-                "has the buffer {}, not {} (the duration of a burst, in ticks of 64 ns)",
+                "has a burst duration of {} ticks, not {} (one tick is 64 ns)",
                 have.buffer, want.buffer
             ));
         }

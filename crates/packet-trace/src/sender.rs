@@ -167,7 +167,7 @@ pub(crate) fn find_uplink(host: &Namespace, source: IpAddr, destination: IpAddr)
     let by_route = host.route_to(source)?.and_then(|route| host.links.get(&route.links[0]));
     host.link_to_neighbour(source).or(host.link_with(destination).filter(is_uplink)).or(by_route).ok_or_else(|| {
         Error::config(format!(
-            "the host has no route to {source}, so it is unknown where packets from that address arrive"
+            "the host has no route to {source}, so cnm cannot tell which interface receives packets from that address"
         ))
         .with_details("specify the incoming interface with --interface")
     })

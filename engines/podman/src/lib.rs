@@ -64,7 +64,7 @@ fn execute(driver: Driver, arguments: &[&str]) -> Result<Option<Value>, Error> {
             container::teardown(&runtime, driver, netns, &parse(&read_input()?)?).map(|()| None)
         }
         _ => Err(Error::new(Code::InvalidEnvironment, "this program is a network driver, which podman executes")
-            .with_details("use it with `podman network create -d DRIVER`, or use the command `cnm`")),
+            .with_details("do not run it by hand; run `podman network create -d DRIVER`, or the command `cnm`")),
     }
 }
 

@@ -262,7 +262,7 @@ impl Cluster {
                     Some(replacement) => {
                         format!("new containers on this host get addresses from {replacement} instead")
                     }
-                    None => "this host has found no free host subnet to replace it".to_owned(),
+                    None => "this host needs a different host subnet, but has found no free one".to_owned(),
                 };
                 info!("network {network}: another host has also claimed the host subnet {subnet}; {consequence}");
             }

@@ -99,8 +99,8 @@ impl Probes {
             let target = prober.blocked.first()?;
             Some(Problem::error(
                 format!(
-                    "the firewall of this host blocks the probes of {target} (ingress health checks), so ingress may \
-                     send connections to containers on {device} that are not listening"
+                    "this host's firewall blocks the ingress health checks that cnm sends to {target}, so connections \
+                     may be sent to a container on {device} even if it is not listening"
                 ),
                 format!("let the host send TCP packets through {device}; with ufw: ufw allow out on {device}"),
             ))

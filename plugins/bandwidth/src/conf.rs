@@ -66,7 +66,9 @@ fn parse_limit(node: &Node<'_>, [rate_key, burst_key]: [&str; 2]) -> Result<Opti
         (1..8, _) => {
             return Err(node.invalid_value(rate_key, "less than one byte per second: expected at least 8 bits"));
         }
-        (_, 1..8) => return Err(node.invalid_value(burst_key, "less than one byte: expected at least 8 bits")),
+        (_, 1..8) => {
+            return Err(node.invalid_value(burst_key, "less than one byte (the unit is bits): expected at least 8"));
+        }
         _ => {}
     }
     // The burst is stored in bytes, and must be less than `u32::MAX`.

@@ -194,16 +194,12 @@ impl Bridge {
             let Some(address) = address else { continue };
             if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
                 return Err(conf
-                    .key_error(key, format!("other machines cannot answer to {address}"))
+                    .key_error(key, format!("other machines cannot reply to {address}"))
                     .with_details("use a host address that other machines can reach, or omit the key"));
             }
             if self.masquerade[Family::of(address) as usize].is_none() {
                 return Err(conf
-                    .key_error(
-                        key,
-                        "packets of this network keep the container's address as their source, because the network is \
-                         not masqueraded",
-                    )
+                    .key_error(key, "an outbound address needs masquerading, but this network is not masqueraded")
                     .with_details(
                         "leave out the outbound address: it works only with ipMasq, in a network that is neither \
                          internal nor routed",
@@ -218,7 +214,7 @@ impl Bridge {
         }
         if self.gateway_device().len() > MAX_LINK_NAME {
             let what = format!(
-                "with vlan {}, the gateway's interface {} would have a name of more than 15 bytes; choose a shorter \
+                "vlan {} needs a gateway interface named {}, but that name is longer than 15 bytes; choose a shorter \
                  bridge name",
                 self.vlan,
                 self.gateway_device()
@@ -263,7 +259,7 @@ fn parse_gateway_mode(conf: &Node<'_>, key: &str) -> Result<Option<GatewayMode>,
         Some("routed") => GatewayMode::Routed,
         Some("isolated") => GatewayMode::Isolated,
         Some(other) => {
-            let what = format!("unknown gateway mode {other:?} (nat, nat-unprotected, routed or isolated)");
+            let what = format!("unknown gateway mode {other:?}; expected nat, nat-unprotected, routed or isolated");
             return Err(conf.key_error(key, what));
         }
     }))

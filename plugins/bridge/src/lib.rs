@@ -46,8 +46,8 @@ Keys that the CNI reference plugin does not have:
     routed            only published ports, also at the container's own address; there is no masquerading
     isolated          nothing, and the host has no address in the network; needs internal: true
   outboundAddressIPv4, outboundAddressIPv6: the source address of outgoing packets; needs ipMasq
-  trustedInterfaces   host interfaces through which clients may reach published ports at the container's own address,
-                      even in the gateway mode nat
+  trustedInterfaces   list of host interfaces. Clients behind them may reach published ports at the container's own
+                      address, even in the gateway mode nat
   unmanaged: true     use an existing bridge instead of creating one
   vrf                 put the bridge into this VRF of the host";
     const KEYS: &'static [&'static str] = &[

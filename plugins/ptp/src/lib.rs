@@ -47,9 +47,10 @@ impl Driver for Ptp {
     const HELP: &'static str = "\
 ptp: connects each container to the host by a veth pair, without a bridge. The host routes between the containers.
 Keys:
-  ipMasq                  true: masquerades packets to other networks
+  ipMasq                  true: masquerade (NAT) the packets that containers send to other networks
   ipMasqBackend           nftables or iptables
-  unreachableSubnetsFile  file with one subnet per line; packets to these subnets never take the host's default route
+  unreachableSubnetsFile  file with one subnet per line. If the host has no specific route to one of these subnets,
+                          it rejects packets to that subnet instead of using its default route
 Other keys: ipam (required), mtu, dns";
     const KEYS: &'static [&'static str] = &["ipMasq", "ipMasqBackend", "mtu", "unreachableSubnetsFile"];
 

@@ -30,13 +30,15 @@ pub struct SourceRouter {
 impl Chained for SourceRouter {
     const TYPE: &'static str = "sbr";
     const HELP: &'static str = "\
-sbr: packets leave by the interface that has their source address. List it after the plugin that creates the interface.
+sbr: source-based routing. If a packet's source address belongs to the interface, the packet leaves through that
+interface. List sbr after the plugin that creates the interface.
 Keys:
   table           routing table for packets from the interface's addresses; you must fill this table yourself.
                   Without this key, each address gets an unused table, and the interface's routes are moved there
   gateways        next hops for the default routes in those tables, at most one IPv4 and one IPv6 address;
                   default: the network's gateways
-  addSourceHints  true: the main table keeps the routes to the subnets of the interface";
+  addSourceHints  true: keep the routes to the interface's subnets in the main routing table, so that programs reach
+                  these subnets without binding to a source address";
     const KEYS: &'static [&'static str] = &["table", "gateways", "addSourceHints"];
     /// The error message for a call without prevResult.
     const UNCHAINED: &'static str = "This plugin must be called as chained plugin";

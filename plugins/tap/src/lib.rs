@@ -37,8 +37,10 @@ impl Driver for TapNetwork {
     const HELP: &'static str = "\
 tap: creates a tap device as the container's interface. A program in the container, usually a virtual machine, opens the
 device to send and receive packets.
-Keys: owner, group (ids of the user and the group that may open the device), multiQueue, mac, mtu, bridge (a bridge in
-the container, to which the device is attached), selinuxContext, ipam, dns";
+Keys:
+  owner, group  ids of the user and the group that may open the device
+  bridge        attach the device to this bridge in the container
+Other keys: multiQueue, mac, mtu, selinuxContext, ipam, dns";
     const KEYS: &'static [&'static str] = &["owner", "group", "multiQueue", "mac", "mtu", "bridge", "selinuxContext"];
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {

@@ -50,7 +50,7 @@ fn version_of(node: &Node<'_>, default: Version) -> Result<Version, Error> {
     let Some(text) = node.text("cniVersion")? else { return Ok(default) };
     Version::from_text(text).ok_or_else(|| {
         let known: Vec<&str> = Version::ALL.iter().map(|version| version.as_str()).collect();
-        let what = format!("unsupported CNI result version \"{text}\", known are {}", known.join(", "));
+        let what = format!("unsupported CNI result version \"{text}\"; expected {}", known.join(", "));
         Error { code: Code::Decoding, ..node.key_error("cniVersion", what) }
     })
 }
@@ -89,7 +89,9 @@ fn parse_interface(node: &Node<'_>) -> Result<Interface, Error> {
 fn parse_ip(node: &Node<'_>, interface_count: usize) -> Result<Ip, Error> {
     let interface = node.number("interface", 0..=u32::MAX)?.map(|index| index as usize);
     if let Some(index) = interface.filter(|index| interface_count > 0 && *index >= interface_count) {
-        let what = format!("there is no interface {index}, the result lists {interface_count} (counted from 0)");
+        let what = format!(
+            "there is no interface {index} (counted from 0); the list `interfaces` has length {interface_count}"
+        );
         return Err(node.key_error("interface", what));
     }
     Ok(Ip { address: node.required_cidr("address")?, gateway: node.ip("gateway")?, interface })

@@ -103,7 +103,7 @@ impl fmt::Display for Change {
             Self::Master(name, 0) => write!(f, "release {name} from its master"),
             Self::Master(name, master) => write!(f, "make {name} a port of link {master}"),
             Self::ArpNotify(name, on) => write!(f, "switch arp_notify of {name} {}", switch(on)),
-            Self::Port(name, _) => write!(f, "set the port flags of {name}"),
+            Self::Port(name, _) => write!(f, "set the bridge port flags of {name}"),
             Self::DisablePort(name) => write!(f, "disable the bridge port {name}"),
             Self::AddVlan(name, range) => write!(f, "add VLAN {}-{} to {name}", range.first, range.last),
             Self::DeleteVlan(name, range) => write!(f, "delete VLAN {}-{} of {name}", range.first, range.last),
@@ -126,7 +126,7 @@ impl fmt::Display for Change {
             Self::DeleteLink(name) => write!(f, "delete {name}"),
             Self::DeleteGroup(group) => write!(f, "delete the links of group {group}"),
             Self::DeleteInOtherNetns(netns_id, index) => {
-                write!(f, "delete link {index} in the namespace with id {netns_id}")
+                write!(f, "delete the interface with index {index} in the network namespace with id {netns_id}")
             }
         }
     }

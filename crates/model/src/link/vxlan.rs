@@ -59,7 +59,7 @@ impl Vxlan {
         }
         if have.underlay != self.underlay {
             return Some(format!(
-                "sends by link {}, not {} (these are indexes of underlay interfaces; 0 means that none is set)",
+                "has the underlay interface with index {}, not {} (0 means none)",
                 have.underlay, self.underlay
             ));
         }

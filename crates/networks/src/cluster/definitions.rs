@@ -97,7 +97,7 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
             with_default_host_prefixes(new).difference(&with_default_host_prefixes(current))
     {
         return Err(Error::config(format!(
-            "network {name} exists on other hosts, and its {setting} is {there}, not {here}"
+            "network {name} exists on other hosts with different settings: its {setting} is {there}, not {here}"
         ))
         .with_details(format!(
             "to join it, use the same settings as on the other hosts, or omit the options. To replace it, first \
@@ -110,8 +110,8 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
         let overlaps = |subnet: &&IpNet| new_subnets.iter().any(|new| new.contains(*subnet) || subnet.contains(new));
         if let Some(subnet) = other.subnets.iter().find(overlaps) {
             runtime.warn(format!(
-                "other hosts have the overlay {} with {subnet}, and that subnet overlaps a subnet of {name}; no \
-                 host can join both networks",
+                "network {name} overlaps the subnet {subnet} of the overlay {} on other hosts, so no host can join \
+                 both networks",
                 other.name
             ));
         }

@@ -78,7 +78,8 @@ impl<'a> GatewayOrder<'a> {
                     let preferred = &preferred.network;
                     let other = &other.network;
                     let msg = format!(
-                        "the default route of {other} takes precedence over {preferred}, whose --gw-priority is higher"
+                        "the default route of {other} takes precedence over the default route of {preferred}, although \
+                         {preferred} has the higher --gw-priority"
                     );
                     return Ok(Some(Error::new(DIFFERENCE, msg)));
                 }

@@ -166,8 +166,8 @@ fn announce_to_cluster(runtime: &Runtime, network: &NetworkConfig) {
         && let Err(error) = ingress::join(runtime, network)
     {
         runtime.warn(format!(
-            "this host does not publish the ingress ports of {name} until it has a container in the network: {error}; \
-             `cnm repair {name}` tries again"
+            "this host does not publish the ingress ports of {name} yet: {error}; to try again, run \
+             `cnm repair {name}`, or connect a container to the network on this host"
         ));
     }
 }
@@ -279,10 +279,7 @@ fn refuse_address_flags(new: &NewNetwork, flags: &CreateOptions, families: Famil
             Err(Error::config(msg).with_details("leave out --subnet, --gateway, --ip-range, --ipv4 and --ipv6"))
         }
         IpamDriver::Plugin(name) => {
-            let msg = format!(
-                "--ipam-driver {name}: this plugin has its own keys for addresses, so cnm's \
-                 address options do not apply"
-            );
+            let msg = format!("--ipam-driver {name}: cnm's address options do not work with this IPAM plugin");
             let advice = "use --ipam-opt KEY=VALUE instead of --subnet, --gateway, --ip-range, --ipv4 and --ipv6";
             Err(Error::config(msg).with_details(advice))
         }
@@ -309,8 +306,11 @@ fn assign_gateways_and_ranges(flags: &CreateOptions, subnets: &mut [NewSubnet]) 
         let subnet = subnets.iter_mut().find(|subnet| subnet.subnet.contains(first));
         let subnet = subnet.ok_or_else(|| not_in_subnet_error(format!("--ip-range {first}-{last}")))?;
         if subnet.range.replace((*first, *last)).is_some() {
-            return Err(Error::config(format!("--ip-range {first}-{last}: {} has a range already", subnet.subnet))
-                .with_details("pass one --ip-range for each subnet"));
+            return Err(Error::config(format!(
+                "--ip-range {first}-{last}: the subnet {} already has another --ip-range",
+                subnet.subnet
+            ))
+            .with_details("pass one --ip-range for each subnet"));
         }
     }
     Ok(())

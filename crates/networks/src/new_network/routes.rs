@@ -39,10 +39,10 @@ impl Conflist {
             let Some(gateway) = gateway else {
                 if metric.is_some() {
                     let advice = format!(
-                        "leave out the metric: cnm installs this route as `unreachable` with a very high metric, so \
-                         every other route to {destination} takes precedence"
+                        "leave out the metric: cnm always gives such a route a very high metric, so that it blocks \
+                         {destination} only if there is no other route to that subnet"
                     );
-                    return refuse("a route without a gateway has no metric", &advice);
+                    return refuse("an unreachable, blackhole or prohibit route cannot have a custom metric", &advice);
                 }
                 for tuning in self.plugins_mut(PluginKind::Tuning) {
                     push(&mut tuning["unreachable"], json!(destination));

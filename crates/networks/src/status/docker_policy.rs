@@ -26,8 +26,8 @@ pub(super) fn examine(findings: &mut Findings) {
         findings.add(Problem::warning(
             "iptables lets other machines reach unpublished ports of Docker's own containers: the policy of FORWARD \
              is ACCEPT. Docker does not set it to DROP if IP forwarding is already enabled when Docker starts",
-            "unless this host is a router, run `iptables -P FORWARD DROP`; for the next boot, add \
-             `ExecStartPre=iptables -w -P FORWARD DROP` to [Service] with `systemctl edit docker`",
+            "unless this host is a router, run `iptables -P FORWARD DROP`; to make this permanent, run \
+             `systemctl edit docker`, and add `ExecStartPre=iptables -w -P FORWARD DROP` under [Service]",
         ));
     }
     findings.record_check("Docker's policy of FORWARD", rules.map(drop));

@@ -24,11 +24,10 @@ pub(crate) fn check_not_pod_network(directory: &Path, file: &Path) -> Result<(),
     if first.is_some_and(|first| *first < *file) || !Path::new(KUBELET).exists() {
         return Ok(());
     }
-    let msg = format!("{} would be the first file, which Kubernetes uses for pods", file.display());
+    let msg = format!("Kubernetes would use {} as the network for all new pods", file.display());
     Err(Error::config(msg).with_details(format!(
-        "new pods would join this network, because Kubernetes uses the file whose name sorts first; before you \
-         create this network, install a network add-on, or write the pod network's configuration to \
-         {}/10-pods.conflist",
+        "Kubernetes uses the file whose name sorts first in the directory; before you create this network, install a \
+         network add-on, or write the pod network's configuration to {}/10-pods.conflist",
         directory.display()
     )))
 }

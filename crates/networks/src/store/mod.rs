@@ -90,7 +90,11 @@ pub fn network_or_suggest_create(runtime: &Runtime, argument: &str) -> Result<Ne
     if argument == RESERVED_NETWORK_NAME || cni::validate_network_name(argument).is_err() {
         return network(runtime, argument);
     }
-    network_or_advice(runtime, argument, &format!("{LIST_ADVICE}, `cnm network create {argument}` creates it"))
+    network_or_advice(
+        runtime,
+        argument,
+        &format!("{LIST_ADVICE}; if you want a new one, `cnm network create {argument}` creates it"),
+    )
 }
 
 /// Finds a network by name or id. If there is none, the error names the likely cause, or else gives `advice`.

@@ -112,7 +112,10 @@ fn explain_untraced(hop: &Hop<'_>) -> Cause {
     let namespace = hop.namespace;
     let hook = format!("{:?}", hop.checkpoint.hook).to_ascii_uppercase();
     let source = hop.checkpoint.headers.source.ip();
-    let text = format!("the packet vanishes in the hook {hook} {}, but no nftables rule drops it", namespace.place());
+    let text = format!(
+        "the packet vanishes {} in the firewall's {hook} hook, but no nftables rule drops it",
+        namespace.place()
+    );
 
     if hop.checkpoint.layer == Layer::Ip && namespace.has_legacy_iptables(source) {
         let program = if source.is_ipv6() { "ip6tables" } else { "iptables" };
@@ -189,7 +192,7 @@ fn advise_for_firewalld(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> 
     match hop.checkpoint.hook {
         _ if protocol == Protocol::Icmp => None,
         HookPoint::Input => Some(format!(
-            "firewall-cmd --add-port={}/{protocol}, with --zone set to the zone of interface {}",
+            "run `firewall-cmd --add-port={}/{protocol} --zone=ZONE`, where ZONE is the zone of interface {}",
             destination.port(),
             hop.namespace.link_name(hop.checkpoint.input)
         )),

@@ -105,15 +105,15 @@ impl<'a> Diagnosis<'a> {
             && ![arrival.index, arrival.master].contains(&last.checkpoint.output)
         {
             let text = format!(
-                "the request has arrived at {}, but the reply takes {}; the network on that path may drop the reply \
-                 because of its source address {}",
+                "the request arrived at {}, but the reply leaves by another interface: it takes {}; routers on that \
+                 path may drop the reply, because they do not expect its source address {}",
                 arrival.name,
                 routing::describe_exit(&self.reply_hops)?,
                 last.checkpoint.headers.source.ip()
             );
             let advice = format!(
-                "route replies back through {}: mark the connections that arrive there, and add an `ip rule` for that \
-                 mark",
+                "route replies back through {}: set a firewall mark on the connections that arrive there, and add an \
+                 `ip rule` that routes marked replies through that interface",
                 arrival.name
             );
             return Ok(Some(Cause::new(CauseKind::Unknown, text).with_advice(advice)));

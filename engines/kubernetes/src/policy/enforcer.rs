@@ -290,7 +290,7 @@ impl Enforcer {
             anyhow::bail!("{error}");
         }
 
-        ensure!(self.needs_pods() && self.has_all_objects(), "cnm's pod is still reading the policies and pods");
+        ensure!(self.needs_pods() && self.has_all_objects(), "cnm is still loading the NetworkPolicies and pods");
         ensure!(!self.watch_errors.contains_key(&Kind::Policy), "cnm's pod cannot read the policies from the API");
         let sandbox = self.cluster.sandbox(link).context(
             "cnm's pod does not see the plugin's files in /run/cnm; delete cnm's pod, so that it mounts the \
@@ -334,7 +334,7 @@ impl Enforcer {
                 "if no other network policy controller enforces them, set NETWORK_POLICY (in the chart: \
                  networkPolicy) to true"
             }
-            Enforcement::Unsupported => "enforcing them needs the mode vxlan, direct or wireguard",
+            Enforcement::Unsupported => "to have cnm enforce them, set MODE to vxlan, direct or wireguard",
         };
         let namespace = self.cluster.namespaces_with_policies().next()?;
         let msg = format!("cnm does not enforce the cluster's NetworkPolicies, for example in namespace {namespace}");
@@ -368,12 +368,15 @@ impl Enforcer {
         problems.extend(self.cluster.policy_errors().map(|error| Problem::warning(error, "correct the policy")));
         if let Some(ObjectName { namespace, name }) = &self.pod_with_foreign_plugin {
             let msg = format!(
-                "pod {namespace}/{name} was connected by a `ptp` plugin that is not cnm's; such pods start \
-                 before their NetworkPolicies apply, and can forge their address"
+                "pod {namespace}/{name} got its network from another project's `ptp` plugin instead of cnm's; such \
+                 pods start before their NetworkPolicies apply, and can forge their source address"
             );
             problems.push(Problem::error(
                 msg,
-                format!("delete cnm's pod to reinstall the plugins, then delete pod {namespace}/{name}"),
+                format!(
+                    "delete cnm's pod on this node, so that it reinstalls cnm's plugins; then delete pod \
+                     {namespace}/{name}"
+                ),
             ));
         }
         Report { problems, policies, is_applied, refusals: self.table.refused_count().unwrap_or_default() }

@@ -22,7 +22,9 @@ pub(crate) fn check(session: &mut Session<'_>, link: &str, entries: &[Neighbour]
     let index = session.link(Netns::Host, link)?.map_or(0, |link| link.index);
     let actual: HashSet<Neighbour> = session.kernel.neighbours(Netns::Host, index)?.into_iter().collect();
     match entries.iter().find(|entry| !actual.contains(entry)) {
-        Some(lost) => Err(missing(format!("neighbour {} lladdr {} on {link} on the host", lost.ip, lost.mac))),
+        Some(lost) => {
+            Err(missing(format!("neighbour {} (MAC address {}) on the host's interface {link}", lost.ip, lost.mac)))
+        }
         None => Ok(()),
     }
 }

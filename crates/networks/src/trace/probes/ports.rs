@@ -53,7 +53,7 @@ impl Prober<'_> {
             if let Some(cause) = connection.cause.as_ref().filter(|cause| is_rate_limit(cause)) {
                 self.results
                     .not_probed
-                    .push(format!("further ports, because a probe was stopped by a rate limit of {}", cause.text));
+                    .push(format!("the remaining published ports, because a probe hit a rate limit of {}", cause.text));
                 break;
             }
             self.results.ports.push(connection);
