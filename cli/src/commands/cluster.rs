@@ -47,7 +47,7 @@ fn init(runtime: &Runtime, address: Option<IpAddr>, style: Style) -> Result<Outp
     let (token, started) = membership::init(runtime, address)?;
     let mut text = format!(
         "{}\n",
-        style.green(&format!("this host ({}) is the first of a cluster that other hosts can join", token.seeds[0]))
+        style.green(&format!("this host ({}) has started a new cluster that other hosts can join", token.seeds[0]))
     );
     if let Started::ByUser(program) = &started {
         text += &start_advice(program);
@@ -63,8 +63,8 @@ fn init(runtime: &Runtime, address: Option<IpAddr>, style: Style) -> Result<Outp
 /// Returns the instructions for starting the agent's binary `program` by hand, on a host without systemd.
 fn start_advice(program: &Path) -> String {
     format!(
-        "{CONFIG_FILE} is written. This host has no systemd, so you must keep the agent running yourself. Start it \
-         with:\n\n  {}\n\n",
+        "cnm has written {CONFIG_FILE}. This host has no systemd, so you must keep the agent running yourself. \
+         Start it with:\n\n  {}\n\n",
         program.display()
     )
 }

@@ -76,7 +76,8 @@ fn text(status: &Status, remote_overlays: &[RemoteOverlay], style: Style) -> Str
     }
     if !remote_overlays.is_empty() {
         let rows: Vec<_> = remote_overlays.iter().map(remote_overlay_row).collect();
-        text += "\nNot in use on this host; to see their containers, run `cnm overlay` on a host that uses them:\n";
+        text += "\nThese overlays are not in use on this host; to see their containers, run `cnm overlay` on a host \
+                 that uses them:\n";
         text += &style.table(["NETWORK", "SUBNETS", "USED ON"], &rows);
     }
     for problem in &status.problems {

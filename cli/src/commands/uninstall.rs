@@ -87,7 +87,8 @@ fn describe_backups(installation: &Installation, restored: &[PathBuf]) -> String
     }
     for path in installation.remaining_backups() {
         text += &format!(
-            "kept {} (a backup) and did not restore it, because another installer has overwritten cnm's plugin\n",
+            "kept {}: this backup was not restored, because another installer has since replaced cnm's plugin with \
+             its own\n",
             path.display()
         );
     }

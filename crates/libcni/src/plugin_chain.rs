@@ -183,7 +183,9 @@ impl<'a> PluginChain<'a> {
         let name = &self.network.name;
         let version = self.version;
         if version < Version::V0_4_0 {
-            let msg = format!("network {name} cannot be checked: that needs cniVersion 0.4.0, it has {version}");
+            let msg = format!(
+                "network {name} cannot be checked: it has cniVersion {version}, but CHECK needs cniVersion 0.4.0"
+            );
             return Err(Error::new(Code::IncompatibleVersion, msg).with_details(
                 "for CHECK, set cniVersion to 0.4.0 or later in the network's file; then connect the container again",
             ));
@@ -292,7 +294,8 @@ pub fn network_of(runtime: &Runtime, attachment: &Attachment) -> Result<NetworkC
     let current = read_directory(&runtime.config_dir)?.networks.into_iter().find(|network| network.name == *name);
     current.ok_or_else(|| {
         Error::config(format!("there is no network {name} in {}", runtime.config_dir.display())).with_details(
-            "restore the network's configuration file; the container's saved CNI result has no usable copy of it",
+            "restore the network's configuration file; cnm needs it, because no usable copy was saved when the \
+             container was connected",
         )
     })
 }

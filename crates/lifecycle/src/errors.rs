@@ -12,7 +12,7 @@ pub(crate) const DRIFT: Code = Code::Other(100);
 
 /// The advice in the error message for a kernel whose bridges cannot filter VLANs.
 pub(crate) const NO_VLAN_FILTERING: &str =
-    "the kernel needs CONFIG_BRIDGE_VLAN_FILTERING; remove vlan and vlanTrunk from the network, or boot another kernel";
+    "remove the keys vlan and vlanTrunk from the network, or boot a kernel that has CONFIG_BRIDGE_VLAN_FILTERING";
 
 /// Returns the error with which CHECK reports that `object` differs from its wanted state.
 pub(crate) fn drift(object: impl Display, difference: impl Display) -> Error {

@@ -250,7 +250,9 @@ impl Netlink {
         }
         Err(Refusal {
             errno: libc::EINTR,
-            message: format!("the kernel's list changed during all {DUMP_TRIES} attempts to read it"),
+            message: format!(
+                "the list kept changing while cnm was reading it from the kernel ({DUMP_TRIES} attempts); try again"
+            ),
         })
     }
 

@@ -184,8 +184,7 @@ impl Client<'_> {
             let _ = send_raw(hop.namespace, headers.destination.ip(), headers.source.ip(), &probe.reply_to(&headers))?;
             wait_for_end(&mut session)?;
             session.blind_spots.push(
-                "the UDP server's own reply: the server did not answer, so cnm simulated a reply \
-                 to test the return path"
+                "a real reply (the UDP server did not answer, so cnm tested the return path with a simulated reply)"
                     .into(),
             );
             diagnosis.reply_hops = session.path(Role::Reply);

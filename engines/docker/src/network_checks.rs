@@ -21,7 +21,7 @@ const DOCKERS_POOLS: [&str; 2] = ["172.16.0.0/12", "192.168.0.0/16"];
 const REFUSED_OPTIONS: [(&[&str], &str); 3] = [
     (
         &["com.docker.network.bridge.host_binding_ipv4"],
-        "name the address of each port when you publish it: docker run -p 127.0.0.1:8080:80",
+        "give the host address whenever you publish a port: docker run -p 127.0.0.1:8080:80",
     ),
     (
         &[
@@ -35,7 +35,7 @@ const REFUSED_OPTIONS: [(&[&str], &str); 3] = [
     ),
     (
         &[INTERFACE_PREFIX],
-        "set the name per container: --network name=NAME,driver-opt=com.docker.network.endpoint.ifname=net0",
+        "set the interface name per container: --network name=NAME,driver-opt=com.docker.network.endpoint.ifname=net0",
     ),
 ];
 
@@ -117,11 +117,12 @@ pub(crate) fn check_inherited_options(requested: &DockerNetwork, with_inherited:
     for option in ["no_default_route", "ipMasq"].into_iter().filter(|option| !requested.contains_key(*option)) {
         if let Some(value) = with_inherited.get(option) {
             let msg = format!(
-                "network {name} has {option}={value}, but that has no effect in Docker, whose containers go out \
-                 through docker_gwbridge"
+                "network {name} has {option}={value}, but that has no effect in Docker, because its containers \
+                 reach other machines through the network docker_gwbridge"
             );
-            return Err(Error::config(msg)
-                .with_details(format!("to use the network anyway, create it in Docker with -o {option}={value}")));
+            return Err(Error::config(msg).with_details(format!(
+                "to confirm that you accept this, add -o {option}={value} to `docker network create`"
+            )));
         }
     }
     Ok(())

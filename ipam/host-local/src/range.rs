@@ -78,7 +78,7 @@ impl Range {
 
         let gateway = conf.gateway.map_or(first, Address::from);
         if gateway.is_v4() != start.is_v4() {
-            return Err(format!("gateway {gateway} is not of the family of {subnet}"));
+            return Err(format!("gateway {gateway} and subnet {subnet} must both be IPv4, or both IPv6"));
         }
         let end = end.unwrap_or(last);
         if start > end {
@@ -89,8 +89,8 @@ impl Range {
         // accepts such a range, and wrongly returns IPv4 addresses with the IPv6 subnet's prefix length.
         if matches!(subnet, IpNet::V6(_)) && Address::any_v4(start, end) {
             return Err(format!(
-                "the addresses of {subnet} from {start} to {end} include IPv4-mapped ones (::ffff:0:0/96), which no \
-                 interface can have; set rangeStart and rangeEnd so that they are excluded, or use another subnet"
+                "the addresses of {subnet} from {start} to {end} overlap ::ffff:0:0/96, which is reserved for \
+                 IPv4-mapped addresses; exclude that block with rangeStart and rangeEnd, or use another subnet"
             ));
         }
         Ok(Self { subnet, start, end, gateway })
@@ -294,7 +294,10 @@ mod tests {
                 "RangeStart 10.1.2.255 not in network 10.1.2.0/24: the range starts after its end, 10.1.2.254",
             ),
             (conf("10.1.2.0/24", "fd00::1", "", ""), "RangeStart fd00::1 not in network 10.1.2.0/24"),
-            (conf("10.1.2.0/24", "", "", "fd00::1"), "gateway fd00::1 is not of the family of 10.1.2.0/24"),
+            (
+                conf("10.1.2.0/24", "", "", "fd00::1"),
+                "gateway fd00::1 and subnet 10.1.2.0/24 must both be IPv4, or both IPv6",
+            ),
         ] {
             assert_eq!(Range::new(&range).expect_err("refused"), text);
         }

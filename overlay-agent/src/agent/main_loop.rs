@@ -326,8 +326,8 @@ impl<'a> Agent<'a> {
         }
         if let Some((previous, _)) = self.process.previous_address.filter(|(_, time)| time.elapsed() < ADDRESS_NOTICE) {
             let address = self.encryption.addresses.underlay.ip();
-            let advice = "the agent uses the new address; replace the old address in `seeds` on all hosts. This notice \
-                          disappears after ten minutes";
+            let advice = "the agent uses the new address; on each host, replace the old address under `seeds` in \
+                          /etc/overlay-agent.toml. This notice disappears after ten minutes";
             let msg = format!("the address of this host has changed from {previous} to {address}");
             problems.push(Problem::warning(msg, advice));
         }
@@ -343,12 +343,12 @@ impl<'a> Agent<'a> {
         for (&vni, network) in &self.dataplane.local {
             if network.vtep != agent_address && self.state.local_source(vni) == Some(LocalSource::Default) {
                 let what = format!(
-                    "its tunnels use {}, but the agent uses {agent_address} as this host's address",
+                    "its tunnels use {} as this host's address, but overlay-agent uses {agent_address}",
                     network.vtep
                 );
-                let advice = "the tunnel address does not change while the network has containers on any host, or \
-                              while a host runs cnm 0.1.0. To change the address, remove the network on all hosts and \
-                              create it again. To keep the address, set the network's option `local`";
+                let advice = "the tunnels keep their address as long as any host has containers in this network or \
+                              runs cnm 0.1.0. To switch to the agent's address, remove the network on all hosts and \
+                              create it again. To keep the tunnels' address, set the network's option `local` to it";
                 problems.push(network_problem(vni, &network.definition.name, &self.process.config.name, &what, advice));
             }
         }

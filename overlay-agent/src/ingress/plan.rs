@@ -245,8 +245,9 @@ pub(super) fn ports(
         let more = and_more(numbers.len() - 1);
         let verb = if numbers.len() > 1 { "belong" } else { "belongs" };
         let what = format!("port {}/{protocol}{more} of this host {verb} to {taken_by}", numbers[0]);
-        let advice =
-            format!("this host cannot forward the same port to the containers of {name}; publish another port");
+        let advice = format!(
+            "the port is taken, so this host cannot forward it to the containers of {name}; publish another port"
+        );
         Problem { host: None, ..network_problem(vni, name, "", &what, advice) }
     });
     (ports, problems.collect())

@@ -96,7 +96,7 @@ fn parse_sysctls(entries: &[SysctlEntry<'_>], ifname: &str) -> Result<Vec<(Strin
     for SysctlEntry { source, key, value } in entries {
         let path = sysctl::path(key, ifname).ok_or_else(|| {
             Error::config(format!("{}: invalid net sysctl key: {key:?}", value.path()))
-                .with_details("only sysctls below net can be set, e.g. net.ipv4.conf.IFNAME.rp_filter")
+                .with_details("only net.* sysctls can be set, e.g. net.ipv4.conf.IFNAME.rp_filter")
         })?;
         let text = value.as_str()?.to_owned();
         match sysctls.iter_mut().find(|sysctl| sysctl.path == path) {

@@ -26,7 +26,8 @@ pub(super) fn unusable(link: &Link, spec: &LinkSpec, network: &str, difference: 
     // The link group shows whether cnm has created the link for this network.
     let advice = if link.group == shared_group(network) {
         format!(
-            "to use the new configuration, remove the link with: ip link del {}; the next ADD creates it again",
+            "to use the new configuration, remove the link with: ip link del {}; cnm creates it again when the next \
+             container starts",
             spec.name
         )
     } else if !link.is_a(&spec.kind) {
@@ -45,8 +46,8 @@ pub(super) fn name_or_id_taken(session: &mut Session<'_>, spec: &LinkSpec, netwo
     }
     match (&spec.kind, &spec.parent) {
         (LinkKind::Vlan { id }, Some(Parent { name: parent, .. })) => Error::from(error).with_details(format!(
-            "VLAN {id} of {parent} has been moved into another namespace, or was deleted just now: try again, \
-             or set the key `master` to another interface"
+            "the interface for VLAN {id} of {parent} is in another network namespace, or was deleted just now; try \
+             again, and if the error persists, set the key `master` to another interface"
         )),
         (LinkKind::Vxlan(vxlan), _) => vni_taken(session, vxlan, network, error),
         _ => Error::new(Code::TryAgain, format!("link {} was created and deleted meanwhile; try again", spec.name)),
@@ -70,7 +71,7 @@ pub(crate) fn refuse_taken(session: &mut Session<'_>, spec: &LinkSpec) -> Result
     let has_id = |link: &Link| link.kind == spec.kind && link.parent == parent_index && link.parent_netns.is_none();
     match session.kernel.links(Netns::Host, ALL_LINKS).ok().and_then(|links| links.into_iter().find(has_id)) {
         Some(link) => {
-            Err(Error::config(format!("master: VLAN {id} of {parent} is there already, and its name is {}", link.name))
+            Err(Error::config(format!("master: VLAN {id} of {parent} already exists as the interface {}", link.name))
                 .with_details(format!("set the key `master` to {}", link.name)))
         }
         None => Ok(()),
@@ -87,7 +88,7 @@ fn vni_taken(session: &mut Session<'_>, wanted: &Vxlan, network: &str, error: Ke
     let Some(device) = links.iter().find(has_vni) else { return Error::from(error) };
     let owner = other_network(device, network).map(|owner| format!(" of {owner}")).unwrap_or_default();
     let Vxlan { vni, port, .. } = wanted;
-    Error::config(format!("vni: {vni} on UDP port {port} is taken by the device {}{owner}", device.name))
+    Error::config(format!("vni: VNI {vni} on UDP port {port} is taken by the device {}{owner}", device.name))
         .with_details("give each network a VNI of its own, or remove that device")
 }
 
@@ -157,8 +158,8 @@ fn parent_in_use(kind: &LinkKind, parent: &str) -> Error {
     let other_kind = if kind == "macvlan" { "an ipvlan" } else { "a macvlan" };
     Error::internal(format!("failed to create {kind}: {parent} has another use that conflicts with this network"))
         .with_details(format!(
-            "{parent} is in a bridge, or is already the parent of {other_kind}; if it is in a bridge, name the bridge \
-             itself in the key `master`; see: ip -d link show {parent}"
+            "{parent} is a port of a bridge or bond, or is already the parent of {other_kind}; set the key \
+             `master` to that bridge or bond, or to another interface; see: ip -d link show {parent}"
         ))
 }
 
@@ -176,7 +177,7 @@ fn passthru_conflict(wanted: &LinkKind, parent: &Parent, sibling: &Link) -> Opti
     // because the container can change the alias.
     let names = OwnerTag::read(&sibling.alias).and_then(|_| sibling.alias.split_once("] "));
     let who = match names {
-        Some((_, names)) => format!("the container with {}", names.escape_debug()),
+        Some((_, names)) => format!("another container ({})", names.escape_debug()),
         None => format!("the macvlan {}", sibling.name.escape_debug()),
     };
     Some(Error::config(format!("mode passthru: {} is already in use by {who}", parent.name)).with_details(
@@ -248,5 +249,5 @@ pub(super) fn other_network(link: &Link, network: &str) -> Option<String> {
         return Some("another network".into());
     }
     let other = Owner::is_network_alias(&link.alias) && link.alias != Owner::network_alias(network);
-    other.then(|| format!("the network with the link alias {:?}", link.alias))
+    other.then(|| format!("another network (the link's alias is {:?})", link.alias))
 }

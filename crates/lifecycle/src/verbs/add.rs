@@ -139,8 +139,9 @@ fn wait_for_port(session: &mut Session<'_>, name: &str) -> Result<(), Error> {
 
     match link.operstate_name() {
         "up" => Ok(()),
-        state => Err(Error::internal(format!("bridge port in error state: {state}"))
-            .with_details(format!("{name} did not come up within two seconds; is its bridge up?"))),
+        state => Err(Error::internal(format!("bridge port in error state: {state}")).with_details(format!(
+            "{name} did not come up within two seconds; check that its bridge is up: ip link show"
+        ))),
     }
 }
 

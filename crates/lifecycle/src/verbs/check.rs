@@ -156,7 +156,8 @@ fn check_foreign_links(session: &mut Session<'_>, host_veth: &str, network: &[Sh
     }
     Err(drift(
         format!("the alias of {host_veth}"),
-        "is out of date: it must list the network's interfaces that cnm did not create",
+        "is out of date: in this alias, cnm records which of the network's interfaces (such as a bridge) were \
+         created by you or by another program",
     )
     .with_details("traffic is not affected; `cnm repair` updates the alias"))
 }

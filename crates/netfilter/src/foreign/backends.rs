@@ -80,7 +80,7 @@ impl HostFirewall {
             ForwardingBackend::Iptables => self.usable(Backend::Iptables),
             ForwardingBackend::Firewalld if self.has_firewalld() => Ok(()),
             ForwardingBackend::Firewalld => {
-                let message = "it is not running (its name is not on the system's D-Bus); start it \
+                let message = "it is not running (it is not registered on the system D-Bus); start it \
                                (systemctl start firewalld), or choose another backend";
                 Err(KernelError::other("use firewalld", message))
             }

@@ -46,8 +46,8 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element
     let what = format!("{} by chain {name}", kind.purpose.replace("{device}", &device));
     let Some(other) = existing.target() else {
         let message = format!(
-            "{} has a conflicting entry {existing}, which does not jump to a chain; delete the entry with \
-             `nft delete element`, unless your own rules need it",
+            "the entry {existing} in {} conflicts with the entry that cnm must add; unless your own rules need the \
+             existing entry, delete it with `nft delete element`",
             existing.set
         );
         return Ok(KernelError::new(what, EEXIST, message));
@@ -68,8 +68,8 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element
 pub(super) fn owner_conflict(wanted: &Element, existing: &Element) -> KernelError {
     let holder = if existing.comment.is_empty() { "an unknown program" } else { &existing.comment };
     let message = format!(
-        "this container or network ({}) needs the nftables entry, but the entry already belongs to {holder}; stop the \
-         container that has the entry, or run `cnm disconnect NETWORK CONTAINER`; if that container was deleted, run \
+        "this nftables element already belongs to {holder}, so it cannot be added for {}; stop the container that \
+         owns the element, or run `cnm disconnect NETWORK CONTAINER`; if that container was deleted, run \
          `cnm prune NETWORK`",
         wanted.comment
     );

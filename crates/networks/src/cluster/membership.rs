@@ -93,8 +93,10 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
     let token = token().map_err(|_| {
         // Ignore a failed cleanup: the error below is more useful.
         let _ = fs::remove_file(CONFIG_FILE);
-        Error::config("this host has no default route, so the address by which others reach it is unknown")
-            .with_details("specify the address: cnm cluster init --address ADDRESS")
+        Error::config(
+            "this host has no default route, so cnm cannot tell which of its addresses the other hosts should use",
+        )
+        .with_details("specify the address: cnm cluster init --address ADDRESS")
     })?;
     Ok((token, start_agent(runtime)?))
 }
@@ -306,8 +308,10 @@ fn check_no_containers(runtime: &Runtime) -> Result<(), Error> {
     let mut host = Linux::open(None)?;
     for name in names {
         if !lifecycle::connected_endpoints(&mut host, Some(&name))?.is_empty() {
-            return Err(Error::config(format!("this host still uses its host subnets in {name}"))
-                .with_details("containers on this host are still connected to that overlay; stop them first"));
+            return Err(Error::config(format!(
+                "this host cannot leave the cluster, because it still uses its host subnets in {name}"
+            ))
+            .with_details("containers on this host are still connected to that overlay; stop them first"));
         }
     }
     Ok(())
@@ -330,8 +334,9 @@ pub fn remove(host: &str) -> Result<Removed, Error> {
 }
 
 fn already_member_error(reason: &str) -> Error {
-    let msg = format!("this host is in a cluster already, or an unfinished setup has left the file {CONFIG_FILE}");
-    Error::config(msg).with_details(format!("{reason}; `cnm cluster leave` leaves the cluster and deletes the file"))
+    let msg = format!("this host is in a cluster already, or {CONFIG_FILE} remains from an unfinished setup");
+    Error::config(msg)
+        .with_details(format!("{reason}; to leave the cluster and delete that file, run `cnm cluster leave`"))
 }
 
 /// Whether this host is in a cluster, or has the configuration for one.

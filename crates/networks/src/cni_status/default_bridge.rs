@@ -29,8 +29,8 @@ pub(crate) fn explain(network: &NetworkConfig, error: Error) -> Error {
     used.retain(|subnet| !subnet.user.ends_with(&format!(" {BRIDGE_DEVICE}")));
     match network.ip_subnets().iter().find_map(|subnet| find_overlap(&used, subnet)) {
         Some(other) => error.with_details(format!(
-            "the built-in network {NAME} overlaps the {}; change the network's subnet: cnm network create --subnet \
-             172.29.0.0/16 {NAME}",
+            "the built-in network {NAME} overlaps the {}; give the network a free subnet, for example: \
+             cnm network create --subnet 172.29.0.0/16 {NAME}",
             other.user
         )),
         None => error,

@@ -29,8 +29,8 @@ pub(super) fn check_docker_has_started(network: &NetworkConfig) -> Result<(), Er
     if has_ipv6 && must_delay_ipv6_forwarding() {
         return Err(Error::new(Code::TryAgain, "IPv6 forwarding stays off until docker.service has started")
             .with_details(
-                "wait for Docker to start: if cnm enabled forwarding first, Docker would not set the FORWARD \
-                 policy to DROP",
+                "wait for Docker to start. Enabling forwarding earlier would weaken the firewall, because Docker sets \
+                 the FORWARD policy to DROP only if forwarding is still off",
             ));
     }
     Ok(())

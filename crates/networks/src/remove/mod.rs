@@ -222,7 +222,7 @@ fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error>
     let container_hint = match connected.first() {
         Some(Owner { container, ifname, .. }) => Some(format!("the container is {container} ({ifname})")),
         None => unknown::find_veth(runtime, network, &attachments)?
-            .map(|veth| format!("the container has the link {veth} as the host end of its veth pair")),
+            .map(|veth| format!("the container's veth on the host is {veth}")),
     };
     if let Some(container_hint) = container_hint {
         let msg = format!(

@@ -207,8 +207,10 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     for name in stale_networks {
         // Only warn: a failure of another project's plugin must not prevent the uninstallation.
         if let Err(error) = prune::prune(runtime, &name, &PruneOptions::default()) {
-            runtime
-                .warn(format!("{error}; the uninstallation continues, but stale state of network {name} may remain"));
+            runtime.warn(format!(
+                "{error}; the uninstallation continues, but address reservations or firewall rules of network \
+                 {name} may remain"
+            ));
         }
         // Delete the network's links on the host, such as its bridge. The call to `prune` is not enough: if the network
         // has the option `ingress`, `prune` keeps the links even when no container is left.

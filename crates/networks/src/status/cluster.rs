@@ -70,7 +70,7 @@ fn unreachable_host_problem(Host { name, down, address, .. }: &Host) -> Problem 
         let argument = if name.contains(' ') { address.ip().to_string() } else { name.clone() };
         Problem::error(
             format!("{name} is down"),
-            format!("start it; if the host is gone for good, run: cnm cluster rm {argument}"),
+            format!("start that host; if it is gone for good, run: cnm cluster rm {argument}"),
         )
     } else {
         let msg = format!("the agent of {name} is unreachable, so this host may miss container changes there");

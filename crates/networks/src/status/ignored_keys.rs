@@ -32,7 +32,7 @@ pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, networ
 
     for ignored in runtime.find_ignored_keys(network) {
         let msg = format!(
-            "{ignored}; this affects the containers for which a runtime runs that binary with {}",
+            "{ignored}; if your runtime uses that binary, this affects the containers that it connects through {}",
             network.file.display()
         );
         let advice = "replace the plugin binary with cnm's, or delete the binary and configure the runtime to use \

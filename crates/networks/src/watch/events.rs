@@ -127,7 +127,9 @@ impl EventSummary {
             Event::Host(HostChange::Unknown) => (CheckScope::All, "many links changed".into()),
             Event::FirewallSettings => (CheckScope::All, "the firewall settings changed".into()),
             Event::Daemon(cause) => (CheckScope::All, cause),
-            Event::SandboxNotificationsLost => (CheckScope::All, "containers changed many firewall rules".into()),
+            Event::SandboxNotificationsLost => {
+                (CheckScope::All, "many firewall rules changed inside containers".into())
+            }
             Event::Sandbox(SandboxChange { netns_id, sender }) => {
                 if is_cnm_program(&sender) {
                     return None;
@@ -147,7 +149,9 @@ impl EventSummary {
                     // The administrator may have added rules to cnm's table. A repair recreates only cnm's rules.
                     FirewallDamage::TableDeleted => (
                         CheckScope::All,
-                        format!("{program} deleted the table cnm (rules of the administrator are not restored)"),
+                        format!(
+                            "{program} deleted the table cnm (any rules that you had added to it are not restored)"
+                        ),
                     ),
                 }
             }

@@ -107,7 +107,8 @@ pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error>
         .unwrap_or(Cause::new(CauseKind::Untraced, text).with_advice("examine `ip xfrm policy` and `ip rule` there")))
 }
 
-const FORWARDING_ADVICE: &str = "switch forwarding on, and correct the file or program that has switched it off";
+const FORWARDING_ADVICE: &str =
+    "set this sysctl to 1, and make sure that no file in /etc/sysctl.d and no program resets it to 0";
 
 /// Explains why `namespace` finds no route for a packet. `origin` is the namespace that has sent the packet.
 pub(crate) fn explain_missing_route(

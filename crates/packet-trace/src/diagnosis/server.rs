@@ -23,7 +23,8 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error>
     // The kernel has delivered the packet locally. If the destination is not one of this namespace's addresses, the
     // cause is policy routing. Transparent proxies use such routing.
     if !namespace.run(|| linux::is_own_address(destination.ip()))?? && namespace.link_with(destination.ip()).is_none() {
-        let text = format!("policy routing {place} delivers the packet locally, but no proxy accepts it");
+        let text =
+            format!("policy routing {place} diverts the packet to a local transparent proxy, but no proxy accepts it");
         return Ok(
             Cause::new(CauseKind::Server, text).with_advice("start the transparent proxy, or delete its `ip rule`")
         );
@@ -50,8 +51,10 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error>
             "a server listens on {port} {place}, but does not accept the packet; possible causes are a full receive \
              queue, or an IPv4 packet sent to an IPv6-only socket"
         );
-        return Ok(Cause::new(CauseKind::Server, text)
-            .with_advice(format!("look for a large Recv-Q or v6only:1; run {place}: ss -lne --{protocol}")));
+        return Ok(Cause::new(CauseKind::Server, text).with_advice(format!(
+            "run `ss -lne --{protocol}` {place}: a large Recv-Q means a full queue, and v6only:1 means an \
+             IPv6-only socket"
+        )));
     }
 
     let key = if destination.is_ipv6() { "net/ipv6/icmp/echo_ignore_all" } else { "net/ipv4/icmp_echo_ignore_all" };

@@ -26,8 +26,9 @@ pub fn settings_from_nodes(settings: &Settings, nodes: &Nodes) -> anyhow::Result
         return Ok(None);
     }
     settings.overlay(advertised.find_map(|advertisement| advertisement.overlay.clone())).map(Some).context(
-        "this cluster uses the overlay network of cnm 0.2.0, but no node has advertised the overlay's settings in \
-         its annotations yet; if no node uses the overlay any more, set MODE to vxlan in cnm's manifest",
+        "this cluster uses the overlay network of cnm 0.2.0, but no node has advertised the overlay's settings in its \
+         annotations yet; wait until cnm's pod runs on a node that uses the overlay. If there is no such node any \
+         more, set MODE to vxlan in cnm's manifest",
     )
 }
 

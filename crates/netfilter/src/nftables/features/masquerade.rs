@@ -85,9 +85,9 @@ pub(crate) static BESIDE_IPTABLES: ChainKind = ChainKind {
     ..SUBNET
 };
 
-const CONFLICT: &str = "chain {other} of {networks} overlaps this network's subnet on the same interface; give each \
-                        network a bridge or a subnet of its own; to change a network's subnet or outbound address, \
-                        disconnect its containers first";
+const CONFLICT: &str = "this network's subnet overlaps a subnet of {networks} (chain {other}) on the same interface; \
+                        give each network a bridge or a subnet of its own. If you are changing a network's subnet or \
+                        outbound address, disconnect its containers first";
 
 /// Returns the chain that masquerades a subnet. `outbound` is the source address to use instead of the outgoing
 /// interface's address.
