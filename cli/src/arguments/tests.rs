@@ -143,7 +143,7 @@ fn errors_say_what_to_do() {
             "network create --config-only x",
             "error: --config-only is not supported: run the complete command on each host",
         ),
-        ("network create --aux-address a=10.0.0 x", "expected an address like router=10.7.0.5"),
+        ("network create --aux-address a=10.0.0 x", "expected NAME=ADDRESS, like router=10.7.0.5"),
         ("network create --subnet 10.7.0.0/33 y", "expected a subnet like 10.7.0.0/24"),
         ("connect n s --mac-address x", "expected a MAC address like 02:"),
         ("connect n s --mac-address 01:00:00:00:00:07", "the first byte must be even"),

@@ -55,7 +55,7 @@ fn status_names_the_route_or_rule_that_cuts_containers_off() {
         (
             0,
             "route add 10.80.0.0/25 via 100.64.0.1",
-            "`10.80.0.0/25 via 100.64.0.1 dev vpn` takes the container's packets",
+            "`10.80.0.0/25 via 100.64.0.1 dev vpn` sends packets for the container",
         ),
         (0, "route add unreachable 10.80.0.0/25", "`unreachable 10.80.0.0/25` drops"),
         (0, "rule add priority 90 from 10.80.0.0/24 lookup 53", "`blackhole default table 53` (rule 90"),
@@ -193,7 +193,7 @@ fn wait_for_a_port(name: &str) {
     assert!(outside.query_tcp((UPLINK[0], 8080)).is_none(), "{name}: the holder has no server");
 
     host.delete(first);
-    assert_problem(&host, "web", "waits for port 8080/tcp of one (eth0), which has ended");
+    assert_problem(&host, "web", "waits for port 8080/tcp, which is held by the exited container one (eth0)");
     host.cnm("prune web");
     assert!(outside.query_tcp((UPLINK[0], 8080)).is_some());
     assert_no_problem(&host);
@@ -223,8 +223,7 @@ fn status_says_what_it_has_not_examined() {
     let (host, _outside, _container) = host_with_container();
     let _unsaved = host.attach(&Conf::bridge("other").subnet("10.9.0.0/24"), "unsaved");
     let text = host.cnm("status");
-    for words in ["the host's routes to and from containers", "not examined: network other: 1 container has no result"]
-    {
+    for words in ["the host's routes to and from containers", "not examined: network other: 1 container has no saved"] {
         assert!(text.contains(words), "{text}");
     }
 }

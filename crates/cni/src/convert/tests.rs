@@ -229,7 +229,7 @@ fn the_version_is_read_from_the_result_or_the_configuration() {
     assert_eq!(error.code.number(), 6);
     assert_eq!(
         error.msg,
-        "cniVersion: unsupported CNI result version \"9.9.9\", known are 0.1.0, 0.2.0, 0.3.0, 0.3.1, 0.4.0, 1.0.0, 1.1.0"
+        "cniVersion: unsupported CNI result version \"9.9.9\"; expected 0.1.0, 0.2.0, 0.3.0, 0.3.1, 0.4.0, 1.0.0, 1.1.0"
     );
     assert_eq!(parse("null", Version::V1_0_0), Ok(AddResult::default()));
 }
@@ -262,7 +262,7 @@ fn errors_name_the_path_and_the_value() {
         (
             r#""interfaces":[{"name":"a"}],"ips":[{"address":"10.9.0.2/24","interface":1}]"#,
             7,
-            "ips[0].interface: there is no interface 1, the result lists 1 (counted from 0)",
+            "ips[0].interface: there is no interface 1 (counted from 0); the list `interfaces` has length 1",
         ),
         (r#""ips":{}"#, 6, "ips: expected a list, got {}"),
         (r#""interfaces":[{"name":1}]"#, 6, "interfaces[0].name: expected a string, got 1"),

@@ -54,7 +54,10 @@ fn errors_name_the_key_and_its_value() {
         ("[]", "expected an object, got []"),
         ("{}", "name: expected a string, got nothing"),
         (r#"{"name":"../x","plugins":[{"type":"a"}]}"#, "invalid characters found in network name; ../x"),
-        (r#"{"name":"n"}"#, "no plugins: add them to the list \"plugins\", or to the directory n next to this file"),
+        (
+            r#"{"name":"n"}"#,
+            "no plugins: add them to the list \"plugins\", or as .conf files to the directory n/ next to this file",
+        ),
         (r#"{"name":"n","plugins":{}}"#, "plugins: expected a list, got {}"),
         (r#"{"name":"n","plugins":[7]}"#, "plugins[0]: expected an object, got 7"),
         (r#"{"name":"n","plugins":[{"type":"a"},{}]}"#, "plugins[1].type: expected a string, got nothing"),

@@ -150,7 +150,7 @@ fn forwarding_entries_may_name_more_hosts_unless_the_list_is_exact() {
     change(&mut memory, Change::SetFdb(name("vx"), to("192.0.2.3")));
     described(false).check(&memory, Some(&result)).unwrap();
     let error = described(true).check(&memory, Some(&result)).unwrap_err();
-    assert!(error.msg.ends_with("floods to a host that is no peer of this network"), "{error}");
+    assert!(error.msg.ends_with("to a host that is not a peer of this network"), "{error}");
     // This entry does not flood.
     let container = FdbEntry { mac: Mac([2, 0, 0, 0, 0, 7]), vtep: Some("192.0.2.2".parse().unwrap()) };
     change(&mut memory, Change::SetFdb(name("vx"), container));

@@ -178,7 +178,7 @@ fn add_refuses_links_of_another_network_that_deletes_them_with_its_last_endpoint
     };
     for (mut taken, owner) in [
         (create(shared_group("db"), String::new()), "belongs to another network"),
-        (create(0, Owner::network_alias("db")), "belongs to the network with the link alias \"cnm network "),
+        (create(0, Owner::network_alias("db")), "belongs to another network (the link's alias is \"cnm network "),
     ] {
         assert_says(&driver.add(&mut taken).unwrap_err(), owner, "give each network devices of its own");
     }
@@ -210,9 +210,13 @@ fn add_explains_a_vni_that_another_device_has() {
         driver.network.resources = vec![SharedResource::Link(LinkSpec::new("vx", vxlan(vni, 4789)))];
         driver.add(&mut memory.clone()).unwrap_err()
     };
-    assert_says(&error(7), "vni: 7 on UDP port 4789 is taken by the device vx3 of the network", "a VNI of its own");
+    assert_says(
+        &error(7),
+        "vni: VNI 7 on UDP port 4789 is taken by the device vx3 of another network (",
+        "a VNI of its own",
+    );
     let error = error(8);
-    assert_eq!(error.msg, "vni: 8 on UDP port 4789 is taken by the device vx2");
+    assert_eq!(error.msg, "vni: VNI 8 on UDP port 4789 is taken by the device vx2");
 }
 
 /// The gateway of a VLAN is one end of a veth pair, `cni0.100`. The other end is a port of the bridge.
@@ -253,7 +257,7 @@ fn add_explains_a_vlan_id_that_another_interface_has() {
         memory.create(&other).unwrap();
     }
     let error = driver.add(&mut memory).unwrap_err();
-    assert_says(&error, "VLAN 10 of up0 is there already, and its name is taken", "set the key `master` to taken");
+    assert_says(&error, "VLAN 10 of up0 already exists as the interface taken", "set the key `master` to taken");
 }
 
 #[test]
@@ -322,7 +326,7 @@ fn add_explains_a_second_macvlan_on_the_parent_of_one_in_mode_passthru() {
         let error = driver.add(&mut memory).unwrap_err();
         assert_says(
             &error,
-            "in use by the container with net: db, if: eth1, id: decaf",
+            "in use by another container (net: db, if: eth1, id: decaf)",
             "disconnect the other container",
         );
     }

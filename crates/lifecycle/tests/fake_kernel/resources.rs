@@ -59,7 +59,7 @@ fn check_reports_additional_and_missing_vlans() {
     let own = |keep_default| vec![Resource::Vlans { link: port.clone(), vlans: vec![vlan(5)], keep_default }];
     let one_more = || Change::AddVlan(name(&port), vlan(7));
     let seven = PortVlan { id: 7, pvid: false, untagged: false };
-    let difference = format!("bridge port {port} on the host has {seven}, too, which is not configured");
+    let difference = format!("bridge port {port} on the host has {seven}, which is not in the network configuration");
     assert_reported(vec![], own(false), (Netns::Host, vec![one_more()]), &difference);
     assert_reported(vec![], own(true), (Netns::Host, vec![one_more()]), "");
     // A port without alias is from the reference plugin.
@@ -111,7 +111,7 @@ fn check_reports_missing_neighbours() {
         vec![SharedResource::Neighbours { link: "extra".into(), entries: vec![neighbour] }],
         vec![],
         (Netns::Host, vec![Change::DeleteNeighbour(name("extra"), neighbour)]),
-        "neighbour 10.1.0.7 lladdr 02:00:00:00:00:07 on extra on the host is missing",
+        "neighbour 10.1.0.7 (MAC address 02:00:00:00:00:07) on the host's interface extra is missing",
     );
 }
 

@@ -95,7 +95,7 @@ fn overlapping_subnets_on_one_device_are_an_error_that_names_both() {
                 let name = |subnet: &str| format!("ipmasq-cni0-{}", subnet.replace(':', "_"));
                 assert!(
                     error.starts_with(&format!("masquerade by chain {}: File exists", name(second)))
-                        && error.contains(&format!("chain {} of web overlaps", name(first)))
+                        && error.contains(&format!("of web (chain {})", name(first)))
                         && error.contains("bridge or a subnet of its own"),
                     "{error}"
                 );
@@ -108,7 +108,7 @@ fn overlapping_subnets_on_one_device_are_an_error_that_names_both() {
             firewall.remove_shared("web").unwrap();
             let both = [masquerade_on("cni0", first), masquerade_on("cni0", second)];
             let error = firewall.install(&first_endpoint("web"), &both).unwrap_err().to_string();
-            assert!(error.contains("of an unknown network overlaps"), "{error}");
+            assert!(error.contains("a subnet of an unknown network"), "{error}");
             assert_eq!(ruleset(), empty);
             firewall.install(&first_endpoint("web"), &both[1..]).unwrap();
             firewall.remove_shared("web").unwrap();

@@ -210,7 +210,7 @@ fn addresses_outside_of_the_subnet_are_refused() {
     let address = |text: &str| text.parse::<IpAddr>().unwrap();
     assert_eq!(
         with(&|subnet| subnet.subnet = "10.1.0.7/24".parse().unwrap()),
-        "subnet 10.1.0.7/24: 10.1.0.7 is not the first address; use 10.1.0.0/24"
+        "subnet 10.1.0.7/24: 10.1.0.7 is not the network address; use 10.1.0.0/24"
     );
     assert_eq!(
         with(&|subnet| subnet.gateway = Some(address("10.2.0.1"))),

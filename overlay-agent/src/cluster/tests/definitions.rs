@@ -120,7 +120,7 @@ async fn a_network_is_checked_before_the_first_container_gets_an_address() {
     );
     assert_eq!(
         check(7, &definition(7), part, "192.0.2.3".parse().unwrap()).await,
-        error("network7 (VNI 7): host2 has the tunnel address 192.0.2.3, too")
+        error("network7 (VNI 7): host2 and this host both use the tunnel address 192.0.2.3")
     );
 }
 
@@ -130,6 +130,12 @@ async fn two_hosts_with_one_tunnel_address_are_reported_on_both() {
     lab.hosts[2].local.get_mut(&7).unwrap().vtep = "192.0.2.1".parse().unwrap();
     lab.publish(2).await;
     lab.run(SECOND).await;
-    assert_eq!(messages(&mut lab, 0), ["network network7 (VNI 7): host2 has the tunnel address 192.0.2.1, too"]);
-    assert_eq!(messages(&mut lab, 2), ["network network7 (VNI 7): host0 has the tunnel address 192.0.2.1, too"]);
+    assert_eq!(
+        messages(&mut lab, 0),
+        ["network network7 (VNI 7): host2 and this host both use the tunnel address 192.0.2.1"]
+    );
+    assert_eq!(
+        messages(&mut lab, 2),
+        ["network network7 (VNI 7): host0 and this host both use the tunnel address 192.0.2.1"]
+    );
 }

@@ -37,7 +37,7 @@ async fn a_container_that_has_moved_is_found_on_its_new_host() {
         }
         assert_eq!(found_by(&mut lab, to), None, "it is on this host");
         let id = &lab.hosts[0].local[&7].endpoints[&mac(7, 0, 0)].names[0][..12];
-        let msg = format!("10.0.0.0 of {id} on this host now belongs to an endpoint on host{to}");
+        let msg = format!("{id} on this host has lost its address 10.0.0.0 to web on host{to}");
         let problems = lab.agent(0).problems();
         assert!(problems.iter().any(|problem| problem.msg.contains(&msg)), "{problems:?}");
 
@@ -99,7 +99,7 @@ async fn an_ip_address_belongs_to_the_newer_container() {
     assert_eq!(endpoints[&mac(7, 0, 0)].endpoint.addresses, BTreeSet::new(), "its MAC address is still there");
     for (host, older, newer) in [(0, "this host", "host1"), (1, "host0", "this host"), (2, "host0", "host1")] {
         let problems = lab.agent(host).problems();
-        let msg = format!("on {older} now belongs to an endpoint on {newer} (web)");
+        let msg = format!("on {older} has lost its address 10.0.0.0 to web on {newer}");
         assert!(matches!(&problems[..], [problem] if problem.msg.ends_with(&msg)), "{problems:?}");
     }
 }

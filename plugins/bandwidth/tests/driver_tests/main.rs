@@ -84,12 +84,12 @@ const TAMPERS: &[Tamper<BandwidthSetup>] = &[
     Tamper {
         name: "the limit at the host end is deleted",
         apply: |host, result| change_host_end(host, result, QdiscChange::DeleteTbf),
-        error: "is missing: nothing is limited",
+        error: "is missing, so the bandwidth is not limited",
     },
     Tamper {
         name: "the classes at the host end are deleted",
         apply: |host, result| change_host_end(host, result, QdiscChange::DeleteHtb),
-        error: "is missing: nothing is limited",
+        error: "is missing, so the bandwidth is not limited",
     },
     Tamper {
         name: "the rate at the host end is changed",
@@ -99,7 +99,7 @@ const TAMPERS: &[Tamper<BandwidthSetup>] = &[
     Tamper {
         name: "the queue of the ifb device is shortened",
         apply: |host, _| change_limit(host, &owner(CONTAINER).ifb_name(), |bucket| bucket.limit = 1000),
-        error: "has the limit 1000, not ",
+        error: "has a queue limit of 1000 bytes, not ",
     },
     Tamper {
         name: "the ifb device is deleted",
@@ -114,7 +114,7 @@ const TAMPERS: &[Tamper<BandwidthSetup>] = &[
     Tamper {
         name: "the classes of the ifb device are deleted",
         apply: |host, _| change_ifb(host, |device| Change::Qdisc(device, QdiscChange::DeleteHtb)),
-        error: "is missing: nothing is limited",
+        error: "is missing, so the bandwidth is not limited",
     },
     Tamper {
         name: "the redirection to the ifb device is deleted",

@@ -103,7 +103,7 @@ fn add_names_the_interface_that_has_the_vlan_already() {
     host.add_sandbox(CONTAINER);
     let before = host.state();
     let error = host.add(CONTAINER, Fault::Never).result.unwrap_err();
-    assert_eq!(error.msg, "master: VLAN 10 of up0 is there already, and its name is vlan10");
+    assert_eq!(error.msg, "master: VLAN 10 of up0 already exists as the interface vlan10");
     assert_eq!((error.details.as_str(), error.code), ("set the key `master` to vlan10", cni::Code::InvalidConfig));
     assert_eq!(before, host.state());
 }

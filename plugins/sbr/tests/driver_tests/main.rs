@@ -119,7 +119,7 @@ const TAMPERS: &[Tamper<SbrSetup>] = &[
                     routes.filter(|route| route.dst.prefix_len() == 0).map(Change::DeleteRoute).collect()
                 })
         },
-        error: "default route via 10.1.0.1 of table 100 in the sandbox is missing",
+        error: "default route via 10.1.0.1 in the container's routing table 100 is missing",
     },
 ];
 

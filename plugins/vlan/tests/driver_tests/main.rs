@@ -104,7 +104,7 @@ fn add_says_who_has_the_vlan() {
         .unwrap();
     let error = host.add(CONTAINER, Fault::Never).result.unwrap_err();
     assert!(
-        error.msg.starts_with("failed to create vlan: up0 has an interface for this VLAN already, up0.2: "),
+        error.msg.starts_with("failed to create vlan: up0 has an interface for this VLAN already (up0.2): "),
         "{error}"
     );
 }

@@ -79,7 +79,7 @@ const TAMPERS: &[Tamper<OverlaySetup>] = &[
     Tamper {
         name: "the VXLAN device is not bound to the underlay",
         apply: |host, _| host.conf_contains("\"underlay\": \"up0\"") && replace_vxlan(host, |vxlan| vxlan.underlay = 0),
-        error: "sends by link 0, not ",
+        error: "has the underlay interface with index 0, not ",
     },
     Tamper {
         name: "the VXLAN device has no multicast group",
@@ -132,7 +132,7 @@ const TAMPERS: &[Tamper<OverlaySetup>] = &[
             host.conf_contains("neighbours")
                 && host.change(Netns::Host, Change::DeleteNeighbour(link_named("ov42"), neighbour))
         },
-        error: "neighbour 10.1.0.91 lladdr 02:00:00:00:09:01 on ov42",
+        error: "neighbour 10.1.0.91 (MAC address 02:00:00:00:09:01) on the host's interface ov42",
     },
     Tamper {
         name: "the forwarding entry of the container is deleted",
@@ -141,7 +141,7 @@ const TAMPERS: &[Tamper<OverlaySetup>] = &[
             let entry = FdbEntry { mac: Mac::of_ip("10.1.0.2".parse().unwrap()), vtep: None };
             host.change(Netns::Host, Change::DeleteFdb(link_named(&port), entry))
         },
-        error: "forwarding entry 02:42:0a:01:00:02 master of veth",
+        error: "forwarding entry for 02:42:0a:01:00:02 on bridge port veth",
     },
     Tamper {
         name: "the neighbour entries of the containers are deleted",

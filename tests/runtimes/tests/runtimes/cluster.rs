@@ -127,7 +127,7 @@ pub(crate) mod others {
         host.run(&format!("{create_in_docker} other"));
         assert_refused(
             &format!("{start_docker} other --rm busybox busybox true"),
-            "has the subnet of the network shop",
+            "uses the same subnet as the network shop",
         );
         host.run("docker network rm other");
 
@@ -171,7 +171,7 @@ pub(crate) mod others {
         assert!(host.run("cnm network inspect --format {{.Options}} shop").contains("icc:false"));
         host.run("docker network rm shop");
         host.run("podman network create -d overlay -o no_default_route=1 --subnet 10.94.0.0/16 shop");
-        assert_refused(&format!("{create_in_docker} shop"), "go out through docker_gwbridge");
+        assert_refused(&format!("{create_in_docker} shop"), "the network docker_gwbridge");
         host.run("podman network rm shop");
         eventually("nothing is left", || {
             let left = host.run("ip link show type vxlan") + &host.run("find /var/lib/cni /var/lib/cnm -name shop");

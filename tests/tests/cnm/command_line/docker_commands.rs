@@ -60,7 +60,7 @@ const COMMANDS: &[(&str, Expected)] = &[
     ("update --dns-add 192.0.2.1 shop", Fails(1, "edit its file in /run/conf")),
     ("reload one", Fails(1, "cnm repair")),
     ("reload --all", Fails(1, "cnm repair")),
-    ("rm --time 5 shop", Fails(2, "containers are disconnected, not stopped")),
+    ("rm --time 5 shop", Fails(2, "cnm does not stop containers")),
     ("rm -f shop missing", Prints("shop\n")),
     ("exists bridge", Prints("")),
 ];

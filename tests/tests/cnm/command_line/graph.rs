@@ -34,7 +34,7 @@ web  bridge  10.80.0.0/24
     let text = host.cnm("graph");
     assert!(
         text.starts_with(
-            "web  bridge  10.80.0.0/24\n│  ! its file was deleted\n│  ! restore what is missing or different with `cnm repair web`\n├─ gone"
+            "web  bridge  10.80.0.0/24\n│  ! its configuration file was deleted\n│  ! restore what is missing or different with `cnm repair web`\n├─ gone"
         ),
         "{text}"
     );

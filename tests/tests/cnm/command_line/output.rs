@@ -52,7 +52,7 @@ fn inspect_prints_plugins_and_endpoints() {
     let error = output.error_text();
     assert!(
         error.contains(
-            "there is no network nothing in /run/conf\n  `cnm network ls` lists all networks, \
+            "there is no network nothing in /run/conf\n  `cnm network ls` lists all networks; if you want a new one, \
              `cnm network create nothing` creates it"
         ),
         "{error}"

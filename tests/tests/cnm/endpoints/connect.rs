@@ -55,7 +55,7 @@ fn before_cni_0_4_0_del_gets_no_result_and_check_fails() {
     host.set_fake_result("second", r#"{"ips":[]}"#);
     let result = host.cnm_json("connect net web");
     assert_eq!(result["cniVersion"], "0.3.1", "an answer without version has the configuration's");
-    assert!(host.cnm_error("check net web").contains("that needs cniVersion 0.4.0, it has 0.3.1"));
+    assert!(host.cnm_error("check net web").contains("it has cniVersion 0.3.1, but CHECK needs"));
     host.cnm("disconnect net web");
     assert_eq!(host.plugin_calls()[2..], ["02-second-DEL", "03-first-DEL"].map(String::from));
     assert_eq!(host.plugin_stdin("03-first-DEL").get("prevResult"), None);

@@ -198,7 +198,7 @@ fn the_file_is_never_the_first_one_on_a_node_of_kubernetes() {
     host.run("mkdir /var/lib/kubelet");
     let error = host.cnm_error("network create web");
     assert!(
-        error.contains("/run/conf/zz-web.conflist would be the first file, which Kubernetes uses for pods"),
+        error.contains("Kubernetes would use /run/conf/zz-web.conflist as the network for all new pods"),
         "{error}"
     );
     assert!(!host.list_directory("/run/conf").iter().any(|name| name.contains("web")));
@@ -238,7 +238,7 @@ fn options_labels_and_routes_are_in_the_file() {
             "network create --subnet 10.8.0.0/24 --gateway 10.8.0.1 --gateway 10.8.0.2 x",
             "has the gateway 10.8.0.1 already",
         ),
-        ("network create --subnet 10.8.0.0/24 --ip-range 10.8.0.0/28 --ip-range 10.8.0.16/28 x", "has a range already"),
+        ("network create --subnet 10.8.0.0/24 --ip-range 10.8.0.0/28 --ip-range 10.8.0.16/28 x", "another --ip-range"),
         ("network create -o mtuu=1 x", "did you mean mtu?"),
         ("network create -o mtu=70000 x", "bridge (STATUS): mtu: expected 0 or 68 to 65535 bytes, got 70000"),
         ("network create -o com.docker.network.bridge.name=br0 x", "network web has the bridge br0 already"),

@@ -123,7 +123,7 @@ fn repair_keeps_the_gateway_with_the_highest_priority() {
     assert_eq!(gateway(), "10.7.2.1");
 
     one.ip_batch(&["route del default dev eth0", "route add default via 10.7.1.1"]);
-    let difference = "the default route of n takes precedence over mail";
+    let difference = "the default route of n takes precedence over the default route of mail";
     host.assert_refuses("check mail one", difference);
     assert!(host.cnm("repair --dry-run").contains(difference));
     assert_eq!(gateway(), "10.7.1.1");

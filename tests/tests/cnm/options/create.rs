@@ -182,7 +182,7 @@ pub(super) fn any_ipam_driver() {
         ("--ipam-driver static --subnet 10.8.0.0/24", "use --ipam-opt KEY=VALUE instead of --subnet"),
         ("--ipam-driver none --ipam-opt dataDir=/run/x", "containers of this network have no addresses"),
         ("--ipam-driver statik", "expected default, dhcp or none, or an IPAM plugin that is installed"),
-        ("--ipam-driver static --ipv6", "this plugin has its own keys for addresses"),
+        ("--ipam-driver static --ipv6", "address options do not work with this IPAM plugin"),
         ("--ipam-driver static -o metric=7", "option metric: the IPAM configuration has no default route"),
         ("--ipam-driver dhcp -o no_default_route", "the routes come from the DHCP server"),
     ] {
@@ -252,7 +252,7 @@ pub(super) fn routes_without_gateway() {
     assert_reached([false, true]);
     host.cnm("disconnect m one");
     assert_reached([true, true]);
-    host.assert_refuses("network create --route 10.9.0.0/16,blackhole,7 x", "a route without a gateway has no metric");
+    host.assert_refuses("network create --route 10.9.0.0/16,blackhole,7 x", "route cannot have a custom metric");
 }
 
 /// Containers find each other by name, and ask the servers of `--dns` for other names.

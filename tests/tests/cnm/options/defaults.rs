@@ -45,7 +45,10 @@ fn errors_because_of_defaults_name_the_file() {
             "brigde.mtu = 1400",
             format!("{FILE}: default-network-opts: there is no driver brigde\n  did you mean bridge?"),
         ),
-        ("cnm-bridge.mtu = 1400", "use bridge: the options under that name also apply to podman's cnm-bridge".into()),
+        (
+            "cnm-bridge.mtu = 1400",
+            "write `bridge` instead; its options also apply to podman's driver cnm-bridge".into(),
+        ),
     ] {
         host.write_file(FILE, format!("default-network-opts.{line}\n"));
         host.assert_refuses("network create n", &error);

@@ -50,13 +50,13 @@ const CREATE: &[Case] = &[
     (&["--disable-dns", "--dns"], Works(create::dns)),
     (
         &["--config-from"],
-        Refused { command: "create --config-from x n", instead: "repeat the options of the other network" },
+        Refused { command: "create --config-from x n", instead: "pass the network's options directly" },
     ),
     (
         &["--config-only"],
         Refused { command: "create --config-only n", instead: "run the complete command on each host" },
     ),
-    (&["--ingress"], Refused { command: "create --ingress n", instead: "use -o ingress, which any overlay can have" }),
+    (&["--ingress"], Refused { command: "create --ingress n", instead: "use -o ingress instead" }),
 ];
 
 const CONNECT: &[Case] = &[
@@ -102,14 +102,14 @@ const DRIVERS: &[Case] = &[
         &["com.docker.network.bridge.inhibit_ipv4"],
         Refused {
             command: "create -o com.docker.network.bridge.inhibit_ipv4=true n",
-            instead: "to use a bridge without an address of the host, create the bridge, and add -o mode=unmanaged",
+            instead: "for a bridge without an IP address, create the bridge yourself, and add -o mode=unmanaged",
         },
     ),
     (
         &["com.docker.network.advertise_addr_nmsgs", "com.docker.network.advertise_addr_ms"],
         Refused {
             command: "create -o com.docker.network.advertise_addr_ms=100 n",
-            instead: "leave it out: neighbours learn the MAC address of a new container without repeated messages",
+            instead: "leave it out: the kernel announces a new container's addresses by itself",
         },
     ),
 ];

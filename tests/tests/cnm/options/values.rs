@@ -12,13 +12,13 @@ const OUTBOUND: &str = "com.docker.network.host_ipv4";
 fn errors_name_the_option_that_the_user_has_typed() {
     let host = TestHost::new();
     for (options, error) in [
-        (format!("-o {OUTBOUND}=0.0.0.0"), format!("option {OUTBOUND}: other machines cannot answer to 0.0.0.0")),
-        ("-o outbound_addr4=127.0.0.1".into(), "option outbound_addr4: other machines cannot answer".into()),
-        (format!("-o {OUTBOUND}=192.0.2.7 --internal"), format!("option {OUTBOUND}: packets of this network keep")),
+        (format!("-o {OUTBOUND}=0.0.0.0"), format!("option {OUTBOUND}: other machines cannot reply to 0.0.0.0")),
+        ("-o outbound_addr4=127.0.0.1".into(), "option outbound_addr4: other machines cannot reply".into()),
+        (format!("-o {OUTBOUND}=192.0.2.7 --internal"), format!("option {OUTBOUND}: an outbound address needs")),
         (format!("-o {BINDING}=::1"), format!("option {BINDING}: ports cannot be published on the IPv6 loopback")),
         (format!("-o {TRUSTED}=eth0,eth1"), format!("option {TRUSTED}=eth0,eth1: expected a colon between")),
         (format!("-o {TRUSTED}=eth0:a/b"), format!("option {TRUSTED}: no interface can have the name \"a/b\"")),
-        ("-o ingressRate=10M -o ingressBurst=1500".into(), "option ingressBurst: 1500 bits are less than one".into()),
+        ("-o ingressRate=10M -o ingressBurst=1500".into(), "option ingressBurst: a burst of 1500 bits is too".into()),
         ("-o egressRate=10M -o egressBurst=20k -o mtu=9000".into(), "one packet of 9000 bytes".into()),
         ("--interface-name a/b".into(), "--interface-name: expected an interface name".into()),
         ("-o gatewayModeIPv4=isolated".into(), "add --internal".into()),

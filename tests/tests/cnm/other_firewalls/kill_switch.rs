@@ -132,7 +132,7 @@ fn upgrade_deletes_the_accept_rules() {
     host.run(&format!("nft {}", OUTPUTS[0]));
     container.assert_reaches(OUTSIDE[0]);
     let error = host.cnm_error("check web one");
-    assert!(error.contains("although the table blocks the host's own packets"), "{error}");
+    assert!(error.contains("or blocks the host's own packets"), "{error}");
     host.cnm("upgrade");
     assert_eq!(own_rules(&host), 0);
     container.assert_cannot_reach(OUTSIDE[0]);

@@ -141,7 +141,7 @@ fn without_accept_published_ports_only_the_hosts_rules_open_a_port() {
         site.assert_only_the_ban_holds(backend);
         container.assert_reaches(friend);
         let status = site.host.cnm("status");
-        assert!(status.contains("only its own rules open: 8080/tcp") && !status.contains("cnm opens"), "{status}");
+        assert!(status.contains("firewall rules open them: 8080/tcp") && !status.contains("cnm opens"), "{status}");
     }
 }
 
@@ -153,7 +153,7 @@ fn status_and_upgrade_name_the_ports_that_are_open_against_a_default_of_drop() {
         site.drop_by_policy();
         for command in ["upgrade", "status"] {
             let text = site.host.cnm(command);
-            assert!(text.contains("refuses the client: 8080/tcp") && text.contains("acceptPublishedPorts"), "{text}");
+            assert!(text.contains("refuse a client): 8080/tcp") && text.contains("acceptPublishedPorts"), "{text}");
         }
     }
 }

@@ -199,7 +199,7 @@ fn the_watcher_follows_ufw_when_it_is_enabled_and_disabled() {
     let _container = site.start("one", 8080);
     let watcher = Watcher::start(&site.host, "/run/conf");
     site.enable_ufw();
-    watcher.wait_for("must leave them");
+    watcher.wait_for("should be empty");
     site.assert_port_is("closed", "enabled");
     site.run("-F ufw-before-forward", "");
     site.run("-X ufw-user-forward", "");

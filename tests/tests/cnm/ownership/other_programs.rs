@@ -23,7 +23,7 @@ fn containers_of_the_reference_plugins_are_left_alone() {
     assert_eq!(watcher.log().len(), 1, "{:#?}", watcher.log());
     drop(watcher);
     assert_eq!(states(&host.cnm_json("repair")), ["notChecked"; 2]);
-    assert!(host.cnm("upgrade").contains("not checked\n  another project's plugin has connected it\n"));
+    assert!(host.cnm("upgrade").contains("not checked\n  connected by a plugin that is not cnm's\n"));
     assert_eq!(host.run_cnm("status").text().matches("1 container was not checked: another project's").count(), 2);
     before.compare(&host.snapshot().without(&["file /run/repair.log"])).unwrap();
     host.cnm("prune --force");
@@ -40,9 +40,9 @@ fn a_container_of_the_reference_plugins_without_a_saved_result_keeps_its_address
     cnm_with(&host, Plugins::reference().directory(), "connect web one");
     host.run("rm -r /var/lib/cni/results");
 
-    assert!(host.cnm("prune web").contains("belongs to a container that cnm does not know"));
+    assert!(host.cnm("prune web").contains("the addresses of an unknown container"));
     host.run("mv /run/created /run/conf/web.conflist");
-    host.assert_refuses("network rm web", "the container has the link veth");
+    host.assert_refuses("network rm web", "the container's veth on the host is veth");
     assert_eq!(host.reserved_addresses("web"), ["10.80.0.2"]);
 }
 
@@ -155,10 +155,10 @@ fn a_bridge_of_another_program_is_waited_for() {
 
         let watcher = Watcher::start(&host, "/run/conf");
         host.run("ip link set web0 down");
-        watcher.wait_for("bridge web0 on the host is down; cnm has not created it");
+        watcher.wait_for("bridge web0 on the host is down; cnm did not create this interface");
         host.run("ip link delete web0");
-        watcher.wait_for("bridge web0 on the host is missing; cnm has not created it");
-        assert!(host.cnm_error("repair").contains("waits for it: create it again"));
+        watcher.wait_for("bridge web0 on the host is missing; cnm did not create this interface");
+        assert!(host.cnm_error("repair").contains("you must create it again"));
         host.run("ip link add web0 up type bridge");
         watcher.wait_for("is not a port of web0");
         one.assert_reaches("10.80.0.1");

@@ -51,7 +51,7 @@ fn plugins_that_do_not_support_cni_1_1_0_get_no_gc() {
     let (host, _web) = host_with_deleted_sandbox("1.0.0");
     let text = host.cnm("prune net");
     assert!(text.starts_with("net: 1 disconnected, 1 kept\n  - net1 of db (cnitool-"), "{text}");
-    assert!(text.contains("second has not cleaned up: that needs plugins for CNI 1.1.0"), "{text}");
+    assert!(text.contains("by plugin second: the plugin must support CNI 1.1.0"), "{text}");
     assert_eq!(
         host.plugin_calls(),
         ["00-second-DEL", "01-first-DEL", "02-first-VERSION", "03-second-VERSION"].map(String::from)
@@ -91,7 +91,7 @@ fn with_disable_gc_only_deleted_sandboxes_are_disconnected_from_other_plugins() 
     host.write_file("/run/conf/net.conflist", list.to_string());
     let output = host.cnm_json("prune net");
     assert_eq!((paths(&output["removed"]), paths(&output["kept"])), (vec!["/run/netns/db"], vec!["/run/netns/web"]));
-    assert_eq!(output["note"], "first has not cleaned up: the configuration has disableGC");
+    assert_eq!(output["note"], "skipped the cleanup by plugin first: the network sets disableGC");
     assert_eq!(host.plugin_calls(), ["00-second-DEL", "01-first-DEL"]);
 }
 

@@ -39,7 +39,7 @@ fn what_other_programs_delete_comes_back_and_is_logged() {
     watcher.wait_for("repaired 2 connections in web: ");
 
     for (command, logged) in [
-        ("nft flush ruleset", "2 connections in web after nft deleted the table cnm (rules of the administrator are"),
+        ("nft flush ruleset", "2 connections in web after nft deleted the table cnm (any rules that you had added"),
         ("nft flush map inet cnm ports4", "2 connections in web after nft deleted firewall rules: portmap (CHECK)"),
         ("nft delete table inet cnm-gateway-dns", "in web after nft deleted firewall rules: dnsname (CHECK)"),
         ("iptables -F", "in web after iptables deleted firewall rules"),
@@ -320,7 +320,7 @@ fn the_host_joins_and_leaves_the_overlays_of_podman() {
     host.cnm("connect shop one");
     host.run(&format!("rm {FILE}"));
     watcher.wait_for(
-        "trying again: podman has removed the network shop, but cnm cannot remove its copy: \
+        "trying again: podman has removed the network shop, but cnm cannot clean up after it: \
          network shop is used by one",
     );
     host.run("ip link show vx96");

@@ -65,7 +65,7 @@ fn a_renamed_master_fails_check_but_not_del() {
     let two = host.sandbox("two");
     host.add(&network(), &two)
         .fails()
-        .assert_contains(&["failed to lookup master \"eth0\"", "name another one as master"]);
+        .assert_contains(&["failed to lookup master \"eth0\"", "set `master` to an interface"]);
     host.del(&conf, &one).succeeds_silently();
     assert!(!one.has_link("eth0"));
     let reserved = host.reserved_addresses("lan");

@@ -77,7 +77,7 @@ fn the_error_names_the_missing_parent_of_a_vlan() {
     host.add(&ipv4_network().with("master", "nothing.10"), &one).fails().assert_contains(&[
         "nothing.10",
         "Link not found",
-        "ADD creates it if nothing exists",
+        "because nothing is missing",
     ]);
     host.assert_unchanged(&before);
 }
@@ -104,7 +104,7 @@ fn a_bridge_port_is_refused_as_master() {
     host.run("ip link set eth0 master br0");
     let one = host.sandbox("one");
     let before = host.snapshot();
-    host.add(&ipv4_network(), &one).fails().assert_contains(&["eth0 has another use", "name the bridge itself"]);
+    host.add(&ipv4_network(), &one).fails().assert_contains(&["eth0 has another use", "to that bridge or bond"]);
     host.assert_unchanged(&before);
 }
 

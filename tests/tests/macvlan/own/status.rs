@@ -37,7 +37,7 @@ fn status_fails_if_the_master_has_another_use() {
     host.status(&network()).succeeds_silently();
     host.run("ip link add br0 type bridge");
     host.run("ip link set eth0 master br0");
-    host.status(&network()).fails_with(50, &["eth0 has another use", "name the bridge itself"]);
+    host.status(&network()).fails_with(50, &["eth0 has another use", "to that bridge or bond"]);
     host.add(&network(), &host.sandbox("two")).fails().assert_contains(&["eth0 has another use"]);
 }
 

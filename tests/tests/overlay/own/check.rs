@@ -34,7 +34,7 @@ fn check_finds_a_vxlan_device_with_other_parameters() {
         ("id 43 dstport 4789 local 192.0.2.1 dev up0", "has VNI 43, not 42"),
         ("id 42 dstport 4790 local 192.0.2.1 dev up0", "has UDP port 4790, not 4789"),
         ("id 42 dstport 4789 local 192.0.2.77 dev up0", "has local address 192.0.2.77, not 192.0.2.1"),
-        ("id 42 dstport 4789 local 192.0.2.1", "sends by link 0"),
+        ("id 42 dstport 4789 local 192.0.2.1", "has the underlay interface with index 0"),
         ("id 42 dstport 4789 local 192.0.2.1 dev up0 nolearning", "has learning off, not on"),
     ] {
         let damage = format!(
@@ -51,7 +51,7 @@ fn check_finds_changed_forwarding_and_neighbour_entries() {
     assert_check_fails_after(
         "bridge fdb append 00:00:00:00:00:00 dev vx42 dst 192.0.2.9",
         &blue(),
-        &["192.0.2.9", "vx42", "is no peer"],
+        &["192.0.2.9", "vx42", "is not a peer"],
     );
     assert_check_fails_after(
         "bridge fdb del 02:76:78:00:00:2a dev vx42 dst 192.0.2.1",
@@ -72,7 +72,7 @@ fn check_finds_changed_forwarding_and_neighbour_entries() {
     assert_check_fails_after(
         neighbour,
         &known,
-        &["neighbour 10.1.2.91 lladdr 02:00:00:00:09:01 on ov42", "is missing"],
+        &["neighbour 10.1.2.91 (MAC address 02:00:00:00:09:01) on the host's interface ov42", "is missing"],
     );
     assert_check_fails_after(
         "bridge link set dev vx42 neigh_suppress off",

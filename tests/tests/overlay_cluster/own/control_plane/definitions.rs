@@ -123,7 +123,7 @@ fn omitted_options_are_inherited_and_conflicting_options_are_refused() {
         assert!(refused.contains(words), "{refused}");
     }
     let warning = second.try_cnm("network create --subnet 10.94.7.0/24 local").error_text();
-    assert!(warning.contains("other hosts have the overlay shop with 10.94.0.0/16"), "{warning}");
+    assert!(warning.contains("overlaps the subnet 10.94.0.0/16 of the overlay shop"), "{warning}");
     second.cnm("network rm local");
 
     second.cnm("network create -d overlay shop");

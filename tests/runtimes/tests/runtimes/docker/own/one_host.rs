@@ -13,7 +13,7 @@ use crate::{assert_answers, assert_no_answer};
 const MISTAKES: [(&str, &str); 11] = [
     (
         "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 0.0.0.0/24 shop",
-        "an overlay needs a subnet, the same on all hosts",
+        "an overlay needs a subnet that is the same on all hosts",
     ),
     (
         "network create -d cnm-overlay --ipam-driver cnm-overlay --ipv6 --subnet 10.7.0.0/16 shop",
@@ -49,7 +49,7 @@ const MISTAKES: [(&str, &str); 11] = [
     ),
     (
         "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16 -o com.docker.network.bridge.host_binding_ipv4=127.0.0.1 shop",
-        "has no effect with Docker; name the address of each port",
+        "has no effect with Docker; give the host address",
     ),
     (
         "network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16 --subnet 10.95.0.0/16 shop",

@@ -351,7 +351,7 @@ pub(super) fn correct_requested_addresses(world: &mut World) {
     };
     for (_, system) in world.systems() {
         if system.containers.iter().any(|container| is_twice(&container.endpoints)) {
-            system.wait_for_problem("status", &["now belongs to an endpoint"]);
+            system.wait_for_problem("status", &["has lost its address"]);
         }
     }
     for system in world.machines.iter_mut().flat_map(|machine| &mut machine.system) {

@@ -100,7 +100,7 @@ fn accept_published_ports_holds_for_ingress_on_a_host_without_a_container() {
         });
         assert!(!ask(cluster.outside(), port_of(entry), false).starts_with("web"));
     };
-    assert_closed("only its own rules open: 8080/tcp");
+    assert_closed("firewall rules open them: 8080/tcp");
 
     entry.run("sed -i /acceptPublishedPorts/s/[^\"]false/null/ /etc/cni/net.d/zz-shop.conflist");
     entry.cnm("repair");

@@ -14,7 +14,7 @@ fn a_probe_of_an_ingress_port_that_the_firewall_blocks_is_reported() {
     });
     second.run("nft add table inet own ; add chain inet own out { type filter hook output priority 0 ; }");
     second.run("nft add rule inet own out tcp dport 80 drop");
-    second.wait_for_problem("status", &["blocks the probes of 10.94.", "ufw allow out on"]);
+    second.wait_for_problem("status", &["health checks that cnm sends to 10.94.", "ufw allow out on"]);
     second.run("nft delete table inet own");
     second.wait_for_no_problems();
 }

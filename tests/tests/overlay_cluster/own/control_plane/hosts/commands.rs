@@ -24,7 +24,7 @@ fn two_commands_make_a_cluster_and_its_overlay_is_created_once() {
     assert!(second.cnm_fails(&line[4..line.len() - 3]).contains("its end is missing"));
     second.write_file("/run/token", format!("{line}\r\n"));
     let from_stdin = format!("{} cluster join </run/token", second.plugins().program("cnm").display());
-    assert!(second.start("sh", &["-c", &from_stdin]).finish().expect_success().contains("is written"));
+    assert!(second.start("sh", &["-c", &from_stdin]).finish().expect_success().contains("cnm has written"));
     second.start_agent();
     let joined = eventually("join finds the port open", || match second.try_cnm(&line[4..]) {
         finished if finished.status.success() => Ok(finished.text()),

@@ -106,7 +106,7 @@ fn containers_stay_connected_if_both_sides_of_a_partition_claim_the_same_host_su
     }
     let new = [1, 2, 3].map(|number| cluster.host(number).attach(&conf, "new"));
     for host in cluster.hosts() {
-        agents.wait_for_problem(host, &[&format!("{address} of"), "now belongs to"]);
+        agents.wait_for_problem(host, &[&format!("{address} to"), "has lost its address"]);
         agents.wait_for_problem(host, &["the gateway", "took the same part"]);
     }
     let addresses: BTreeSet<_> = new.iter().chain(&old).map(|(_, result)| result.ip()).collect();

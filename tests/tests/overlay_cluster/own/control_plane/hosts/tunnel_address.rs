@@ -54,7 +54,10 @@ fn a_network_with_containers_keeps_its_address_and_status_says_so() {
     let _second_web = first.connect("shop", "web2");
     assert_eq!([&first, &second].map(tunnel_address), ["10.1.2.10", "10.1.2.11"]);
     wait_until_reached(&web, db, "by the public interface");
-    first.wait_for_problem("status", &["its tunnels use 10.1.2.10, but the agent uses 172.30.0.1"]);
+    first.wait_for_problem(
+        "status",
+        &["its tunnels use 10.1.2.10 as this host's address, but overlay-agent uses 172.30.0.1"],
+    );
 }
 
 #[test]
