@@ -3,8 +3,6 @@
 use ipnet::IpNet;
 use serde_json::{Value, json};
 
-use crate::pod_subnets;
-
 /// The name of the pod network.
 pub const NETWORK: &str = model::pod_admission::NETWORK;
 
@@ -36,7 +34,7 @@ pub fn configuration(pod_cidrs: &[IpNet], mtu: u32) -> Value {
 /// After a boot, a pod may start before the daemon `cnm-kubernetes` has added the routes to other nodes. The pod's
 /// packets to other nodes' pods would then take the node's default route. To prevent that, the key names a file with
 /// the cluster's pod subnets, and `ptp` adds an `unreachable` route for each of them.
-pub(crate) fn with_unreachable_subnets(mut list: Value) -> Value {
-    list["plugins"][0]["unreachableSubnetsFile"] = pod_subnets::FILE.into();
+pub(crate) fn with_unreachable_subnets(mut list: Value, subnets_file: &str) -> Value {
+    list["plugins"][0]["unreachableSubnetsFile"] = subnets_file.into();
     list
 }

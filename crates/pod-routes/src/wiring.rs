@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::IpNet;
 use serde_json::Value;
 
-use crate::accept;
 use crate::configuration::{configuration, with_unreachable_subnets};
 use crate::entries::Links;
 use crate::node::Advertisement;
 use crate::peer::{Path, Peer};
+use crate::{accept, pod_subnets};
 
 /// How this node is connected to the cluster. [`Router`](crate::Router) returns this description after it has written
 /// the node's links, routes and firewall rules to the kernel.
@@ -34,7 +34,7 @@ impl Wiring {
     /// Returns this node's CNI configuration list.
     #[must_use]
     pub fn configuration(&self) -> Value {
-        with_unreachable_subnets(configuration(&self.pod_cidrs, self.mtu))
+        with_unreachable_subnets(configuration(&self.pod_cidrs, self.mtu), pod_subnets::FILE)
     }
 }
 
