@@ -7,7 +7,8 @@
 //! runs.
 //!
 //! Some shared chains are empty, and serve only as notes. For example, the name `accept-cni0-10.1.2.0/24` means that
-//! this subnet needs accept rules in other programs' firewalls. The module [`marker_chains`] defines these *marker chains*.
+//! this subnet needs accept rules in other programs' firewalls. The module [`marker_chains`] defines these
+//! *marker chains*.
 //!
 //! To add a firewall feature, describe its objects in a new module, and add entries to [`BASES`], [`KINDS`] and
 //! [`RequiredObjects::for_intents`].
