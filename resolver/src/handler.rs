@@ -1,8 +1,14 @@
 //! Decides what happens to each DNS query: a container's name is answered directly, and other queries are forwarded to
 //! upstream servers.
 //!
-//! There is one `Handler` for the sockets in each container's network namespace (sandbox), and one for each gateway. A
-//! gateway is the host's address in a container network.
+//! The resolver runs on the host, and listens in two kinds of places. Each place has its own `Handler`:
+//!
+//! - Inside a container's network namespace (sandbox). The only client there is that container.
+//! - On the host at a gateway address, which is the host's address in a container network. The clients there are the
+//!   network's containers and the host itself.
+//!
+//! A forwarded query is sent either from the container's namespace or from the host's. An `Attempt` is one planned
+//! query: it combines an upstream server with the namespace from which to query it.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -23,7 +29,7 @@ const MAX_FORWARDED: usize = 1024;
 /// The maximum number of concurrent TCP connections per container.
 const MAX_CONNECTIONS: usize = 100;
 
-/// Where the sockets of a handler are.
+/// Where the resolver listens for the DNS queries that a [`Handler`] processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SocketLocation {
     /// In the network namespace of one container.
@@ -145,9 +151,9 @@ impl Handler {
             Err(Invalid::NoQuery) => return Reply::Nothing,
             Err(Invalid::Rejected(response)) => return Reply::Response(response),
         };
-        // If an upstream server's address is one at which this resolver listens, the resolver receives its own
-        // forwarded queries. Treating such a query like a client's query could cause a loop, or reveal another
-        // network's container names to the original client.
+        // This resolver receives its own forwarded query if it listens at an upstream server's address. Forwarding that
+        // query as usual could cause a loop. Looking up the name could break the isolation of networks: if network A
+        // has the gateway of network B as its upstream server, A's containers could resolve B's container names.
         if self.upstream.has_sent(&query, peer) {
             return self.reply_to_own_query(query, &networks);
         }
@@ -160,6 +166,7 @@ impl Handler {
 
         let query = Rc::new(query);
         let attempts = self.attempts(&query, &networks, listening_socket);
+        // There may be no usable upstream server, for example if the container has only internal networks.
         if attempts.is_empty() {
             return Reply::Response(query.response(if name_exists { Rcode::NOERROR } else { Rcode::SERVFAIL }, &[]));
         }
@@ -172,11 +179,11 @@ impl Handler {
     /// Handles a query that this resolver has forwarded to itself.
     ///
     /// Many networks configure their own gateway as the upstream server. If no other DNS server listens at the gateway,
-    /// this resolver receives the forwarded query. It then passes the query on to the servers in the host's
-    /// `resolv.conf`. It skips servers at the host's own non-loopback addresses, because they could lead back to this
-    /// resolver again.
+    /// the forwarded query arrives at this resolver again. The query is then passed on to the servers in the host's
+    /// `resolv.conf`.
     ///
-    /// The response is SERVFAIL if the network is internal, or if the query has come back for another reason.
+    /// The response is SERVFAIL instead if the network is internal, or if its upstream servers are not just its own
+    /// gateways. The same goes for a query that has arrived inside a container's namespace.
     fn reply_to_own_query(&self, query: Query, networks: &[Rc<NetworkIndex>]) -> Reply {
         let uses_gateway_as_upstream =
             |network: &Rc<NetworkIndex>| !network.internal && network.forwards_only_to_gateways();
@@ -185,6 +192,7 @@ impl Handler {
         }
 
         let mut servers = self.upstream.host_servers();
+        // Skip servers at the host's own non-loopback addresses, because they could lead back to this resolver.
         servers.retain(|server| server.ip().is_loopback() || linux::is_own_address(server.ip()) != Ok(true));
         let query = Rc::new(query);
         let attempts = servers.into_iter().enumerate().map(|(rank, server)| Attempt {
@@ -192,8 +200,7 @@ impl Handler {
             exchange: self.upstream.exchange(&query, server, Origin::Host),
             health: self.upstream.health.get(server),
         });
-        // The resolver has sent this query to itself. The container's original query already counts against the limit
-        // on forwarded queries, so take no second permit.
+        // Do not count this query against `MAX_FORWARDED`: the container's original query is already counted.
         Reply::Forward(Forwarding { attempts: attempts.collect(), query, name_exists: false, _permit: None })
     }
 
@@ -202,14 +209,16 @@ impl Handler {
     /// The servers come from the first of `networks` that configures any. If no network does, they come from the host's
     /// `resolv.conf`.
     ///
-    /// A server is queried from the container's namespace if all of these conditions hold, and from the host otherwise:
+    /// The host's namespace is used for:
     ///
-    /// - The query has arrived inside the container's namespace.
-    /// - The server is configured by a network.
-    /// - The server does not run on this host.
+    /// - the servers from the host's `resolv.conf`;
+    /// - a server that runs on this host;
+    /// - every server, if the client's query has arrived at a gateway address.
     ///
-    /// A container that has only internal networks must not reach other machines through the host. So for such a
-    /// container, the host queries only a server at the network's gateway address.
+    /// Any other server is queried from the container's namespace.
+    ///
+    /// If the container has only internal networks, the host must not query other machines for it. The result may then
+    /// be empty.
     fn attempts(
         &self,
         query: &Rc<Query>,
@@ -230,9 +239,9 @@ impl Handler {
         for (rank, server) in servers.into_iter().enumerate() {
             let attempt =
                 |origin, health| Attempt { rank, exchange: self.upstream.exchange(query, server, origin), health };
-            // If the upstream server runs on this host, query it from the host's namespace. From the sandbox, the query
-            // could fail: a macvlan container cannot reach its host, and queries to a gateway address are redirected
-            // back to this resolver.
+            // A server that runs on this host must be queried from the host's namespace. From the container's
+            // namespace, the query could fail: a macvlan container cannot reach its host, and queries to a gateway
+            // address are redirected back to this resolver.
             let is_gateway = forwarding_network.is_some_and(|network| network.gateways.contains(&server.ip()));
             let runs_on_host = || is_gateway || (!is_internal_only && linux::is_own_address(server.ip()) == Ok(true));
             if forwarding_network.is_some() && self.location == SocketLocation::Sandbox && !runs_on_host() {
@@ -244,6 +253,8 @@ impl Handler {
                     fallbacks.push(attempt(Origin::HostFallback(health), self.upstream.health.get(server)));
                 }
             } else if !is_internal_only || is_gateway {
+                // A container that has only internal networks must not reach other machines through the host. So on
+                // behalf of such a container, the host queries only a server at the network's gateway address.
                 attempts.push(attempt(Origin::Host, self.upstream.health.get(server)));
             }
         }

@@ -39,6 +39,7 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
         !is_created(link.index) && (link.group == group || is_stacked_on(link, &created) || is_created(link.master))
     };
     let uses_in_sandbox = |link: &Link| is_container_interface(link, group) || is_stacked_on(link, &created);
+    // If the links of some namespace cannot be listed, assume that the network is in use.
     let used = !kernel.select_links(&uses_on_host)?.is_empty()
         || kernel.find_in_other_netns(None, &mut |other| uses_in_sandbox(&other.link))? != SearchResult::NotFound;
     Ok(if used { Vec::new() } else { created })
@@ -54,12 +55,11 @@ fn is_stacked_on(link: &Link, parents: &[Link]) -> bool {
         && parents.iter().any(|parent| parent.index == link.parent)
 }
 
-/// Whether `link` is a container's interface in the network, for example a macvlan. The caller has found `link` outside
-/// the host's namespace. `group` is the link group with which cnm labels the network's links.
+/// Whether `link`, a link outside the host's namespace, connects a container to the network, as a macvlan does. cnm
+/// recognises such a link by the network's link group, `group`.
 ///
-/// Veths, bridges, VXLAN and ifb devices do not count, because cnm labels these kinds of links only on the host. If
-/// such a link has the label in another namespace, it belongs to a second cnm that runs inside a container and has a
-/// network of the same name.
+/// Veths, bridges, VXLAN and ifb devices do not count, because cnm sets their group only in the host's namespace.
+/// Inside a container, they have the group only if the container runs its own cnm, with a network of the same name.
 fn is_container_interface(link: &Link, group: u32) -> bool {
     link.group == group
         && !matches!(link.kind, LinkKind::Veth | LinkKind::Bridge { .. } | LinkKind::Vxlan(_) | LinkKind::Ifb)

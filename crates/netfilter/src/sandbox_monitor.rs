@@ -66,6 +66,8 @@ impl SandboxMonitor {
         Ok(changes)
     }
 
+    /// Reads one datagram of notifications. Adds an entry to `changes` if the datagram completes a transaction that has
+    /// deleted cnm's rules.
     fn read_datagram(&mut self, changes: &mut Vec<Option<SandboxChange>>) -> io::Result<()> {
         let Self { socket, damaged } = self;
         // Peek at the next datagram to learn which namespace it comes from.

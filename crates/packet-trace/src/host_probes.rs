@@ -1,11 +1,15 @@
-//! Sends the test packets (probes) of `cnm status`. They are injected at one of the host's links, and dropped after the
-//! host's last firewall rule, so that no container or other machine gets them.
+//! Sends the test packets (*probes*) of `cnm status`. They show whether published ports can be reached, and whether
+//! containers can reach other machines.
 //!
-//! The probes show whether published ports can be reached, and whether containers can reach other machines. The
-//! *tracer*, a set of temporary nftables chains, reports a probe at each netfilter hook, and drops it at the end. A
-//! `Session` installs these chains and collects their reports. Each report is a `Hop`, whose `checkpoint` has the
-//! packet's headers at that hook. The hops of one packet are its *path*. An `Entrance` is the link at which a probe is
-//! injected.
+//! Each probe goes through these steps:
+//!
+//! 1. It is injected at one of the host's links (its `Entrance`), as if a container or another machine had sent it.
+//! 2. The *tracer*, a set of temporary nftables chains, reports the probe at each netfilter hook.
+//! 3. After the host's last firewall rule, the tracer drops the probe, so that no container or other machine gets it.
+//!
+//! A `Session` installs the tracer and collects its reports. Each report is a `Hop`, whose field `checkpoint` has the
+//! packet's headers at that hook. The list of a packet's hops is its *path*. If the path ends early, its last hop shows
+//! where the packet was lost.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -59,7 +63,8 @@ pub struct HostProbes<'a> {
     session: Session<'a>,
     /// The host's neighbour and FDB entries.
     neighbour_entries: Vec<ListedEntry>,
-    /// The indexes of the links at which a probe has vanished before the firewall. They get no further probes.
+    /// The indexes of the links at which an injected probe never reached a netfilter hook. No further probes are
+    /// injected at these links.
     silent_links: Vec<u32>,
     /// A random number that every probe carries, so that the tracer can tell probes from other traffic.
     id: u32,
@@ -155,15 +160,16 @@ impl<'a> HostProbes<'a> {
         let mut conntrack = Conntrack::open()?;
         conntrack.create_tcp(connection, exit.headers.source)?;
         let reply_loss = self.probe_reply(container, probe, exit);
-        // Delete the conntrack entry again. If the deletion fails, the entry has expired or was flushed during the
-        // test. The result is then unreliable, because a firewall may have dropped the reply just for lack of the
-        // entry. Report no fault in that case.
+        // Delete the conntrack entry again. A failure means that the entry has expired or was flushed during the test.
         let is_conclusive = conntrack.delete_one(connection).is_ok();
+        // If the entry has disappeared early, a firewall may have dropped the reply for that reason alone. So report no
+        // fault.
         if is_conclusive { reply_loss } else { Ok(None) }
     }
 
-    /// Simulates a remote machine's reply to a container's probe. If the reply is lost, returns the cause. `exit` has
-    /// the probe's output link, and the probe's headers after NAT.
+    /// Simulates a remote machine's reply to a container's probe. If the reply is lost, returns the cause.
+    ///
+    /// `exit` describes the probe as it would have left the host: its output link, and its headers after NAT.
     fn probe_reply(&mut self, container: Entrance<'_>, probe: Probe, exit: Checkpoint) -> Result<Option<Cause>, Error> {
         let Some(device) = self.host.links.get(&exit.output) else { return Ok(None) };
         // Send the request a second time, so that firewall rules can set their `ct mark` on the connection's conntrack
@@ -172,9 +178,9 @@ impl<'a> HostProbes<'a> {
 
         let uplink = Entrance::of_machine(self.host, &self.neighbour_entries, device, probe.destination.ip())?;
         let path = self.inject(uplink, &probe, Role::Reply, &probe.reply_to(&exit.headers))?;
-        // If the reply goes to the host itself (input hook), it has not matched the conntrack entry that
-        // `probe_outbound` has created. Real connections may still work: that entry is in the default conntrack zone,
-        // and the host may use another zone.
+        // Conntrack should undo the masquerading, so that the reply is forwarded to the container. If the reply reaches
+        // the input hook instead, conntrack has not recognised it. That need not be a fault: `probe_outbound` has
+        // created its entry in the default conntrack zone, and the host may use another zone.
         if path.iter().any(|hop| hop.is_at(Layer::Ip, HookPoint::Input, Position::First)) {
             return Ok(Some(Cause::new(
                 CauseKind::Unknown,
@@ -193,8 +199,9 @@ impl<'a> HostProbes<'a> {
         })
     }
 
-    /// Whether a packet would miss `link` if the host sent it out on the link with the index `output`. Returns `false`
-    /// if `output` is `link` itself, the bridge of `link`, or another port of that bridge.
+    /// Whether the output link with the index `output` leads somewhere other than to the container's link `link`.
+    ///
+    /// Three kinds of output links do lead there: `link` itself, its bridge, and the other ports of that bridge.
     fn leads_away(&self, output: u32, link: &Link) -> bool {
         let segment = |link: &Link| if link.master == 0 { link.index } else { link.master };
         self.host
@@ -237,7 +244,8 @@ impl<'a> HostProbes<'a> {
         }
 
         self.session.clear();
-        // Drop the resets and ICMP errors of `reject` rules: they would go to a machine that has sent nothing.
+        // A `reject` rule responds to the probe with a TCP reset or an ICMP error. Drop that response, or it would go
+        // to the machine whose address the probe uses as its source, although that machine has sent nothing.
         self.session.drop_rejections_at(self.host, link);
         entrance.inject(&mut self.injector, packet)?;
 
@@ -259,6 +267,7 @@ impl<'a> HostProbes<'a> {
         // `is_stopped` means that the tracer has dropped the probe, after the probe has passed all firewalls.
         if let Some(last) = path.last().filter(|hop| hop.checkpoint.is_stopped) {
             let destination = last.checkpoint.headers.destination;
+            // If DNAT has changed the destination, find the last hop that still had another destination.
             let before_nat = path.iter().rfind(|hop| hop.checkpoint.headers.destination != destination);
             let redirection = before_nat.map(|hop| describe_redirection(hop, &destination.to_string())).transpose()?;
             return Ok(Observation::Passed { destination, redirection, output: last.checkpoint.output });
@@ -275,9 +284,11 @@ impl<'a> HostProbes<'a> {
             icmp_error_hops: Vec::new(),
         };
         let mut cause = diagnosis.explain_loss(path)?;
-        // If the probe was last seen at the end of a netfilter hook, it has vanished between two hooks. Real packets
-        // may still pass there: for example, an IPsec policy drops the injected, unencrypted reply, but accepts a real
-        // one. So change the cause from `Untraced`, which counts as a fault of this host, to `Unknown`.
+        // A probe that was last seen at the end of a netfilter hook has vanished between two hooks. That does not prove
+        // that real packets are lost, too. For example, an IPsec policy drops the injected reply because it is
+        // unencrypted, but accepts a real reply.
+        //
+        // `Untraced` would count as a fault of this host, so report `Unknown` instead.
         if cause.kind == CauseKind::Untraced && path.last().is_some_and(|hop| hop.checkpoint.position == Position::Last)
         {
             cause.kind = CauseKind::Unknown;

@@ -1,21 +1,24 @@
-//! Records this host's `network create` and `network rm` in the *catalog*, the list of overlays that all hosts
-//! replicate.
+//! Advertises which overlays this host has created or removed, and looks up the cluster's overlays.
 //!
-//! For each overlay, the catalog has the cluster's *definition*: the subnets and options that must be the same on all
-//! hosts. Any host may edit an entry of the catalog. Each edit raises the entry's *revision*, and the highest revision
-//! wins (module `catalog`). There are three edits:
+//! The cluster stores an overlay's settings in two places:
+//!
+//! - The *catalog* is the list of overlays that all hosts replicate. It has one *entry* for each overlay.
+//! - Each host that has the overlay advertises its own settings, called its *copy*. The copy is part of the host's
+//!   *claim*: the announcement by which the host reserves its address ranges in the overlay.
+//!
+//! From these two sources, `Members::decide` determines the overlay's *definition*: the subnets and options that must
+//! be the same on all hosts.
+//!
+//! Any host may edit an entry. An edit raises the entry's *revision*. If hosts disagree about an entry, the highest
+//! revision wins (module `catalog`). There are three edits:
 //!
 //! - `Join`: a host confirms that it has the overlay, or adds an overlay whose name is new to the cluster.
 //! - `Replace`: a host has recreated the overlay, with other settings or after its removal.
 //! - `Remove`: a host has removed the overlay. Hosts that still have the overlay undo the removal with a `Join`.
 //!
-//! A host that has the overlay also advertises its own settings for it, the host's *copy*. The copy is part of the
-//! host's *claim*, the record that reserves the host's address ranges. `Members::decide` determines the definition from
-//! the catalog and the copies.
-//!
-//! A host may replace the definition only if its own copy was compatible with that definition (`may_replace`). For
-//! example, a host that has used the cluster's overlay `shop` can remove it and recreate it with other options. A host
-//! that joins the cluster with a conflicting `shop` of its own cannot change the cluster's `shop`.
+//! A host may change a definition only if it has been using that definition (`may_replace`). For example, a host that
+//! has used the cluster's overlay `shop` can remove it and recreate it with other options. A host that joins the
+//! cluster with a conflicting `shop` of its own cannot change the cluster's `shop`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -31,29 +34,28 @@ use crate::clock::unix_time;
 /// How often, in seconds, the hosts that have a network rewrite its entry in the catalog (the cluster's replicated list
 /// of networks).
 ///
-/// Each rewrite raises the entry's revision, and the entry with the highest revision wins. This protects the network
-/// from a host that is cut off for longer than the interval. If that host removes the network in the meantime, its
-/// removal has a lower revision than the cluster's entry, and is ignored when the host reconnects.
+/// The rewrites keep an outdated removal from taking effect. Suppose that a host is disconnected for weeks, and runs
+/// `network rm` during that time. Meanwhile, the other hosts raise the entry's revision with each rewrite. When the
+/// host reconnects, its removal has the lower revision and is ignored.
 const RENEWAL_INTERVAL: u64 = 7 * 24 * 3600;
 
 impl Cluster {
-    /// Advertises a network that was created on this host.
+    /// Advertises that this host has `network`. There are two cases:
     ///
-    /// If `network.version` is set, a `network create` command has just created the network, and the creation is
-    /// recorded in the catalog (the cluster's list of networks).
-    ///
-    /// Otherwise the network already existed, for example before the agent was started. Its settings were never
-    /// compared with the cluster's definition, so they do not replace that definition.
+    /// - A `network create` command has just created the network. The caller indicates this by setting
+    ///   `network.version`. The creation is also recorded in the catalog (the cluster's list of networks).
+    /// - The network already existed, for example before the agent was started. Nothing has checked that its settings
+    ///   agree with the other hosts' settings, so this function does not write them to the catalog.
     pub fn define_network(&mut self, mut network: OverlayDefinition) {
         if network.version.is_some() {
             self.record_creation(network.clone());
         } else {
             network.version = self.claims.get(network.vni).and_then(|claim| claim.network.version);
-            // Do not advertise the network as internal if its running containers are not isolated. That happens when
-            // `internal` was added to the configuration after they had started. Clear `creator` as well: it stores the
-            // flags of `cnm network create`, which may include `--internal`.
+            // If the user adds `internal` to the configuration while containers are running, these containers are not
+            // isolated. The network must then not be advertised as internal.
             let local = self.subscriptions.local().find(|(vni, _)| **vni == network.vni);
             if network.internal == Some(true) && local.is_some_and(|(_, running)| !running.local.is_internal) {
+                // Clear `creator`, too: it holds the flags of `cnm network create`, which may include `--internal`.
                 network = OverlayDefinition { internal: None, creator: None, ..network };
             }
         }
@@ -63,12 +65,11 @@ impl Cluster {
         self.advertise_claims();
     }
 
-    /// Advertises this host's settings and address ranges for a network. Called when the agent has accepted an ADD that
-    /// changes them.
+    /// Advertises this host's settings and address ranges for a network, after an ADD has changed them.
     ///
-    /// If the new settings conflict with the cluster's definition of the network, they become the new definition. This
-    /// function does not check whether this host may make that change: the agent has checked it before accepting the
-    /// ADD.
+    /// If the new settings conflict with the network's entry in the catalog (the cluster's list of networks), they
+    /// replace that entry. So the caller must already have checked that this host may change the network for the whole
+    /// cluster.
     pub(super) fn advertise_admitted(&mut self, vni: Vni) {
         if let Some(Claim { network, .. }) = self.claims.get(vni)
             && let Some(in_catalog) = self.members.catalog.0.get(&network.name).and_then(Entry::authoritative)
@@ -83,15 +84,19 @@ impl Cluster {
     fn record_creation(&mut self, new: OverlayDefinition) {
         let Decision { definition, may_replace, entry, .. } = self.members.decide(&new.name);
         let edit = match definition {
+            // The name is new to the cluster.
             None if entry.revision == 0 => Edit::Join(new),
+            // The cluster had a network of this name, and has removed it.
             None => Edit::Replace(new),
             Some(current) if current.difference(&new).is_none() => {
-                // The subnets and options are equal, but the other flags of `network create` (stored in `creator`) may
-                // differ, for example the labels. Other hosts create the network with the flags in the catalog. The new
-                // flags replace the catalog's flags in each of these cases:
-                // - This host may replace the definition.
-                // - The new definition has a higher version.
-                // - The current definition has no `creator`, or was not made by a `network create` command.
+                // The cluster already has this network, with the same subnets and options. The two definitions may
+                // still differ in `creator`, which holds the remaining flags of `network create`, such as the labels.
+                // Other hosts will create the network with the flags from the catalog, so choose which flags to store.
+                //
+                // Store the new flags if any of these is true:
+                // - This host is allowed to change the network for the whole cluster (`may_replace`).
+                // - `new` has a higher version than `current`.
+                // - `current` has no flags, or does not come from a `network create` command.
                 let prefers_new_flags = may_replace || new.version > current.version || current.creator.is_none();
                 Edit::Join(if prefers_new_flags || !current.is_from_command() { new } else { current })
             }
@@ -104,15 +109,15 @@ impl Cluster {
 
     /// Advertises that a network was removed on this host, and releases this host's address ranges in the network.
     pub(crate) fn forget_network(&mut self, name: &str) {
-        // `cnm network rm` may already have released this host's claim. `being_removed` then has the settings that the
-        // network had on this host.
+        // This host's settings for the network are normally in its claim (its reservation of address ranges). But an
+        // earlier step of `cnm network rm` may have deleted the claim, and saved the settings in `being_removed`.
         let released = self.members.being_removed.remove(name);
         let members = &self.members;
         if let Decision { definition: Some(network), own, others, .. } = members.decide(name) {
-            // The removal is recorded for the whole cluster, although other hosts may still need the network. So it
-            // lists the hosts that may write the network back to the catalog (`exempt`):
-            // - the hosts that have the network
-            // - all unreachable hosts, because they may have created the network without this host's knowledge
+            // The catalog will show the network as removed from the whole cluster, but other hosts may still need it.
+            // So the following hosts are allowed to undo the removal (`exempt`):
+            // - The hosts that have the network.
+            // - All unreachable hosts, because they may have created the network without this host's knowledge.
             let unreachable = members.known.iter().filter(|host| !members.is_steady(host.address)).map(|host| host.id);
             let exempt = others.iter().map(|copy| copy.id).chain(unreachable).flatten().collect();
             let removed = released.or(own.map(|copy| copy.network)).unwrap_or_else(|| network.clone());
@@ -142,18 +147,22 @@ impl Cluster {
             let Decision { definition: Some(current), own: Some(own), entry, .. } = self.members.decide(&name) else {
                 continue;
             };
+            // This host may write the entry only if it still has the network, its settings do not conflict with the
+            // cluster's definition, and no removal forces it to give up the network.
             let has_valid_copy =
                 own.exists() && own.network.conflict(&current).is_none() && !entry.removes(&own.network, own.id);
-            // Count the entry as missing if it conflicts with the definition. Also count it as missing if it comes from
-            // a hand-written file, whereas the definition comes from `network create`.
+            // Check whether the catalog already has the cluster's definition (`current`). Two kinds of entries do not
+            // count, and are overwritten:
+            // - An entry that conflicts with `current`.
+            // - An entry from a hand-written configuration file, if `current` comes from `network create`.
             let is_in_catalog = entry.network.is_some_and(|in_catalog| {
                 in_catalog.conflict(&current).is_none() && (in_catalog.is_from_command() || !current.is_from_command())
             });
-            // An entry that is not fresh is written again. While this host is alone, entries stay fresh. In a cluster,
-            // an entry needs renewal in two cases:
+            // `is_fresh` is false if the entry is due for renewal. If there are other hosts, it is due in two cases:
             // - It is older than `RENEWAL_INTERVAL`.
             // - It has revision 0, which means that it was written by a host that knew no other host.
-            // COMPAT(0.3.0): an entry from that release has no `written` time, and is always written again.
+            //
+            // COMPAT(0.3.0): an entry from that release has no `written` time, and is due even if this host is alone.
             let is_fresh = entry.written.is_some_and(|Reverse(written)| {
                 is_alone || (entry.revision > 0 && unix_time() < written + RENEWAL_INTERVAL)
             });
@@ -168,9 +177,11 @@ impl Cluster {
         let (Edit::Join(network) | Edit::Replace(network) | Edit::Remove(Removal { network, .. })) = &edit;
         let entry = self.members.catalog.0.entry(network.name.clone()).or_default();
         let known = &self.members.known;
-        // A host that knows no other hosts must not overwrite the entries of a cluster that it joins later. So such an
-        // outsider gives its entries the lowest revision, 0. This applies to a new host, and to a host that was off for
-        // so long that its records of all other hosts have expired.
+        // A host that is outside the cluster may join it later, and must not overwrite the cluster's entries then. So
+        // it writes the lowest revision, 0. This host counts as outside if it knows no other host, and one of these is
+        // true:
+        // - The entry still has revision 0, as on a new host.
+        // - This host was switched off for so long that its records of the other hosts have expired.
         let is_outsider = known.iter().next().is_none() && (entry.revision == 0 || !known.expired_at_start.is_empty());
         entry.apply(edit);
         if is_outsider {
@@ -180,11 +191,12 @@ impl Cluster {
         self.schedule.request_write();
     }
 
-    /// Returns the cluster's definition of a network, from which this host can create the network.
+    /// Returns the cluster's definition of a network, from which this host can create the network. Returns `None` if
+    /// the cluster has no such network.
     ///
-    /// Returns `None` if the cluster has no such network, or if only this host has it. In the second case, the agent's
-    /// record may be stale, because podman removes networks without notifying the agent. A new network of the same name
-    /// must not inherit the stale settings.
+    /// Also returns `None` if this host is the only one that has the network. Such a network may in fact be gone,
+    /// because podman removes networks without notifying the agent. A new network of the same name must not inherit its
+    /// settings.
     pub(crate) fn find_network(&self, name: &str) -> Option<OverlayDefinition> {
         let Decision { definition, own, others, may_replace, .. } = self.members.decide(name);
         if own.is_some() && others.is_empty() && may_replace { None } else { definition }

@@ -33,6 +33,7 @@ pub(crate) struct Tunnels {
     id: HostId,
     device: Device,
     planner: Planner,
+    /// When the agent opened the device.
     started: Instant,
 }
 
@@ -49,11 +50,12 @@ impl Tunnels {
     }
 
     /// Makes the peers of the WireGuard device match `hosts`. Also restores the device and its settings, in case
-    /// another program has deleted them. Returns what the other hosts need to know to reach this host, such as its
-    /// public key.
+    /// another program has deleted them.
     ///
-    /// `is_seed` says whether other hosts contact this host to join the cluster. If so, the result also lists the
-    /// public IP address and port of each connected peer that is behind NAT. Two hosts behind NAT need this information
+    /// Returns what the other hosts need to know to reach this host, such as its public key.
+    ///
+    /// A seed (`is_seed`) is a host that other hosts contact to join the cluster. On a seed, the result also lists the
+    /// public IP address and port of each connected peer that is behind NAT. Two hosts behind NAT need these addresses
     /// to connect to each other directly.
     pub(crate) fn update(
         &mut self,
@@ -70,12 +72,11 @@ impl Tunnels {
         let unknown_peers = if age < RESTART_GRACE_PERIOD { UnknownPeers::Keep } else { UnknownPeers::Remove };
         let plan = self.planner.plan(&this, hosts, &peers, unknown_peers, age);
         self.device.change_peers(plan.changes, &peers)?;
-        // Hosts behind NAT that cannot reach each other directly may use this host as a relay. A relay needs IPv6
-        // forwarding.
+        // Enable IPv6 forwarding if this host is a relay for hosts behind NAT that cannot reach each other directly.
         //
-        // Do not enable forwarding while Docker is starting. Docker protects the host by setting the policy of the
-        // `FORWARD` chain to drop, but only if it finds forwarding off. Enabling forwarding first would leave the host
-        // without that protection.
+        // If Docker is starting, leave this to a later call. Docker sets the policy of the `FORWARD` chain to drop only
+        // if Docker itself enables forwarding. If the agent were first, the policy would stay accept, and the host
+        // would forward packets that Docker normally blocks.
         if plan::is_relay(self.id, hosts) && !system::docker_start::must_delay_ipv6_forwarding() {
             self.device.enable_forwarding()?;
         }

@@ -130,7 +130,8 @@ If two containers ask for the same host port, the second gets the port when the 
 fn ingress_resources(owner: &Owner, previous: &AddResult) -> [Resource; 2] {
     let ips = addresses_of(previous, &owner.ifname);
     let sources = ips.iter().map(|ip| Source { address: ip.address, gateway: ip.gateway }).collect();
-    // Replies need source-based routing, because the container's default route may lead to another network.
+    // The container's replies to the clients must leave through the overlay's interface, even if the default route
+    // leads to another network. Source-based routing ensures that.
     let routing = SourceRouting { link: owner.ifname.clone(), sources, table: None, kept: KeptRoutes::All };
 
     let first = |family: Family| ips.iter().map(|ip| ip.address.addr()).find(|address| Family::of(*address) == family);

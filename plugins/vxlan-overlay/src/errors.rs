@@ -1,5 +1,5 @@
-//! The errors that the plugin reports if the underlay is missing or cannot be looked up. The underlay is the host's
-//! interface or address through which VXLAN packets reach the other hosts.
+//! Errors of the plugin `vxlan-overlay`: for a missing underlay, and for a failed request to the kernel. The underlay
+//! is the host's interface or address through which VXLAN packets reach the other hosts.
 
 use cni::{Code, Command, Error};
 use model::KernelError;
@@ -25,6 +25,7 @@ pub(crate) fn not_found(command: Command, text: &str) -> Error {
     )
 }
 
+/// Converts the error of a failed request to the kernel into an internal CNI error.
 pub(crate) fn kernel_error(error: KernelError) -> Error {
     Error::internal(error.to_string())
 }

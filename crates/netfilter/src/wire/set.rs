@@ -110,7 +110,8 @@ pub(crate) struct SetType {
     pub(super) flags: u32,
     /// nft(8)'s numeric id for the key's data type.
     pub(super) key: u32,
-    /// nft(8)'s numeric id for the data type of a map's values, or 0 for a plain set.
+    /// The data type of a map's values: nft(8)'s numeric id for the type, or `NFT_DATA_VERDICT` in a verdict map. It is
+    /// 0 in a set that is not a map.
     pub(super) value: u32,
     /// Tells nft(8) how to list the set.
     pub(super) user_data: Vec<u8>,
@@ -151,6 +152,7 @@ fn value_length(parts: &[DataType]) -> u32 {
     if parts == [DataType::Ether] { 6 } else { length_of(parts) }
 }
 
+/// Formats a key or value that consists of `parts` as nft(8) shows it: `cni0 . 10.1.2.3`.
 fn show(parts: &[DataType], mut bytes: &[u8]) -> String {
     let show = |part: &DataType| {
         let (field, rest) = bytes.split_at(part.length().min(bytes.len()));
@@ -229,9 +231,9 @@ impl Set {
                 });
             });
         }
-        // The kernel requires an id for each new set, although only anonymous sets are referenced by their id. All
-        // named sets get the id 0. An anonymous set must not use 0 as well: Linux 6.1 takes the transaction's first set
-        // with a matching id, which could be a named set.
+        // The kernel requires an id for each new set. cnm refers to named sets by name, so they all get the id 0. An
+        // anonymous set is referred to by its id, which therefore must not be 0. Otherwise Linux 6.1 could confuse it
+        // with a named set: that kernel uses the first set in the transaction that has the id.
         batch.be32(NFTA_SET_ID, self.anonymous_id);
         batch.attribute(NFTA_SET_USERDATA, &user_data);
     }
@@ -309,7 +311,7 @@ pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
 pub(crate) struct Element {
     pub(crate) set: &'static Set,
     pub(crate) key: Vec<u8>,
-    /// The last key of a range.
+    /// If the element is a range, its last key. `key` is then the first key.
     pub(crate) end: Option<Vec<u8>>,
     /// The value of the element in a verdict map. `None` in other sets and maps.
     pub(crate) verdict: Option<Verdict>,

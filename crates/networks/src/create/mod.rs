@@ -1,7 +1,10 @@
 //! Creates a network, for `cnm network create`.
 //!
 //! It completes the user's flags with the defaults in `/etc/cni/cnm.toml` and with free subnets, checks the result, and
-//! writes the CNI configuration file. An overlay is then advertised to the other hosts of the cluster.
+//! writes the CNI configuration file (conflist). An overlay is then advertised to the other hosts of the cluster.
+//!
+//! The user's request arrives in two parts. [`NewNetwork`] has the name, the driver, the subnets and the `-o` options,
+//! among other settings. [`CreateOptions`] has the remaining flags.
 
 pub mod checks;
 pub mod defaults;

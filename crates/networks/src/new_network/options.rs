@@ -117,10 +117,9 @@ pub(super) struct OptionSpec {
 
 impl OptionSpec {
     /// Whether `driver` supports the option.
-    ///
-    /// Some options configure a chained plugin, such as `portmap`, instead of the driver's own plugin. Besides the
-    /// drivers in `self.drivers`, such an option works with every driver whose traffic the host routes, like `ptp`.
     pub(super) fn is_for(&self, driver: Driver) -> bool {
+        // An option of a chained plugin, such as `portmap`, works with any driver whose packets the host routes. That
+        // includes drivers that `self.drivers` does not list, such as `ptp`.
         let is_for_chained_plugin = matches!(self.setting, Chained(..)) && driver.is_routed_by_host();
         self.drivers == ALL_DRIVERS || self.drivers.contains(&driver) || is_for_chained_plugin
     }
@@ -275,9 +274,8 @@ pub(super) fn invalid_value(name: &str, value: &str, error: Error) -> NetworkErr
 /// Rewrites a plugin's error so that it names the option that the user typed, instead of the plugin's key. For example,
 /// `master: …` becomes `option parent: …`.
 ///
-/// `interface_option` is `Some` if the user has typed the flag `--interface-name`. It is the name of the option that
-/// this flag sets, such as `parent` for macvlan. An error about that option then names the flag: `master: …` becomes
-/// `--interface-name: …`.
+/// The flag `--interface-name` also sets an option: for macvlan, it sets `parent`. If the user has typed that flag,
+/// pass the option's name as `interface_option`. The error then names the flag: `--interface-name: …`.
 pub(crate) fn replace_key_with_option(
     mut error: Error,
     options: &BTreeMap<String, String>,

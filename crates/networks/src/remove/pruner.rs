@@ -107,6 +107,7 @@ pub(crate) struct Pruner<'a> {
     /// The network's endpoints (container interfaces), as found in the kernel. This includes containers for which cnm
     /// finds no saved CNI result, for example because their runtime saves its results in another directory.
     connected: Vec<Owner>,
+    /// Finds the network namespace and the link of a saved attachment.
     locator: Locator,
 }
 
@@ -142,9 +143,9 @@ impl<'a> Pruner<'a> {
         let mut report = Report::new(&network.name);
         let mut errors = self.detach_stale(&mut report);
         for attachment in self.unsaved_attachments() {
-            // This container is connected, but has no saved CNI result, so cnm cannot call DEL for it. Normally, the
-            // container is kept. If the user has given `--all` and the network's main plugin is one of cnm's, leave the
-            // container off the list of valid attachments. The GC call below then disconnects it.
+            // This container has no saved CNI result, so cnm cannot call DEL for it. But the GC call below disconnects
+            // every container that is not in `report.kept`. Leave the container out of that list only if the user has
+            // given `--all` and the network's main plugin is one of cnm's.
             let is_removed = self.options.all
                 && !self.must_keep(&attachment)
                 && self.runtime.for_network(network).is_own_plugin(&network.main_plugin().name);
@@ -182,8 +183,8 @@ impl<'a> Pruner<'a> {
         report.or_errors(&errors)
     }
 
-    /// Calls the GC of a network's plugins, and returns the errors. In the report, it lists the plugins that were
-    /// called, and notes why the others were skipped.
+    /// Calls the GC of a network's plugins, and returns the errors. Records in `report` which plugins were called, and
+    /// why the others were skipped.
     fn call_gc(&self, network: &NetworkConfig, valid_attachments: &[Value], report: &mut Report) -> Vec<Error> {
         let mut errors = Vec::new();
         // `CNI_PATH` may have two plugins of the same name: cnm's and another project's. Prefer cnm's plugins if the
@@ -192,9 +193,9 @@ impl<'a> Pruner<'a> {
         let mut notes = Vec::new();
         for plugin in &network.plugins {
             let plugin_name = &plugin.name;
-            // Obey `disableGC` only for other projects' plugins. The key guards against an incomplete list of valid
-            // attachments: GC would disconnect the running containers that are missing from the list. With cnm's
-            // plugins, the list is complete, because cnm finds all their containers in the kernel.
+            // `disableGC` exists because GC disconnects any running container that is missing from the list of valid
+            // attachments. With cnm's plugins, no container is missing, because cnm finds all their containers in the
+            // kernel. So obey `disableGC` only for other projects' plugins.
             if network.disable_gc && !runtime.is_own_plugin(plugin_name) {
                 notes.push(format!("skipped the cleanup by plugin {plugin_name}: the network sets disableGC"));
                 continue;
@@ -268,6 +269,7 @@ impl<'a> Pruner<'a> {
         errors
     }
 
+    /// Calls DEL for one attachment.
     fn detach(&self, attachment: &Attachment) -> Result<(), Error> {
         // The saved namespace path may meanwhile lead to another container, whose links DEL would then delete. So
         // correct or clear the path if it is outdated.

@@ -42,9 +42,9 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
     // creates the pod's link, so this order finds the file even for a link that has just been created.
     let mut sandboxes = Sandboxes { by_link: read_records()?, with_foreign_plugin: None };
     for link in links.into_iter().filter(|link| link.name.starts_with("veth")) {
-        // Add the addresses that the previous call of `find` has seen, in case another program has deleted a pod's
-        // route. Otherwise cnm would conclude that the pod has given up the address, and would delete the pod's
-        // conntrack entries.
+        // Use the addresses from the veth's routes, plus the addresses that the previous call of `find` has found. The
+        // routes alone are not enough, because another program may have deleted one. cnm would then conclude that the
+        // pod has given up the address, and would delete the pod's conntrack entries.
         let mut addresses = addresses_by_link.remove(&link.index).unwrap_or_default();
         addresses.extend(cluster.sandbox(&link.name).into_iter().flat_map(|known| &known.addresses));
         addresses.sort_unstable();
@@ -55,10 +55,10 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
         }
 
         // No file `/run/cnm/pod-INTERFACE` names this veth's pod: cnm 0.3.0 and other projects' plugins do not write
-        // that file. So look for a pod in the Kubernetes API that has one of the veth's `addresses`. A pod that was
-        // deleted from the API may still be running. If the API has no match, assume that the veth belongs to the same
-        // pod as in the previous call of `find`.
+        // that file. So search the Kubernetes API for a pod that has one of the veth's `addresses`.
         let in_api = addresses.iter().find_map(|address| cluster.local_pod_with(*address));
+        // A pod that was deleted from the API may still be running. So if the API has no match, use the pod that the
+        // previous call of `find` has found for this veth.
         let Some(pod) = in_api.or(cluster.sandbox(&link.name).map(|sandbox| &sandbox.pod)) else { continue };
         // cnm puts its veths into the pod network's link group (`IFLA_GROUP`), and moves them to a second group during
         // DEL. A veth in neither group was created by another project's plugin.
@@ -68,6 +68,7 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
         sandboxes.by_link.insert(link.name, Sandbox { pod: pod.clone(), addresses });
     }
 
+    // Delete the files of pods that are gone: they have no addresses on this node, and the API does not list them.
     for (link, sandbox) in &sandboxes.by_link {
         if sandbox.addresses.is_empty() && !cluster.has_pod(&sandbox.pod) {
             delete_abandoned_record(link)?;

@@ -8,10 +8,11 @@ use model::{Change, Kernel, Netns, RoutingRule};
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
 
-/// Checks that a routing rule exists, if the kernel supports policy routing for the rule's address family. A kernel
-/// without that support lists no rule of the family, not even the default rules.
+/// Checks that a routing rule exists. The check also passes if the kernel has no policy routing for the rule's address
+/// family.
 pub(crate) fn check(session: &mut Session<'_>, rule: &RoutingRule) -> Result<(), Error> {
     let actual = session.kernel.rules()?;
+    // A kernel without policy routing for a family lists no rule of that family, not even the default rules.
     let has_policy_routing = actual.iter().any(|other| other.dst.addr().is_ipv4() == rule.dst.addr().is_ipv4());
     if !has_policy_routing || actual.contains(rule) {
         return Ok(());

@@ -25,6 +25,7 @@ use crate::properties::{forwarding_device, has_pod_routes};
 #[derive(Debug, Clone)]
 pub(crate) struct CutOff {
     pub(crate) network: String,
+    /// The explanation and the advice for the user.
     pub(crate) error: Error,
     /// Whether a forward chain drops the packets by default: by its policy or by a catch-all rule.
     pub(crate) is_default_drop: bool,
@@ -151,6 +152,7 @@ fn has_accept_rules(network: &NetworkConfig, family: Family) -> bool {
         || has_pod_routes(network)
 }
 
+/// Returns the advice to add the plugin `firewall`, which makes cnm add accept rules for the network.
 fn firewall_plugin_advice(network: &NetworkConfig) -> String {
     let has_file = !network.file.as_os_str().is_empty();
     let file = if has_file { network.file.to_string_lossy() } else { "the network's configuration".into() };
