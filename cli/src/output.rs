@@ -29,6 +29,7 @@ impl Output {
     /// `self.text` already describes the problems.
     pub(crate) fn with_problems<T>(mut self, problems: &[T]) -> Self {
         if !problems.is_empty() {
+            // An error with an empty message sets the exit status, but is not printed.
             self.errors.push(Error::config(""));
         }
         self

@@ -133,9 +133,9 @@ pub(crate) fn add_local(files: &dyn NameFiles, networks: &mut LocalNetworks) -> 
     for network in networks.values_mut() {
         let names_by_address = files.local_names(&network.definition.name)?;
         for Endpoint { addresses, names, .. } in network.endpoints.values_mut() {
-            // `names` holds the container id, followed by the DNS names. The id at index 0 only identifies the
-            // container, and is not served as a DNS name. So skip it when looking for duplicates: if the container also
-            // has its id as a DNS name, that name must still be appended.
+            // Append the DNS names that are not yet in `names`. `names[0]` is the container id, which is not served as
+            // a DNS name, so leave it out of the comparison. Otherwise a DNS name that equals the id would be dropped
+            // as a duplicate.
             let mut listed: HashSet<String> = names.iter().skip(1).cloned().collect();
             let known = addresses.iter().filter_map(|address| names_by_address.get(address)).flatten();
             names.extend(known.filter(|name| listed.insert((*name).clone())).cloned());
@@ -190,6 +190,7 @@ pub(crate) fn change_remote(
 
 /// Returns the DNS entry of an endpoint on another host, or `None` for a gateway, which has no names.
 fn dns_entry(RemoteEndpoint { vtep, endpoint }: &RemoteEndpoint, round_trips: &RoundTrips) -> Option<RemoteEntry> {
+    // `endpoint.names` holds the container id, followed by the DNS names.
     let (id, names) = endpoint.names.split_first()?;
     let addresses = endpoint.addresses.iter().copied().collect();
     Some(RemoteEntry {

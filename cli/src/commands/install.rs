@@ -201,6 +201,7 @@ fn summarize(layout: &Layout<'_>, backup_dirs: &BTreeSet<PathBuf>) -> Output {
 fn warn_of_hiding_files(layout: &Layout<'_>) {
     let unit_names: Vec<&str> = layout.units.iter().map(|(name, _)| *name).collect();
     let mut files = hiding_files(hidden::COMMAND_PATH, &layout.bin_dir, &COMMANDS);
+    // Check only `bridge`, as a sample of the CNI plugins.
     files.extend(hiding_files(DEFAULT_CNI_PATH, &layout.plugin_dir, &["bridge"]));
     files.extend(hiding_files(hidden::DRIVER_PATH, &layout.driver_dir, &layout.driver_names));
     files.extend(hiding_files(hidden::UNIT_PATH, &layout.unit_dir, &unit_names));
@@ -288,8 +289,8 @@ fn find_plugins() -> Result<(PathBuf, String), Error> {
         Error::internal(format!("cannot find the running cnm binary through /proc/self/exe: {error}"))
     })?;
     if !binary.exists() && binary.with_file_name("host-local").exists() {
-        // The output of `make` has no file `cnm-plugins`. The multicall binary exists there only under the plugins'
-        // names, so use one of these names.
+        // `make` puts the multicall binary into `bin/` only under the plugins' names, and not as `cnm-plugins`. Any of
+        // those files will do, so use `host-local`.
         binary.set_file_name("host-local");
     }
     let output = run(&Call { arguments: &["--plugins"], ..Call::new(&binary) }).map_err(|error| {

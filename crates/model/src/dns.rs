@@ -30,11 +30,11 @@ pub struct DnsEntry {
     /// Whether the network is internal. Then queries are not forwarded upstream, because a container could leak data
     /// through them.
     pub internal: bool,
-    /// Whether cnm's DNS server must leave the address 127.0.0.11 to the runtime. A runtime that has its own DNS server
-    /// at that address, as Docker does, requests this with `runtimeConfig.gatewayOnly`.
+    /// Whether the container runtime has its own DNS server at 127.0.0.11 in the container, as Docker does. The runtime
+    /// reports this with `runtimeConfig.gatewayOnly`.
     ///
-    /// cnm's server then answers the container only at the gateway addresses (`servers`) and at 169.254.53.53. The
-    /// runtime's server forwards queries to one of these addresses.
+    /// If so, cnm's DNS server does not use 127.0.0.11. It answers the container only at the gateway addresses
+    /// (`servers`) and at 169.254.53.53. The runtime's server forwards queries to one of these addresses.
     pub gateway_only: bool,
 }
 

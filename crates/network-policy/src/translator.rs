@@ -92,6 +92,7 @@ impl Translator {
         // Pods that are selected by the same policies share a filter. The key of `shared` is the direction and the
         // policies' names. The value is these policies and the pods' host-side interface names.
         let mut shared: BTreeMap<_, (Vec<&Policy>, BTreeSet<String>)> = BTreeMap::new();
+        // `sandboxes` has the pods of this node, by the name of each pod's interface on the host.
         for (link, sandbox) in &cluster.sandboxes {
             let Some(namespace) = cluster.namespaces.get(&sandbox.pod.name.namespace) else { continue };
             let pod = cluster.find_pod(&sandbox.pod);
@@ -151,11 +152,11 @@ struct AddressInfo<'a> {
     address: IpAddr,
     pod: Option<&'a Pod>,
     namespace_labels: Option<&'a Labels>,
-    /// If `address` is a node's gateway address (the first address of its `podCIDR`), the host addresses of that node.
-    /// Otherwise empty.
+    /// The IP addresses that a node's kubelet reports, if `address` is that node's gateway address (the first address
+    /// of its `podCIDR`). Otherwise empty.
     ///
-    /// A node sends from its gateway address to the pods of other nodes. So an `ipBlock` that allows one of the host
-    /// addresses must also allow the gateway address.
+    /// To allow a node, operators write the node's IP address into an `ipBlock`. But the node's packets to the pods of
+    /// other nodes have the gateway address as their source, so the gateway address must be allowed too.
     node_addresses: &'a [IpAddr],
 }
 

@@ -16,8 +16,8 @@ use model::pod_admission::{NAMESPACES, NETWORK};
 use netfilter::policy_table::PolicyTable;
 use system::file::{self, Access, Durability};
 
-/// The marker file that shows that the list of namespaces with policies is complete. No Kubernetes namespace can have
-/// this name.
+/// The name of the marker file that exists while the list of namespaces with NetworkPolicies is up to date. No
+/// Kubernetes namespace can have this name.
 const COMPLETE: &str = ".complete";
 
 /// Records which Kubernetes `namespaces` have a NetworkPolicy: creates an empty file for each, and deletes the files of

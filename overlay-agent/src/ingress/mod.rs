@@ -11,8 +11,9 @@
 //! - Each host has its own range of virtual IP addresses, the *ingress addresses*. It assigns one to each remote
 //!   container with published ports, and adds a route to that address via the container's real address.
 //! - To forward a connection to a remote container, the host DNATs it to the container's ingress address.
-//! - The container's replies have the ingress address as their source. The container's host looks up whose range
-//!   contains that address, and sends the replies to that host.
+//! - NAT rules inside the container translate the ingress address to the container's real address, and back for the
+//!   replies. So the replies have the ingress address as their source.
+//! - The container's host looks up whose range contains that source address, and sends the replies to that host.
 //!
 //! Many functions in this file take the following parameters, which look up their data by an overlay's VNI:
 //!
@@ -68,7 +69,8 @@ pub(crate) trait RoutingMesh {
     /// Returns the current problems: port conflicts, and health checks that the host's firewall blocks.
     fn problems(&self) -> Vec<Problem>;
 
-    /// Probes the ports of this host's containers. Returns whether any port has opened or closed.
+    /// Runs the health checks of the published TCP ports of this host's containers. Returns whether any port has opened
+    /// or closed.
     fn probe(&mut self) -> bool;
 
     /// Drains a container: the load balancing sends it no new connections while other containers can take them. `names`
@@ -104,7 +106,8 @@ pub(crate) trait RoutingMesh {
     /// Keeps the open connections to the containers of a failed host for a while, in case the host returns. `vtep` is
     /// the host's tunnel address.
     ///
-    /// Call this before the host's containers are removed from `remote`, because they are copied from there.
+    /// This method saves a copy of the host's containers, which it takes from `remote`. So call it while `remote` still
+    /// lists them.
     fn begin_outage(&mut self, vni: Vni, vtep: IpAddr, remote: &RemoteNetwork);
 }
 
@@ -255,9 +258,10 @@ impl RoutingMesh for Ingress {
 
         self.write_rules(&networks, &addresses)?;
 
-        // The route to a container's ingress address is stale if the container has got another ingress address, or if
-        // no host advertises the container. In the second case, keep the route if the agent has only just started,
-        // because the gossip from the container's host may not have arrived yet.
+        // Delete the route to a container's ingress address in two cases:
+        // - The container has got a different ingress address.
+        // - No host advertises the container. An agent that has only just started keeps such a route, because the
+        //   gossip from the container's host may not have arrived yet.
         let is_starting = self.started.elapsed() < RESTART_GRACE_PERIOD;
         let stale = routes.into_iter().filter(|(target, route)| match addresses.get(target) {
             Some(address) => *address != route.dst.addr(),

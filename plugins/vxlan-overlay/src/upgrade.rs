@@ -13,13 +13,13 @@ pub(crate) fn has_old_firewall_layout(response: &Node<'_>) -> bool {
 /// Returns whether this host still uses host subnets that were chosen by cnm 0.1.0-beta. A *host subnet* is the range
 /// of an overlay's subnet from which one host assigns addresses.
 ///
-/// 0.1.0-beta does not reserve (claim) a host subnet through `overlay-agent`, but computes it from the host's tunnel
-/// address. For example, the host 192.0.2.7 gets 10.94.7.0/24 out of 10.94.0.0/16. The other hosts still treat such a
-/// range as taken, so this host can keep it.
+/// 0.1.0-beta computes a host subnet from the host's tunnel address, without reserving it through `overlay-agent`. For
+/// example, the host 192.0.2.7 gets 10.94.7.0/24 out of 10.94.0.0/16. This host can keep that range, because the other
+/// hosts avoid it even without a reservation.
 ///
-/// Each entry of `divided` is a subnet of the overlay and the prefix length of its host subnets, such as 10.94.0.0/16
-/// and 24. This function repeats the computation of 0.1.0-beta for each entry, and returns `true` if the overlay's
-/// bridge has an address in every resulting host subnet.
+/// `divided` lists the overlay's subnets, each with the prefix length of its host subnets, such as 10.94.0.0/16 and 24.
+/// For each subnet, this function computes the host subnet that 0.1.0-beta would choose. It returns `true` if the
+/// overlay's bridge has an address in all of these host subnets.
 pub(crate) fn uses_unclaimed_subnets(context: &Context<'_>, vxlan: &Vxlan, divided: &[(IpNet, u8)]) -> bool {
     let links = context.host.links().unwrap_or_default();
     let device = links.iter().find(|link| matches!(link.kind, LinkKind::Vxlan(existing) if existing.vni == vxlan.vni));

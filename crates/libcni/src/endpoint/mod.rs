@@ -43,8 +43,8 @@ pub enum NetnsState {
 /// Whether an attachment's link exists in the kernel, and who has created it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkState {
-    /// The link has cnm's mark, a name or alias that identifies the attachment. This means that cnm manages the link,
-    /// and that cnm's plugin will execute the attachment's DEL.
+    /// The link's name or alias identifies the attachment. This *mark* shows that cnm manages the link, and that cnm's
+    /// plugin will execute the attachment's DEL.
     Marked,
     /// The veth pair belongs to cnm, but the container's end was moved to a namespace that cnm cannot enter.
     Moved,
@@ -119,6 +119,8 @@ impl Locator {
             Err(SandboxError::Missing | SandboxError::NotANetns) => NetnsState::Deleted,
             _ => NetnsState::Exists,
         };
+        // Return this endpoint if the search for the link is skipped or fails. `LinkState::Foreign` here means "not
+        // examined", and makes callers leave the link alone.
         let unexamined = Endpoint {
             netns_state,
             netns: attachment.netns.clone(),
@@ -129,7 +131,7 @@ impl Locator {
         };
 
         // Do not search for the link if the container is still starting, if ADD has not saved a result yet, or if the
-        // namespace is unreadable. `unexamined` has the link state `Foreign`, which makes callers leave the link alone.
+        // namespace is unreadable.
         let is_unreadable = matches!(at_saved_path, Err(SandboxError::Unreadable(_)));
         if netns_state == NetnsState::Unknown || attachment.result.is_none() || is_unreadable {
             return unexamined;
@@ -168,17 +170,19 @@ impl Locator {
                 return Ok(marked);
             }
         }
-        // No link has a name or alias that identifies the attachment. The link may exist nevertheless, so search the
-        // namespace at the saved path for a link that matches ADD's result, for example in its MAC and IP addresses.
+        // No link with cnm's name or alias was found, but another project's plugin may have created the link. So
+        // compare the links in the namespace at the saved path with the name, MAC address and IP addresses that were
+        // saved for the container's interface.
         if let Some(namespace) = &at_saved_path
             && let Some(unmarked) = expected_link.find_unmarked(kernel, namespace)?
         {
             return Ok(unmarked);
         }
-        // The link was not found at the saved namespace path. The container may have moved the link to another
-        // namespace, or the path may be unusable. So look for a link with the saved MAC address in the namespaces of
-        // all processes. A veth needs no such search: wherever the container's end is, `find_veth` would have found the
-        // host's end.
+        // The container may have moved its link to another namespace, or the saved namespace path may be unusable. So
+        // search the namespaces of all processes for a link that has the saved MAC address.
+        //
+        // Skip this search for a veth pair: if the pair still existed, `find_veth` would have found its end on the
+        // host.
         if !expected_link.had_veth
             && let Some(relocated) = self.search(|namespace| expected_link.find_relocated(namespace))
         {
@@ -209,11 +213,12 @@ impl Locator {
                 endpoint.netns_state = NetnsState::Exists;
                 endpoint.netns = path.to_owned();
             } else if !kernel.has_sandbox() || is_path_of_process(&attachment.netns) {
-                // No process runs in the container's namespace, and its saved path is gone or belongs to a reused PID.
-                // So treat the namespace as deleted.
+                // Treat the container's namespace as deleted: no process runs in it, and the saved path does not lead
+                // to it. That path is either gone, or is `/proc/PID/ns/net` of an unrelated process that has reused the
+                // PID.
                 endpoint.forget_netns();
-                // The container's addresses may still be in use, though, because an open file descriptor or another
-                // bind mount can keep the namespace alive.
+                // Even without a process or a known path, a namespace stays alive while an open file descriptor or a
+                // bind mount refers to it. As long as it is alive, the container's addresses count as in use.
                 endpoint.is_in_use = nsid.is_none_or(|nsid| self.is_live(kernel, nsid));
             } else if endpoint.link_state == LinkState::Marked {
                 // The named namespace at `attachment.netns` still exists, but the veth's peer has left it.
@@ -230,8 +235,8 @@ impl Locator {
     fn is_live(&self, kernel: &mut Linux, id: i32) -> bool {
         let list = || {
             let mut ids = HashSet::new();
-            // Collect the nsids of all links in other namespaces. `None` selects links of any kind, and returning
-            // `false` continues the search.
+            // Collect the nsid of every namespace in which the kernel reports a link. The search would stop at the
+            // first link for which the closure returns `true`, so always return `false`.
             let searched = kernel.find_in_other_netns(None, &mut |other| {
                 ids.insert(other.netns_id);
                 false
@@ -301,7 +306,8 @@ impl Endpoint {
 
 /// Finds the host's end of an attachment's veth pair.
 fn find_veth(kernel: &mut Linux, attachment: &Attachment) -> Result<Option<Link>, KernelError> {
-    // First try the name that cnm derives from the attachment, because results before CNI 0.3.0 list no interfaces.
+    // Try the name that cnm gives this attachment's veth, and then the veth names in ADD's saved result. The saved
+    // result alone is not enough, because results before CNI 0.3.0 list no interfaces.
     let cnm_name = attachment.owner().host_link();
     for name in [cnm_name.as_str()].into_iter().chain(recorded_veths(attachment).filter(|name| *name != cnm_name)) {
         let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))? else { continue };
@@ -323,7 +329,7 @@ pub fn recorded_veths(attachment: &Attachment) -> impl Iterator<Item = &str> {
 /// Returns the state of `veth`, the host's end of an attachment's veth pair:
 ///
 /// - `Foreign` if neither its name nor its alias identifies the attachment, as with another project's plugin.
-/// - `Leaving` if DEL has begun to delete the veth, or if a newer ADD than the saved one has recreated it.
+/// - `Leaving` if DEL has begun to delete the veth, or if another ADD has recreated it since `attachment` was saved.
 /// - `Marked` in all other cases: the veth is the one that cnm has created for this attachment.
 fn state_of_veth(veth: &Link, attachment: &Attachment) -> LinkState {
     let owner = attachment.owner();
@@ -331,9 +337,10 @@ fn state_of_veth(veth: &Link, attachment: &Attachment) -> LinkState {
         return LinkState::Foreign;
     }
 
-    // The container may have been connected again since `attachment` was saved. The new veth then has a different MAC
-    // address than the saved result. That alone is no proof, because an administrator can change a MAC address. So the
-    // veth counts as new only if the container's IP addresses differ as well. ADD records them in the veth's alias.
+    // Find out whether another ADD has recreated the veth since `attachment` was saved. Two things must differ from the
+    // saved result:
+    // - The veth's MAC address. This alone is not enough, because an administrator can change a MAC address.
+    // - The container's IP addresses, which ADD writes into the veth's alias.
     let has_other_mac = attachment.interfaces().any(|saved| saved.name == veth.name && saved.mac() != veth.mac);
     let has_same_addresses = OwnerTag::addresses(&veth.alias).iter().map(|address| address.addr()).eq(attachment.ips());
     let is_from_later_add = has_other_mac && !has_same_addresses;

@@ -5,8 +5,10 @@
 //! ([`in_sandbox`]), and a host link that is moved into the sandbox ([`moved`]).
 //!
 //! An endpoint's *owner* consists of the network name, the container id and the interface name. ADD writes the owner
-//! into the link's alias (`IFLA_IFALIAS`), so that later calls recognize the link. The *host lock* is a file lock that
-//! all of cnm's plugins share.
+//! into the link's alias (`IFLA_IFALIAS`), so that later calls recognize the link.
+//!
+//! The *host lock* is a lock on the file `/run/cnm.lock`, which all of cnm's plugins use. A [`Session`] gives a plugin
+//! call access to the kernel, and caches the links that the call has read or created.
 
 pub(crate) mod in_sandbox;
 pub(crate) mod moved;
@@ -49,11 +51,12 @@ pub(crate) fn create(
         return moved::move_into_sandbox(kernel, owner, from).map(|()| None);
     }
 
-    // Take the host lock if a concurrent DEL or GC could delete what this ADD has just created. There are two cases:
-    // - The network's shared links, such as a VLAN parent, are deleted with its last container (`UntilLastEndpoint`).
-    //   They look unused until this container's link exists.
-    // - The container has a link only in its own namespace, as with macvlan (`InSandboxes`). The link looks stale until
-    //   ADD has written the container's id into the link's alias, which is a separate step.
+    // Take the host lock, so that a concurrent DEL or GC does not delete a link that this ADD has just created. Only
+    // two kinds of network need the lock:
+    // - `UntilLastEndpoint`: DEL deletes the network's shared links, such as a VLAN parent, when no container uses
+    //   them. Until this container's link exists, new shared links look unused.
+    // - `InSandboxes`: the container's link is only in the container's namespace, as with macvlan. ADD first creates
+    //   the link, and then sets its alias. Between these steps, the link looks as if a killed ADD had left it behind.
     let needs_lock = network.lifetime == LinkLifetime::UntilLastEndpoint
         || matches!(network.endpoint_links, EndpointLinks::InSandboxes { .. });
     if !needs_lock {
@@ -90,8 +93,9 @@ fn create_link(
             // Set a random MAC address explicitly: udev would replace an address that the kernel chose.
             spec.mac = Some(session.kernel.random_mac());
         }
-        // If the link's parent is in another namespace, create the link under a temporary name and then rename it.
-        // Kernels before 6.15 refuse to create a link `eth0` if the parent's namespace also has an `eth0`.
+        // Kernels before 6.15 refuse to create a link `eth0` in the container if the link's parent is on the host, and
+        // the host also has an `eth0`. Provide a temporary name for that case: the link is then created under this
+        // name, and renamed.
         if spec.requested_in() != spec.netns {
             spec.temporary_name = Some(owner.temporary_link());
         }
@@ -131,7 +135,8 @@ fn cache_created_link(session: &mut Session<'_>, spec: &LinkSpec, created: Creat
     session.add_created(peer.netns, link);
 }
 
-/// Checks that the link in the sandbox has the MAC address that prevResult records in `interface`.
+/// Checks that the container's `link` has the MAC address that ADD has reported. `interface` is the link's entry in
+/// `prevResult`, and `object` names the link in the error message.
 fn check_mac(object: &str, link: &Link, interface: Option<&Interface>) -> Result<(), Error> {
     match (recorded_mac(interface), link.mac) {
         (Some(recorded), Some(actual)) if recorded != actual => {

@@ -85,10 +85,11 @@ impl Creation<'_> {
         Ok(link.ok_or_else(|| self.error(Errno::ENODEV, format!("there is no interface {name}")))?.index)
     }
 
-    /// Improves the `error` of a failed creation, in case the new link's parent or bridge was deleted meanwhile.
+    /// Returns a clearer error if creating a link has failed because its parent or bridge was deleted. Otherwise
+    /// returns `error` unchanged.
     ///
     /// The request refers to the parent or bridge by its index, `attached_to`. If that index does not exist any more,
-    /// the kernel just says `EINVAL`. This function then returns `ENODEV` with the name of the deleted link.
+    /// the kernel reports only `EINVAL`. The clearer error is `ENODEV`, and names the deleted link.
     fn explain_deleted_parent(&self, sockets: &mut Sockets, attached_to: u32, error: KernelError) -> KernelError {
         let Some(name) = self.spec.attached_to() else { return error };
         // The cache may still have the old index of the parent or bridge. Remove that entry, and ask the kernel.
@@ -153,8 +154,8 @@ impl Creation<'_> {
         match self.request_in_sandbox(sockets, name, references)? {
             Ok(()) => self.look_up(sockets, Netns::Sandbox, name),
             Err(refusal) if refusal.errno == Errno::EEXIST as i32 => match &self.spec.temporary_name {
-                // Kernels before 6.15 also return EEXIST if the name is taken on the host, although the link is created
-                // in the sandbox. In that case, create the link under a temporary name, and rename it.
+                // Kernels before 6.15 also return EEXIST if only the host has a link with this name. In that case,
+                // create the link under a temporary name, and then rename it in the sandbox.
                 Some(temporary) if get(sockets, Netns::Host, &LinkName::Name(name.clone()))?.is_some() => {
                     self.create_then_rename(sockets, temporary, references)
                 }

@@ -27,9 +27,10 @@ pub struct Publication {
     pub ports: Vec<PublishedPort>,
     /// Whether the container has a default route through this network.
     ///
-    /// This matters if a container is in several networks and publishes the same port in each. Its replies to outside
-    /// clients follow its default route. So the host forwards connections from outside through the first network that
-    /// gives the container a default route.
+    /// This matters if a container is in several networks, and publishes the same port in each. Replies to outside
+    /// clients leave through the network that has the container's default route. So the host forwards these clients'
+    /// connections through that network, too. If several networks have a default route, the one that was connected
+    /// first is used.
     pub has_default_route: bool,
     /// Which packets to the published ports are masqueraded (hairpin NAT).
     pub masquerade: Hairpin,

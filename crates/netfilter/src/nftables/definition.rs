@@ -3,10 +3,10 @@
 //!
 //! - A [`Base`] holds the objects that all networks share when they use a feature: sets, maps, and the chains that are
 //!   attached to netfilter hooks. These chains look each packet up in the sets and maps.
-//! - A [`SharedChain`] has the rules for one bridge or subnet. Packets reach it through a verdict map of the `Base`, in
-//!   which the bridge or subnet has an element that jumps to the chain.
-//! - The map [`CHAIN_OWNERS`] acts as a reference count, and sees no packets. Each network that needs a shared chain
-//!   adds an element that refers to the chain. The kernel refuses to delete the chain while such an element exists.
+//! - A [`SharedChain`] has the rules for one bridge or subnet. A verdict map of the `Base` sends packets to this chain:
+//!   the key is the bridge or subnet, and the verdict is a jump to the chain.
+//! - The map [`CHAIN_OWNERS`] records which networks need each shared chain. No rule uses this map. Each network adds
+//!   an element that refers to the chain, and the kernel refuses to delete the chain while such an element exists.
 //! - If a set element belongs to a single endpoint (a container's interface), its comment begins with the endpoint's
 //!   [`OwnerTag`], a hash that identifies the endpoint.
 //!
@@ -154,7 +154,7 @@ pub(crate) struct ChainKind {
     pub(crate) rules: fn(&SharedChain) -> Vec<Rule>,
     /// Returns the set elements that direct packets to the chain. They are created and deleted with the chain.
     pub(crate) elements: fn(&SharedChain) -> Vec<Element>,
-    /// What the chain does, for errors. `{device}` stands for the interface.
+    /// Describes in error messages what the chain does. `{device}` stands for the interface's name.
     pub(crate) purpose: &'static str,
     /// The error message for a conflict: one of the chain's map elements cannot be added, because the map already sends
     /// that key to another chain. `{other}` stands for the other chain, and `{networks}` for the networks that use it.
@@ -255,9 +255,9 @@ impl SharedChain {
 
     /// Returns the element of [`CHAIN_OWNERS`] that keeps this chain from being deleted while one endpoint needs it.
     ///
-    /// Normally one element stands for the whole network. The cnm plugin that creates the containers' interfaces
-    /// deletes that element when the last container leaves. If another project's plugin creates the interfaces, nothing
-    /// would delete the network's element. In that case, each endpoint gets its own element instead.
+    /// Each endpoint needs its own element if another project's plugin creates the containers' interfaces. cnm's own
+    /// plugins, such as `bridge`, use one element for the whole network ([`Self::network_owner_element`]), and delete
+    /// it when the last container leaves. Another project's plugin would never delete that element.
     pub(crate) fn endpoint_owner_element(&self, owner: &Owner) -> Element {
         self.owner_element(hash_to_key(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
     }
@@ -265,9 +265,9 @@ impl SharedChain {
     /// Returns the element of [`CHAIN_OWNERS`] that records that a network or endpoint needs this chain. `hash` is the
     /// 8-byte hash of that network or endpoint.
     ///
-    /// cnm marks the element with private user data (`has_writer_mark`). The mark is lost if the ruleset is saved and
-    /// then restored with `nft -f`. A missing mark therefore warns cnm that the chain may come from a saved ruleset,
-    /// and may not match the network's current configuration.
+    /// The element gets a flag in its nftables user data (`has_writer_mark`). `nft list` does not print this flag, so
+    /// an element that `nft -f` has restored from a saved ruleset lacks it. That is how cnm recognises a restored
+    /// chain, whose rules may not match the network's current configuration.
     pub(crate) fn owner_element(&self, hash: Key, comment: String) -> Element {
         let name = self.name();
         let key = hash.bytes(&hash_to_key(&OwnerTag::short_hash(&name)).into_bytes());

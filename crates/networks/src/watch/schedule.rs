@@ -17,9 +17,10 @@ use super::events::CheckScope;
 /// How long the watcher waits after the most recent event before it begins a round. Programs change the firewall in
 /// several steps, and the round should begin after the last step.
 const QUIET_TIME: Duration = Duration::from_millis(100);
-/// The longest time from the first event to the round of checks, unless a back-off or a recent repair delays the round.
-/// Without this limit, a steady stream of events would restart `QUIET_TIME` again and again, and the round would never
-/// begin.
+/// The longest time for which further events can postpone a round, counted from the first event. Without this limit, a
+/// steady stream of events would restart `QUIET_TIME` again and again, and the round would never begin.
+///
+/// A back-off or `PAUSE_AFTER_REPAIR` can still delay the round beyond this limit.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
 /// The minimum time from the start of a round that repairs something to the next round. It limits the CPU time that the
 /// watcher uses if another program keeps deleting the rules.
@@ -27,12 +28,17 @@ const PAUSE_AFTER_REPAIR: Duration = Duration::from_secs(1);
 /// If the watcher finds nothing to repair after an event, it waits this long before it reacts to the same kind of event
 /// again. The wait doubles each time it finds nothing.
 const FIRST_BACK_OFF: Duration = Duration::from_millis(250);
-/// The limit for a back-off, the growing pause before the watcher reacts again to a kind of event that needed no
-/// repair. If checking the containers is slow, `BACK_OFF_PER_ROUND_DURATION` raises this limit.
+/// The longest back-off on a host where checking the containers is fast. `BACK_OFF_PER_ROUND_DURATION` allows a longer
+/// one on slow hosts.
+///
+/// A back-off is a pause before the watcher reacts to the same kind of event again. It doubles each time the watcher
+/// finds nothing to repair.
 const BACK_OFF_LIMIT: Duration = Duration::from_secs(8);
-/// Raises `BACK_OFF_LIMIT` on hosts where a round of checks is slow: the pause before the next round may grow to this
-/// many times the round's duration, but not beyond `SAMPLE_INTERVAL`. With 50, the watcher spends about 2 % of its time
-/// on rounds that find nothing to repair.
+/// Lets the watcher pause longer than `BACK_OFF_LIMIT` on hosts where a round of checks is slow. The round's duration
+/// is multiplied by this factor: if a round takes 0.5 s, the pause (back-off) may grow to 25 s. The pause never exceeds
+/// `SAMPLE_INTERVAL`.
+///
+/// With the factor 50, the watcher spends about 2 % of its time on rounds that find nothing to repair.
 const BACK_OFF_PER_ROUND_DURATION: u32 = 50;
 /// How often one container of each network is checked even without an event. This finds changes by the legacy iptables,
 /// which sends no notifications.
@@ -126,8 +132,9 @@ impl Schedule {
 
     /// Records that a round of checks has ended. The pending events count as handled, and are cleared.
     ///
-    /// If the outcome is `NothingRepaired`, the watcher will react more slowly to these kinds of events: the pause for
-    /// each kind (its back-off) starts at `FIRST_BACK_OFF`, or is doubled. Any other outcome removes their back-offs.
+    /// Also updates the back-off for each kind of event that was pending. The back-off is the pause before the watcher
+    /// reacts to that kind again. If the outcome is `NothingRepaired`, the back-off is doubled, or starts at
+    /// `FIRST_BACK_OFF`. With any other outcome, it is removed.
     pub(super) fn end_round(&mut self, start: Instant, end: Instant, outcome: RoundOutcome) {
         // Forget the back-off for a kind of event that has not occurred for a while.
         self.back_offs.retain(|_, back_off| start < back_off.since + back_off.pause * 2 + BACK_OFF_LIMIT);
