@@ -34,7 +34,8 @@ pub(crate) use trace::TraceArguments;
 /// The width of the help texts on wide terminals.
 const HELP_WIDTH: usize = 100;
 
-/// The environment variable by which a completion script asks for completions. Its value is the shell's name.
+/// The environment variable that a shell's completion script sets when it runs `cnm` to get tab completions. The value
+/// is the shell's name.
 const COMPLETE_VARIABLE: &str = "CNM_COMPLETE";
 
 const MAIN_HELP: &str = "\
@@ -233,8 +234,11 @@ pub(crate) enum NetworkCommand {
 }
 
 impl NetworkCommand {
-    /// Whether the caller must require root and block termination signals before it runs the command. True for the
-    /// commands that change networks or connections, except `prune`: Ctrl-C must work at its confirmation prompt.
+    /// Whether the command changes networks or connections. Before it runs such a command, the caller checks that the
+    /// user is root, and blocks termination signals.
+    ///
+    /// `prune` is an exception, and returns `false`: Ctrl-C must work at its confirmation prompt, so its signals are
+    /// blocked only after that prompt.
     pub(crate) fn is_change(&self) -> bool {
         match self {
             Self::Create(_) | Self::Rm(_) | Self::Connect(_) | Self::Disconnect(_) | Self::Del(_) | Self::Repair(_) => {
@@ -350,7 +354,7 @@ pub(crate) fn completion(shell: Shell) -> String {
     if shell == Shell::Zsh {
         // At the first Tab, zsh loads the script as the body of the function `_cnm` and calls it. clap's script only
         // defines and registers a completion function, so that first Tab would complete nothing. Append a line that
-        // calls clap's function in this case.
+        // calls clap's completion function if the script is running as `_cnm`.
         script.extend_from_slice(b"[ \"$funcstack[1]\" != _cnm ] || _clap_dynamic_completer_cnm \"$@\"\n");
     }
     String::from_utf8_lossy(&script).into_owned()

@@ -48,8 +48,8 @@ pub(crate) struct GraphHost {
     pub(crate) problems: Vec<String>,
     /// The host's containers, grouped by network. Only each network's name and containers are used.
     pub(crate) networks: Vec<GraphNetwork>,
-    /// The connectivity problems between the local host (which runs `cnm graph`) and this host. Each entry names a
-    /// network in which this host is unreachable.
+    /// The reasons why this host is unreachable, as seen from the host on which `cnm graph` runs. Each reason concerns
+    /// one network.
     pub(crate) broken_paths: Vec<BrokenPath>,
 }
 

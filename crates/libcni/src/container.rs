@@ -73,8 +73,9 @@ fn ids(attachment: &Attachment) -> impl Iterator<Item = &str> {
     [id].into_iter().chain(id.split_once('-').map(|(_, hash)| hash)).chain(engine_id(attachment))
 }
 
-/// Finds an attachment of the container with this name or id. Without an exact match, `argument` is tried as an id
-/// prefix. Existing containers are preferred to deleted ones.
+/// Finds the container whose name or id is `argument`, and returns one of its attachments. If nothing matches exactly,
+/// `argument` may also be the beginning of an id. If both existing and deleted containers match, the deleted ones are
+/// ignored.
 ///
 /// # Errors
 /// If several containers match.

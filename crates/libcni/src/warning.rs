@@ -1,7 +1,8 @@
 //! Messages for the user that do not make an action fail.
 //!
-//! The caller gets each warning at once, by [a handler](crate::runtime::Runtime::with_warning_handler). A return value
-//! would lose the warnings of an action that fails later, and they often explain the failure.
+//! The library passes each warning at once to [the caller's handler](crate::runtime::Runtime::with_warning_handler). If
+//! warnings were part of an action's return value, they would be lost when the action fails later. Yet a warning often
+//! explains such a failure.
 
 use std::fmt;
 use std::sync::Arc;

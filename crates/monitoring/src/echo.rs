@@ -10,8 +10,8 @@ use smoltcp::wire::{IPV4_HEADER_LEN, Icmpv4Message, Icmpv4Packet, Icmpv6Message,
 /// The length of an echo request without data.
 pub const HEADER_LENGTH: usize = 8;
 
-/// Builds an echo request without data. For a larger packet, the caller can append zeros, which do not change the
-/// checksum.
+/// Builds an echo request without data. `number` fills the request's identifier and sequence number. For a larger
+/// packet, the caller can append zeros, which do not change the checksum.
 #[must_use]
 pub fn request(destination: IpAddr, number: u32) -> Vec<u8> {
     let message_type = match destination {
@@ -27,7 +27,8 @@ pub fn request(destination: IpAddr, number: u32) -> Vec<u8> {
     packet
 }
 
-/// Returns the number of the request that an echo reply answers. `None` for any other packet.
+/// Returns an echo reply's identifier and sequence number as one 32-bit number. It equals the `number` that was passed
+/// to [`request`]. Returns `None` if `packet` is not an echo reply.
 #[must_use]
 pub fn reply_number(packet: &[u8], sender: IpAddr) -> Option<u32> {
     let (message, reply_type) = match sender {

@@ -4,22 +4,26 @@
 //! index is a single file beside that directory, and saves the plugin from reading all these files on each call.
 //!
 //! The index is used only while it matches the directory. After each change, the plugin sets the directory's
-//! modification time, and writes the same value into the index. The values differ if another program adds or removes a
-//! file (the reference plugin, an administrator, a restored backup), or if the plugin is killed before it writes the
-//! index. The next call then rebuilds the index from the files.
+//! modification time, and writes the same timestamp into the index. If a later call finds that the two timestamps
+//! differ, it rebuilds the index from the files. That happens after somebody else has added or removed a file (the
+//! reference plugin, an administrator, a restored backup), or after the plugin was killed before it wrote the index.
 //!
-//! This check misses two cases: another program overwrites an existing file, or it ignores the directory's lock and
-//! adds or removes a file during a plugin call. So a reservation's file is always read before its address is reserved
-//! or released.
+//! The timestamps do not reveal two kinds of changes:
+//!
+//! - Another program overwrites an existing reservation file.
+//! - Another program ignores the directory's lock, and adds or removes a file while the plugin is running.
+//!
+//! So the plugin always reads an address's file before it reserves or releases the address.
 //!
 //! The index is a hash table with two kinds of entries:
 //!
 //! - A container entry maps the hash of a container id to one of the container's addresses.
 //! - A bitmap entry covers 128 consecutive addresses, and has a bit set for each reserved address.
 //!
-//! Each bucket of the table is one 4 KiB *page* of the file, and only the needed pages are read. Reading the whole
-//! table would be slow, because each CNI call is a new process, which takes a page fault for every memory page that it
-//! uses. With 65,000 reservations, reading a whole table of 280 KB took 0.3 ms.
+//! The index file consists of *pages* of 4 KiB. Page 0 is the header, and each other page is one bucket of the hash
+//! table. A call reads only the pages that it needs. Reading the whole table would be slow: each CNI call is a new
+//! process, so loading the table into fresh memory would cause many page faults. With 65,000 reservations, reading a
+//! whole table of 280 KB took 0.3 ms.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -39,8 +43,12 @@ const MAGIC: u128 = u64::from_le_bytes(*b"cnmIPA\0\x02") as u128;
 /// The size of a page in the index file. A page has 127 entries and a checksum.
 const PAGE_SIZE: usize = 4096;
 
-/// An entry of the hash table: either `[hash of a container id, address]` or `[address / 128, bitmap]`. An entry whose
-/// second number is 0 is unused.
+/// An entry of the hash table, as `[key, value]`. There are two kinds:
+///
+/// - `[hash of a container id, address]` says that the address is reserved for the container.
+/// - `[address / 128, bitmap]` says which of 128 consecutive addresses are reserved, with one bit for each address.
+///
+/// An entry with the value 0 counts as an empty slot.
 type Entry = [u128; 2];
 
 /// The first page of the index file. It records the state of the reservation directory when the index was written, and
@@ -94,8 +102,8 @@ pub(crate) struct EarlierIndex<'a, F> {
 }
 
 impl<'a, F: FileSystem> Index<'a, F> {
-    /// Builds an index from each reserved address and the content of its file. `oldest_mtime` is the oldest
-    /// modification time among the containers' reservation files.
+    /// Builds an index in memory. `reservations` has one pair for each reservation file: the address, and the file's
+    /// content. `oldest_mtime` is the oldest modification time among the containers' reservation files.
     pub(crate) fn new(files: &'a F, reservations: &[(Address, String)], oldest_mtime: i64) -> Self {
         // Plan about 16 reservations per page, which leaves room for later reservations.
         let page_count = (reservations.len() as u64 / 16).next_power_of_two().max(16);
@@ -129,6 +137,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
     /// Opens the index file and reads its header, without checking whether the index is up to date.
     fn read(files: &'a F, path: &Path, directory: &Stat) -> Option<(Self, Header)> {
         let file = files.open_to_update(path).ok()?;
+        // The pattern matches only if the header contains the constant `MAGIC`.
         let [[device, inode], [modified, booted], [oldest_mtime, built_at], [MAGIC, page_count], ref rest @ ..] =
             read_page(files, &file, 0)?[..]
         else {
@@ -136,6 +145,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
         };
 
         let header = Header {
+            // The header does not store the link count, so take that field from the current `directory`.
             directory: Stat { device: device as u64, inode: inode as u64, modified: modified as i64, ..*directory },
             boot_time: booted as i64,
             // COMPAT(0.2.0): cnm 0.2.0 wrote no boot id into the header. 0 means that the id is unknown.
@@ -207,7 +217,8 @@ impl<'a, F: FileSystem> Index<'a, F> {
         None
     }
 
-    /// Adds a reservation, with the content of its file.
+    /// Records that `address` is reserved. `content` is the text of the reservation file, which usually names the
+    /// container that has the address.
     pub(crate) fn insert(&mut self, address: Address, content: &str) {
         if let Reservation::Container { id, .. } = Reservation::parse(content) {
             let key = container_key(id);
@@ -228,8 +239,9 @@ impl<'a, F: FileSystem> Index<'a, F> {
     /// Returns the bitmap that contains an address's bit. Creates the bitmap if it is missing.
     fn bitmap(&mut self, address: u128) -> &mut u128 {
         let key = address / 128;
-        // Keep the bitmaps for 4096 consecutive addresses in one page, so that a search reads few pages. Multiplying by
-        // the golden ratio (Fibonacci hashing) distributes these blocks over the pages.
+        // Choose the page by `address / 4096`. All bitmaps for a block of 4096 consecutive addresses then share one
+        // page, so the search for a free address reads few pages. The constant is derived from the golden ratio
+        // (Fibonacci hashing), and distributes the blocks over the pages.
         let page = self.page((address / 4096).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835) >> 64);
         let at = page.iter().position(|entry| entry[0] == key).unwrap_or(page.len());
         if at == page.len() {
@@ -256,8 +268,8 @@ fn container_key(id: &str) -> u128 {
     digest.first_chunk().map_or(0, |bytes| u128::from_le_bytes(*bytes))
 }
 
-/// Reads a page's entries, except the empty slots (those whose second number is 0). Returns `None` if the page is
-/// damaged.
+/// Reads the entries of the page `number`, without its empty slots. Returns `None` if the page cannot be read, or if
+/// its checksum is wrong.
 fn read_page(files: &impl FileSystem, file: &File, number: u64) -> Option<Vec<Entry>> {
     let mut bytes = [0; PAGE_SIZE];
     files.read_at(file, &mut bytes, number * PAGE_SIZE as u64).ok()?;
@@ -269,8 +281,10 @@ fn read_page(files: &impl FileSystem, file: &File, number: u64) -> Option<Vec<En
     (*saved_checksum == checksum(entries)).then(|| entries.iter().filter(|[_, value]| *value != 0).copied().collect())
 }
 
-/// Writes `entries` to a page, except those whose second number is 0. Fails if they do not fit; the next process then
-/// builds a larger index.
+/// Writes `entries` and their checksum to the page `number`. Omits each entry `[key, 0]`, because the value 0 marks an
+/// empty slot.
+///
+/// Fails if the entries do not fit into the page. The next call of the plugin then builds a larger index.
 fn write_page(files: &impl FileSystem, file: &File, number: u64, entries: &[Entry]) -> io::Result<()> {
     let mut page = [[0; 2]; PAGE_SIZE / size_of::<Entry>()];
     let [slots @ .., [_, saved_checksum]] = &mut page;

@@ -3,10 +3,14 @@
 //! An *ingress port* is a port that every host of the overlay publishes. Its *targets* are the containers, on any host,
 //! to which this host load-balances the port's connections.
 //!
-//! A *remote* container is one on another host. Its replies must return through this host, but SNAT would hide the
-//! client's address. So this host DNATs the connection to an *ingress address*: a virtual IP address for the container,
-//! from a range that only this host uses. NAT rules inside the container accept that address, and make it the source of
-//! the replies. From that source, the container's host can tell to which host the replies must go.
+//! A *remote* container is one on another host. When this host forwards a connection to a remote container, the replies
+//! must return through this host, which has to undo its DNAT. SNAT would ensure that, but would hide the client's
+//! address from the container.
+//!
+//! Instead, this host gives each remote container an *ingress address*: a virtual IP address from a range that no other
+//! host uses. For example, this host DNATs a connection to 240.16.0.1, and routes it to the container. NAT rules inside
+//! the container accept that address, so the replies have the source 240.16.0.1. The container's host sees that this
+//! source is in this host's range, and sends the replies here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -27,8 +31,9 @@ const MAX_PROBED_PORTS: usize = 16;
 /// A network of this host whose ports are published on every host.
 pub(super) struct IngressNetwork<'a> {
     pub(super) vni: Vni,
-    /// The name of the network's bridge. `link` is the bridge's index.
+    /// The name of the network's bridge.
     pub(super) device: String,
+    /// The interface index of the network's bridge.
     pub(super) link: u32,
     pub(super) local: &'a LocalNetwork,
     pub(super) remote: &'a RemoteNetwork,
@@ -48,8 +53,8 @@ impl IngressNetwork<'_> {
         endpoints.flat_map(|remote| &remote.endpoint.ports).map(|port| (self.vni, port.target.ip()))
     }
 
-    /// Returns the target containers of each ingress port. `addresses` maps each remote container to its ingress
-    /// address: the virtual IP address to which this host DNATs the container's connections.
+    /// Returns the target containers of each ingress port. `addresses` maps each container on another host to its
+    /// ingress address: the virtual IP address that this host uses as the DNAT target for that container.
     fn ports(&self, addresses: &BTreeMap<ContainerAddress, IpAddr>) -> BTreeMap<(Protocol, u16), PortTargets> {
         let mut ports: BTreeMap<_, BTreeMap<SocketAddr, Readiness>> = BTreeMap::new();
         let mut add_target = |port: &IngressPort, address: IpAddr, readiness| {
@@ -76,12 +81,12 @@ impl IngressNetwork<'_> {
         ports.into_iter().map(|(port, containers)| (port, select_targets(&self.device, &containers))).collect()
     }
 
-    /// Returns what this host must know about the overlay's other hosts to send replies back to them: each host's range
-    /// of ingress addresses, and the MAC address of its gateway interface.
+    /// Returns the overlay's other hosts, each with its range of ingress addresses and the MAC address of its gateway
+    /// interface. This host needs both to return a container's replies to the host that has forwarded the connection.
     ///
-    /// For example, a host with the range 240.16.0.0/12 forwards a connection to a local container by DNAT to
-    /// 240.16.0.1. The container then replies from 240.16.0.1. The local bridge finds the range that contains this
-    /// source address, and sends the reply to the MAC address of that range's host.
+    /// For example, host A has the range 240.16.0.0/12. It forwards a connection to a container on this host, with DNAT
+    /// to 240.16.0.1. The container replies from 240.16.0.1. This host's bridge finds that source address in A's range,
+    /// and sends the reply to A's MAC address.
     fn hosts(&self) -> impl Iterator<Item = IngressHost> {
         // The firewall identifies an overlay by the link group (`IFLA_GROUP`) of its veths.
         let group = network_group(self.name());
@@ -147,8 +152,9 @@ fn select_targets(device: &str, containers: &BTreeMap<SocketAddr, Readiness>) ->
         let containers = containers.iter().filter(|(target, _)| Family::of(target.ip()) == family);
         let Some(best) = containers.clone().map(|(_, readiness)| *readiness).min() else { continue };
         let reachable = containers.clone().filter(|(_, readiness)| **readiness != Readiness::Unreachable);
-        // `retries` gives a refused connection a second try: the firewall drops the container's TCP reset, so the
-        // client repeats its SYN. Enable it only if another container could take the connection.
+        // With `retries`, the firewall drops the first TCP reset with which a container refuses a connection. The
+        // client then repeats its SYN, which is load-balanced again and can reach another container. That helps only if
+        // at least one container listens, and more than one is reachable.
         port.retries |= best < Readiness::Closed && reachable.count() > 1;
 
         // Containers in `standby` and `unreachable` keep their open connections, but get no new connections.
@@ -191,13 +197,18 @@ pub(super) fn hosts(networks: &[IngressNetwork<'_>]) -> Vec<IngressHost> {
     hosts
 }
 
-/// Returns this host's ingress ports with their targets, and a problem for each port conflict.
+/// Returns this host's ingress ports with their target containers. Also returns the problems to report for ports that a
+/// network cannot publish because they are taken.
 ///
-/// `addresses` maps each remote container to its ingress address: the virtual IP address to which this host DNATs the
-/// container's connections. `held` lists all host ports that local containers publish, with or without ingress.
+/// `addresses` maps each container on another host to its ingress address: the virtual IP address that this host uses
+/// as the DNAT target for that container. `held` lists all host ports that local containers publish, with or without
+/// ingress.
 ///
-/// A port that a local container publishes without ingress stays with that container. If two networks have targets for
-/// the same port, the network whose local containers publish the port wins, or else the network with the lower VNI.
+/// Conflicts over a port are decided as follows:
+///
+/// - If a local container publishes the port without ingress, that container keeps the port.
+/// - If two networks have targets for the port, the network whose local containers publish the port gets it. If that
+///   does not decide, the network with the lower VNI gets it.
 pub(super) fn ports(
     networks: &[IngressNetwork<'_>],
     addresses: &BTreeMap<ContainerAddress, IpAddr>,
@@ -220,6 +231,7 @@ pub(super) fn ports(
     let mut ports = IngressPorts::new();
     // The port numbers that each conflict affects.
     let mut conflicts: BTreeMap<Conflict<'_>, Vec<u16>> = BTreeMap::new();
+    // The name of the network that has got each port.
     let mut owners: BTreeMap<(Protocol, u16), &str> = BTreeMap::new();
     for (network, port, targets) in candidates {
         let (protocol, number) = port;
@@ -235,6 +247,7 @@ pub(super) fn ports(
             }
         };
 
+        // The port is taken. Report that only if this network has containers to which it would forward the port.
         if !targets.targets.is_empty() {
             let conflict = Conflict { vni: network.vni, name: network.name(), protocol, taken_by };
             conflicts.entry(conflict).or_default().push(number);

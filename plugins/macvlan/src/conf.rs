@@ -10,10 +10,11 @@ use model::{Context, Mac, MacvlanMode, Netns, Parent};
 /// Where a request can specify the container's MAC address. Later sources override earlier ones.
 const MAC_SOURCES: &[MacSource] = &[MacSource::Conf, MacSource::Arguments, MacSource::RuntimeConfig];
 
-/// The parent interface on which the containers' macvlan links are created. The key `master` or `parent` names it.
+/// The parent interface on which the containers' macvlan links are created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Uplink {
-    /// An existing interface, or a VLAN interface that ADD creates.
+    /// The interface that the key `master` or `parent` names, or else the interface with the default route. It either
+    /// exists already, or is a VLAN interface that ADD creates.
     Parent(Parent),
     /// A dummy interface that ADD creates for the network (`internal`).
     Internal,
@@ -34,8 +35,8 @@ pub struct Macvlan {
     pub(crate) mac: Option<Mac>,
     /// `bcqueuelen`: the length of the broadcast queue; `None` is the kernel's default.
     pub(crate) broadcast_queue: Option<u32>,
-    /// `bclim`: multicasts with more receivers than this number go through the broadcast queue; `None` is the kernel's
-    /// default.
+    /// `bclim`: if a multicast frame has more receivers than this number, the kernel queues it instead of delivering it
+    /// at once. `None` is the kernel's default.
     pub(crate) broadcast_cutoff: Option<i32>,
     /// `hostAccess`: whether the host gets an address on the network. The reference plugin does not have this key.
     pub(crate) host_access: bool,

@@ -85,7 +85,7 @@ impl<'a> IpamConf<'a> {
         Self(ipam)
     }
 
-    /// The whole object, for code that examines all keys.
+    /// Returns the `ipam` object as JSON, for callers that examine all of its keys.
     pub fn node(&self) -> &Node<'a> {
         &self.0
     }
@@ -100,12 +100,12 @@ impl<'a> IpamConf<'a> {
         self.name().map(PluginKind::from_name)
     }
 
-    /// The directory in which `host-local` saves its reservations, unless it uses the default.
+    /// `dataDir`: the directory in which `host-local` saves its reservations. `None` if the key is not set.
     pub fn data_dir(&self) -> Option<&'a str> {
         self.0.text("dataDir").ok()?
     }
 
-    /// The socket of the DHCP daemon, unless the plugin `dhcp` uses the default.
+    /// `daemonSocketPath`: the socket at which the plugin `dhcp` reaches its daemon. `None` if the key is not set.
     pub fn daemon_socket(&self) -> Option<&'a str> {
         self.0.text("daemonSocketPath").ok()?
     }

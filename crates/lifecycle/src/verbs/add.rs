@@ -70,6 +70,7 @@ impl<D: Driver> PendingAdd<'_, D> {
             Some(ipam) => ipam.add()?,
             None => AddResult::default(),
         };
+        // Copy the DHCP server's DNS settings before `driver.join` consumes the lease.
         let dhcp_dns = ipam.is_some_and(Ipam::is_dhcp).then(|| lease.dns.clone());
         // Ask the driver for everything that depends on the assigned IP addresses: the gateway, routes, firewall rules,
         // and the result of ADD.
@@ -86,9 +87,9 @@ impl<D: Driver> PendingAdd<'_, D> {
             // Store the container's addresses in the alias (`ip link set … alias`) of its link on the host. This must
             // happen before any firewall rule is created, because DEL uses these addresses to find the rules.
             let addresses: Vec<_> = join.result.ips.iter().map(|ip| ip.address).collect();
-            // The veth's alias also lists the network's links that cnm has not created, such as an administrator's
-            // bridge. If such a link is deleted later, `cnm repair` sees from the alias that it must not recreate the
-            // link. The argument `""` is the veth's current alias, which is still empty.
+            // Besides the addresses, the alias lists the network's *foreign* links, which cnm has not created, such as
+            // an administrator's bridge. If a foreign link is deleted later, the alias tells `cnm repair` not to
+            // recreate it. The argument `""` is the current alias, which is still empty.
             let foreign = resources::link::foreign_links(&mut session, &network.resources, "")?;
             let alias = owner.full_alias(&addresses, join.name.as_deref(), &foreign);
             session.queue(Netns::Host, Change::Alias(LinkName::Index(link), alias));
@@ -133,8 +134,9 @@ impl<D: Driver> PendingAdd<'_, D> {
 fn wait_for_port(session: &mut Session<'_>, name: &str) -> Result<(), Error> {
     let link = session.link(Netns::Host, name)?.unwrap_or_default();
     let link = session.kernel.wait_up(&LinkName::Index(link.index))?;
-    // The result of ADD lists the MTU of both ends of the veth pair. Both ends of a new pair have the same MTU. So put
-    // the MTU that was just read into the link cache for both ends, to avoid querying the container's end.
+    // The result of ADD needs the MTU of both ends of the veth pair. The ends of a new pair have the same MTU, and
+    // `wait_up` has just returned it for the host's end. Cache it for both ends, which saves a query for the
+    // container's end.
     session.set_unknown_mtu(link.mtu);
 
     match link.operstate_name() {

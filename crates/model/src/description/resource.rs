@@ -210,12 +210,12 @@ impl Resource {
 /// advertises them to the other hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BridgeEntries {
-    /// Name of the bridge. The plugin must also set [`Network::bridge_entries`](crate::Network) to this name, because
-    /// that is where DEL learns which bridge has the entries.
+    /// Name of the bridge. The plugin must put the same name into [`Network::bridge_entries`](crate::Network), because
+    /// DEL reads that field to find the bridge whose FDB and neighbour entries it must delete.
     pub bridge: String,
     /// Name of the port that leads to the endpoint.
     pub port: String,
-    /// Name of the container's interface, whose MAC address the entries contain.
+    /// Name of the container's interface. The FDB and neighbour entries use this interface's MAC address.
     pub link: String,
     /// The endpoint's IP addresses.
     pub addresses: Vec<IpAddr>,

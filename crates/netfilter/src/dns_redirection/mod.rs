@@ -48,13 +48,13 @@ pub type DnsTargets = BTreeMap<IpAddr, SocketAddr>;
 
 /// Returns the address of the resolver's TCP socket, given the `address` of its UDP socket.
 ///
-/// If `address` is an IPv4 loopback address with a port other than 53, TCP uses that port on 127.0.0.1. Otherwise TCP
-/// uses `address` itself.
+/// The TCP socket has the same port as the UDP socket. Its IP address is 127.0.0.1 if `address` is an IPv4 loopback
+/// address with a port other than 53. In all other cases, both sockets have the same IP address.
 ///
-/// The reason is that the container may run a transparent proxy, which intercepts TCP connections to all addresses
-/// except 127.0.0.1 and `::1`. The proxy would intercept a redirected query, and open its own connection to the
-/// resolver's port. That connection would fail: cnm's rules rewrite the source port of the responses to 53, so the
-/// proxy would not recognise them.
+/// 127.0.0.1 is used because the container may run a transparent proxy, as in a service mesh. Such a proxy intercepts
+/// TCP connections to all addresses except 127.0.0.1 and `::1`. If it intercepted a redirected query, it would open its
+/// own connection to the resolver's port. That connection would fail, because the proxy expects responses from the
+/// resolver's port, whereas cnm's rules change their source port to 53.
 #[must_use]
 pub fn tcp_socket_address(address: SocketAddr) -> SocketAddr {
     let is_redirected = address.ip().is_loopback() && address.port() != DNS_PORT;
@@ -69,24 +69,26 @@ fn socket_for(protocol: Protocol, target: SocketAddr) -> SocketAddr {
 /// How queries are redirected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DnsMethod {
-    /// Rules rewrite each query and response without conntrack. The kernel refuses such rules in user namespaces.
+    /// nftables rules rewrite the addresses and ports of each DNS query and response, without conntrack. The kernel
+    /// refuses such rules in user namespaces.
     ///
-    /// The resolver needs a separate socket for each DNS server address. A response must appear to come from the
-    /// address that was queried. Without conntrack, the rules can derive that address only from the socket that has
-    /// sent the response.
+    /// With this method, the resolver needs a separate socket for each DNS server address that the container queries.
+    /// The rules must set a response's source to the address that was queried, and only the socket that has sent the
+    /// response tells them which address that was.
     Stateless,
-    /// DNAT redirects the queries. The sandbox then tracks all its connections, and the tracking takes a fifth of a
-    /// connection's CPU time.
+    /// DNAT rules redirect the DNS queries. The drawback is that NAT enables conntrack for all of the container's
+    /// connections, which costs a fifth of their CPU time.
     Nat,
 }
 
 /// The DNS redirection rules in the network namespace of the calling thread.
 ///
-/// Dropping this value closes a netlink socket, which takes 10 to 20 ms if rules were deleted.
+/// Dropping this value closes a netlink socket. If rules were deleted through the socket, closing it blocks for 10 to
+/// 20 ms, because the kernel waits for an RCU grace period.
 #[derive(Debug)]
 pub struct DnsRedirection {
     nft: Nft,
-    /// Whether the installed rules redirect queries by DNAT or statelessly. `None` if the table does not exist.
+    /// The method that the installed rules use. `None` if the table `inet cnm-resolver` does not exist.
     method: Option<DnsMethod>,
 }
 
@@ -102,7 +104,7 @@ impl DnsRedirection {
         Ok(Self { nft, method: view.replies[0].exists().then_some(method) })
     }
 
-    /// Returns whether the installed rules redirect queries by DNAT or statelessly. `None` if there are no rules.
+    /// Returns the method that the installed rules use, or `None` if no rules are installed.
     #[must_use]
     pub const fn method(&self) -> Option<DnsMethod> {
         self.method
@@ -118,8 +120,9 @@ impl DnsRedirection {
             if updates.is_empty() {
                 return Ok(());
             }
-            // With NAT, update only the maps, so that existing DNS connections keep working. The stateless rules
-            // contain the addresses, so they need a new table.
+            // The DNAT rules look up all addresses in the maps, so it is enough to update the maps. Existing DNS
+            // connections then keep working. The stateless rules have the addresses written into them, so for that
+            // method the code below replaces the whole table.
             if method == DnsMethod::Nat {
                 return self.nft.commit(&updates);
             }
@@ -183,7 +186,8 @@ fn plan_map_updates(existing: &[Element], wanted: &[Element]) -> Vec<Step> {
     stale.cloned().map(Step::DeleteElement).chain(missing.cloned().map(Step::AddElement)).collect()
 }
 
-/// Returns the elements of the maps `SOCKETS4` and `SOCKETS6`: one for each DNS server address and protocol.
+/// Converts `targets` to elements of the maps `SOCKETS4` and `SOCKETS6`. Each DNS server address gets two elements,
+/// which map its TCP port 53 and its UDP port 53 to the resolver's sockets.
 fn elements(targets: &DnsTargets) -> Vec<Element> {
     let element = |address: IpAddr, socket: SocketAddr, protocol: Protocol| {
         let key = Key::default().address(address).bytes(&[protocol.number()]).bytes(&DNS_PORT.to_be_bytes());

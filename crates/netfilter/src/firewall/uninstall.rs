@@ -12,7 +12,8 @@ impl HostFirewall {
     /// Deletes cnm's nftables tables, and the `firewall` plugin's unused iptables chains. Call it only when no
     /// container is connected.
     ///
-    /// If the administrator has rules in the chain `admin`, keeps `table inet cnm` and returns `false`.
+    /// The chain `admin` in `table inet cnm` is for the administrator's own rules. If that chain has rules, the table
+    /// is kept and the result is `false`.
     pub fn delete_tables(&mut self) -> Result<bool, KernelError> {
         unused::delete_forward_chains(self.nft()?, ADMIN_CHAIN)?;
         // `None` means that this kernel has no nf_tables, so there are no tables to delete.

@@ -40,6 +40,7 @@ fn required_rules(owner: &Owner, addresses: &[IpNet], outbound: Option<IpAddr>) 
     // The ACCEPT rules exempt the container's own subnets from masquerading. Insert them at the top, because the chain
     // may already have a MASQUERADE rule for another interface of the container.
     let accept = |subnet: &IpNet| RequiredRule::first(NAT, &chain, &format!("-d {subnet} {comment} -j ACCEPT"));
+    // Each rule is inserted above the previous one, so go through the subnets in reverse order.
     let mut rules: Vec<RequiredRule> = subnets.iter().rev().map(accept).collect();
 
     let multicast = if addresses.iter().any(|address| address.addr().is_ipv6()) { "ff00::/8" } else { "224.0.0.0/4" };
@@ -68,9 +69,8 @@ fn plan_deletion(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> R
         .jumps(NAT, &[POSTROUTING], chain)?
         .into_iter()
         .partition(|jump| addresses.is_empty() || addresses.iter().any(|address| is_for(&jump.rule, address)));
-    // The container's chain is unused if no jump from POSTROUTING remains. `remaining_jumps` may also contain jumps
-    // from other chains, which do not count. (`Tables::jumps` searches the whole table when it has to use
-    // `iptables-save` instead of netlink.)
+    // The container's chain is unused once no jump from POSTROUTING remains. Ignore jumps from other chains, which
+    // `Tables::jumps` also returns when it reads the rules with `iptables-save` instead of netlink.
     let is_chain_unused = remaining_jumps.iter().all(|jump| jump.chain != POSTROUTING);
     if is_chain_unused {
         // The container's chain cannot be deleted while a rule jumps to it, so delete other programs' jumps, too.
@@ -96,7 +96,7 @@ fn unused_chains(
     let mut chains = BTreeSet::new();
     for listed in tables.all_rules(NAT, &|rule| container_id(rule).is_some_and(|id| !keep(&id)))? {
         let id = container_id(&listed.rule).unwrap_or_default();
-        // The interface name is empty, because the chain's name does not depend on it.
+        // The chain's name is derived only from the network and the container id, so pass an empty interface name.
         let chain = Owner::new(network, id, "").masquerade_chain();
         // Another program's rule may have a similar comment, so check that the rule is in the container's chain or
         // jumps to it.

@@ -1,10 +1,13 @@
 //! Follows selected packets through the firewalls of one network namespace, with the kernel's `nftrace`. `cnm trace`
 //! uses this to show where a packet is dropped.
 //!
-//! A [`Tracer`] has two *checkpoints* in each hook: one base chain before all other programs' chains, and one after
-//! them. A checkpoint switches tracing on for a packet, and reports the packet's headers. Comparing the reports of
-//! consecutive checkpoints reveals what the kernel does not trace: address translation, routing, and drops in the
-//! legacy iptables.
+//! A [`Tracer`] adds two base chains, called *checkpoints*, to each netfilter hook. One runs before all other programs'
+//! chains, and one after them. A checkpoint sets `nftrace` on the selected packets. The kernel then sends netlink
+//! events with the packet's headers at the checkpoint, and with each nftables rule that the packet matches.
+//!
+//! The events do not show how the kernel translates a packet's addresses, how it routes the packet, or whether legacy
+//! iptables drops the packet. The caller infers that by comparing the packet at consecutive checkpoints. For example, a
+//! changed destination address shows DNAT.
 //!
 //! A [`Pattern`] selects the packets to trace. It can also make the tracer drop these packets once they have passed the
 //! firewalls, so that a test packet is not delivered.
@@ -32,8 +35,8 @@ use crate::wire::{Expression, Hook, Nft, Rule, Selector, Step, TRANSPORT_HEADER,
 pub(crate) const TABLE_PREFIX: &str = "cnm-trace-";
 /// The netlink multicast group for trace events.
 const NFNLGRP_NFTRACE: u32 = 9;
-/// The size of the receive buffer for events. It is large, because each tracer also gets the events of all other
-/// tracers' packets and chains.
+/// The size of the receive buffer for trace events. It is large because the kernel multicasts the events: if several
+/// tracers run at once, each also receives the events that the others cause.
 const EVENT_QUEUE_BYTES: usize = 64 << 20;
 /// The priority of the tracer's first chain in each hook. It is not `i32::MIN`, because `br_netfilter` uses that value.
 const FIRST_PRIORITY: i32 = i32::MIN + 1;
@@ -83,7 +86,8 @@ pub enum Stop {
     Never,
     /// The tracer drops a routed packet just before it would leave the network namespace.
     BeforeLeaving,
-    /// The tracer drops the packet just before it would leave the network namespace or reach a local socket.
+    /// The tracer drops a routed or bridged packet just before it would leave the network namespace. It also drops a
+    /// packet just before it would reach a local socket.
     BeforeDelivery,
 }
 
@@ -122,7 +126,7 @@ pub struct Tracer {
 
 impl Tracer {
     /// Begins to trace the packets that match `patterns`, in the IP hooks of the calling thread's network namespace. If
-    /// a packet matches several patterns, only the first one counts.
+    /// several patterns match a packet, the first of these patterns applies.
     pub fn start(patterns: Vec<Pattern>) -> Result<Self, KernelError> {
         let events = Netlink::open(netlink::NETFILTER)
             .and_then(|mut socket| socket.join(NFNLGRP_NFTRACE).map(|()| socket))
@@ -131,6 +135,7 @@ impl Tracer {
         // single trace.
         let _ = setsockopt(events.socket(), sockopt::RcvBufForce, &EVENT_QUEUE_BYTES);
         let (nft, _) = Nft::open(&[])?;
+        // `RandomState` has a random seed, so the hash serves as a random number.
         let table_name = format!("{TABLE_PREFIX}{:08x}", RandomState::new().hash_one(()) as u32);
 
         let mut tracer =
@@ -148,8 +153,8 @@ impl Tracer {
         self.add_checkpoints(TableFamily::Bridge)
     }
 
-    /// Extends the trace to the netdev ingress hook of `devices`. Skips a device unless another program has attached an
-    /// nftables chain to it.
+    /// Extends the trace to the netdev ingress hook of `devices`, to show what other programs' nftables chains do
+    /// there. A device that has no such chain is skipped.
     pub fn watch_ingress(&mut self, devices: &[String]) -> Result<(), KernelError> {
         let chains = self.nft.chains(None)?;
         let foreign_chains = chains.iter().filter(|chain| !chain.table.starts_with(TABLE_PREFIX));
@@ -177,12 +182,13 @@ impl Tracer {
         self.nft.commit(&steps)
     }
 
-    /// Drops the packets that leave by `device` and match a pattern, unless the pattern has `Stop::Never`. Needs Linux
-    /// 5.16 or later, for the netdev egress hook.
+    /// Adds a chain to the egress hook of `device`. The chain drops each packet that matches one of the tracer's
+    /// patterns, unless that pattern has `Stop::Never`. The egress hook needs Linux 5.16 or later.
     ///
-    /// A firewall's `reject` rule answers a test packet with a TCP reset or an ICMP error. With `br_netfilter`, or if
-    /// the rule is in a `netdev` table, the kernel sends that response directly out of the input device. The response
-    /// bypasses the tracer's other chains, so only a chain in the device's egress hook can drop it.
+    /// The purpose is to keep a firewall's response to a test packet from being sent out. A `reject` rule responds with
+    /// a TCP reset or an ICMP error, which the tracer's checkpoint chains normally drop. But with `br_netfilter`, or if
+    /// the rule is in a `netdev` table, the kernel sends the response directly out of the device on which the test
+    /// packet has arrived. Only the device's egress hook sees such a response.
     pub fn stop_at_egress(&mut self, device: &str) -> Result<(), KernelError> {
         if self.egress_devices.iter().any(|known| known == device) {
             return Ok(());
@@ -230,6 +236,8 @@ impl Tracer {
         }
     }
 
+    /// Creates the tracer's table of `family`, with two base chains (checkpoints) in each hook: one that runs first,
+    /// and one that runs last.
     fn add_checkpoints(&mut self, family: TableFamily) -> Result<(), KernelError> {
         let (table, mut steps) = self.plan_table(family);
         for hook in HOOKS {

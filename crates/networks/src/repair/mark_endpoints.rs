@@ -4,12 +4,13 @@
 //! cnm repairs a container's network only if the container's link has cnm's *mark*: a name or alias that identifies the
 //! attachment. The reference plugins set no such mark, so this module adds it as a link alias.
 //!
-//! That is safe only if the container's runtime will call cnm's plugins for DEL, because other plugins would not remove
-//! what a repair has added. cnm does not know which plugin directory the runtime uses. So it marks a container only if
-//! both of these conditions hold:
+//! Marking is safe only if the runtime will call cnm's plugins for DEL, because the reference plugins would not remove
+//! what a repair has added. cnm does not know from which directory the runtime runs its plugins. So it marks a
+//! container only if both of these conditions hold:
 //!
-//! - cnm has replaced the network's main plugin, such as `bridge`, after the container was connected.
-//! - No known plugin directory still has another project's binary of that plugin.
+//! - cnm has replaced the network's main plugin, such as `bridge`, and the container was connected before that. If
+//!   another project's plugin has connected a container later, the runtime evidently does not use cnm's plugin.
+//! - No known plugin directory still has another project's binary of the main plugin.
 
 use std::collections::HashMap;
 use std::fs;
@@ -43,10 +44,12 @@ const BUNDLED_PLUGINS: [&str; 8] = [
     "/usr/local/libexec/singularity/cni",
 ];
 
-/// Takes over the containers that the CNI reference plugins have connected, and returns how many links it has marked.
+/// Marks the links of containers that the CNI reference plugins have connected, so that cnm repairs these containers.
+/// The mark is a link alias that identifies the attachment. Returns the number of links that were marked.
 ///
-/// cnm repairs only the links that it recognises as its own, so each container's link gets an alias that identifies the
-/// attachment. A container is skipped unless its runtime will call cnm's plugins for DEL.
+/// A repair is safe only if the runtime will call cnm's plugins for DEL. So a link is marked only if cnm has replaced
+/// the network's main plugin since the container was connected, and no known plugin directory still has another
+/// project's binary of that plugin.
 pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
     let attachments = runtime.attachments()?;
     let locator = Locator::default();
@@ -84,8 +87,8 @@ fn time_of_replacement(runtime: &Runtime, name: &str) -> Option<SystemTime> {
         if !is_own_binary(&directory.join(name)).ok()? {
             return None;
         }
-        // `cnm install` and the Debian package move the replaced plugin to these paths. Moving a file updates its
-        // ctime, so the backup's ctime is the time of the replacement.
+        // `cnm install` and the Debian package keep the replaced plugin as a hard link at one of these paths. Adding or
+        // removing a hard link updates a file's ctime, so the backup's ctime is the time of the replacement.
         let backups = [directory.join(REPLACED).join(name), directory.join(format!("{name}.distrib"))];
         replacement_times.extend(backups.iter().filter_map(|backup| {
             let backup = fs::symlink_metadata(backup).ok()?;
@@ -118,8 +121,8 @@ fn mark_endpoint(locator: &Locator, attachment: &Attachment) -> Result<Marking, 
     let addresses: Vec<IpNet> = attachment.addresses().iter().filter_map(|address| address.parse().ok()).collect();
     let set_alias = Change::Alias(LinkName::Index(link.index), attachment.owner().alias(&addresses));
     let mut kernel = Sandbox::at(&endpoint.netns).open()?;
-    // Give the sandbox an nsid, as ADD does. Without one, cnm would skip this namespace when it later searches for the
-    // alias that is set below.
+    // Give the container's network namespace an id (nsid) on the host, as cnm's ADD does. When cnm later looks for a
+    // marked link, it ignores namespaces without an nsid.
     kernel.assign_sandbox_id()?;
     for result in kernel.apply(netns, &[set_alias]) {
         result?;

@@ -42,8 +42,10 @@ pub(super) const fn local_packet(source: IpAddr, destination: IpAddr) -> Packet<
     Packet { from: Some(Source::local(source)), ..Packet::to(destination) }
 }
 
-/// Describes the route that the packet seen at `hop` has taken. The route is looked up again. If that lookup does not
-/// lead to the link by which the packet has left, the description names only that link.
+/// Describes the route that the packet seen at `hop` has taken, in the syntax of `ip route`.
+///
+/// The trace records only the packet's output link, so this function repeats the route lookup. If the lookup does not
+/// yield exactly that link, the real route is unknown, and the result is just "a route through LINK".
 pub(crate) fn describe(hop: &Hop<'_>) -> Result<String, Error> {
     let link = hop.namespace.link_name(hop.checkpoint.output);
     let mut table = hop.namespace.routing_table()?;
@@ -134,8 +136,8 @@ pub(crate) fn explain_missing_route(
         return Ok(Cause::new(CauseKind::Option, text).with_advice(INTERNAL_ADVICE));
     }
 
-    // If the sysctl `rp_filter` or `forwarding` is the cause, add advice for it. The text `reason` then contains the
-    // sysctl's path, followed by `=` and its value.
+    // Add advice if the sysctl `rp_filter` or `forwarding` drops the packet. Recognise these cases by searching
+    // `reason`, which names such a sysctl in the form `path/to/sysctl=value`.
     let cause = Cause::new(CauseKind::Routing, text);
     Ok(match packet.from {
         Some(Source { address, link_name, .. }) if reason.contains("/rp_filter=") => {

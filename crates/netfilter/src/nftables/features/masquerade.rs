@@ -5,6 +5,9 @@
 //! `ipmasq-postrouting` sends a packet to its subnet's chain through a verdict map, whose key is the input interface
 //! and the source address.
 //!
+//! Masqueraded subnets are also listed in the sets of the *forward filter* ([`forward_filter`]), cnm's base chain in
+//! the forward hook. That chain drops the subnets' invalid packets, and clamps their TCP MSS.
+//!
 //! The `ChainKind` values in this file are templates for the subnets' chains. Each defines a chain's name prefix, its
 //! rules, and the map and set elements that are created with the chain.
 
@@ -63,6 +66,7 @@ pub(crate) static SUBNET: ChainKind = ChainKind {
 pub(crate) static TO_ADDRESS: ChainKind = ChainKind {
     prefix: "snat",
     rules: |chain| {
+        // Read the address from the chain's name, in which `_` stands for the `:` of an IPv6 address.
         let address = chain.arguments.first().and_then(|text| text.replace('_', ":").parse::<IpAddr>().ok());
         let Some(address) = address else { return Vec::new() };
         let snat = [Expression::Immediate(octets(address)), Expression::Snat { family: Family::of(address) }];
@@ -72,11 +76,11 @@ pub(crate) static TO_ADDRESS: ChainKind = ChainKind {
     ..SUBNET
 };
 
-/// An empty chain for a subnet that iptables masquerades instead of nftables.
+/// The template of an empty chain, for a subnet that is masqueraded by iptables instead of nftables.
 ///
-/// Such a subnet still needs an element in a set of [`forward_filter`], so that nftables drops its invalid packets and
-/// clamps its TCP MSS. cnm creates and deletes such elements together with a subnet's chain. So the subnet gets a
-/// chain, although it needs no rules.
+/// Even for such a subnet, cnm's nftables rules in [`forward_filter`] drop invalid packets and clamp the TCP MSS. Those
+/// rules apply to the subnets that are listed in a set. cnm always creates and deletes a subnet's set element together
+/// with the subnet's chain, so the empty chain exists only to manage that element.
 pub(crate) static BESIDE_IPTABLES: ChainKind = ChainKind {
     prefix: "nftmasq",
     base: &forward_filter::BASE,
@@ -85,6 +89,7 @@ pub(crate) static BESIDE_IPTABLES: ChainKind = ChainKind {
     ..SUBNET
 };
 
+/// The error message for a subnet whose chain conflicts with the chain of another subnet.
 const CONFLICT: &str = "this network's subnet overlaps a subnet of {networks} (chain {other}) on the same interface; \
                         give each network a bridge or a subnet of its own. If you are changing a network's subnet or \
                         outbound address, disconnect its containers first";
@@ -93,7 +98,8 @@ const CONFLICT: &str = "this network's subnet overlaps a subnet of {networks} (c
 /// interface's address.
 pub(crate) fn chain(device: &str, address: IpNet, outbound: Option<IpAddr>) -> SharedChain {
     let kind = if outbound.is_some() { &TO_ADDRESS } else { &SUBNET };
-    // A chain name cannot contain `:`, so it becomes `_`.
+    // The outbound address becomes a part of the chain's name. A name cannot contain the colons of an IPv6 address, so
+    // replace them with `_`.
     let outbound = outbound.map(|address| address.to_string().replace(':', "_"));
     SharedChain::of_subnet(kind, device, address).with_arguments(outbound)
 }
@@ -113,8 +119,10 @@ pub(crate) fn is_masquerading_chain(chain: &SharedChain) -> bool {
     std::ptr::eq(chain.kind.base, &BASE)
 }
 
-/// Returns the two elements that are created with a subnet's chain: the verdict map element that sends the subnet's
-/// packets to the chain, and the set element from [`filter_element`].
+/// Returns the two elements that are created together with a subnet's chain:
+///
+/// - A verdict map element, which sends the subnet's packets to the chain.
+/// - A set element, which makes [`forward_filter`] drop the subnet's invalid packets and clamp its TCP MSS.
 fn elements(chain: &SharedChain) -> Vec<Element> {
     let jump = chain.subnet.map(|subnet| {
         let set = if subnet.addr().is_ipv6() { &SUBNETS6 } else { &SUBNETS4 };
