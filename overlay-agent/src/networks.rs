@@ -19,9 +19,10 @@ pub type RemoteNetworks = BTreeMap<Vni, RemoteNetwork>;
 pub type EndpointChanges = BTreeMap<(Vni, Mac), Option<RemoteEndpoint>>;
 /// This host's *ingress range* in each network that has a routing mesh (the option `ingress`).
 ///
-/// In a routing mesh, this host may forward a client's connection to a container on another host. The DNAT target is
-/// then not the container's real address, but a stand-in address from this host's ingress range. NAT rules in the
-/// container translate that address, and the source address of the responses shows through which host they must return.
+/// In a routing mesh, this host may forward a client's connection to a container on another host. The responses must
+/// return through this host. So this host does not use the container's real address as the DNAT target, but a stand-in
+/// address from its own ingress range. NAT rules in the container translate the stand-in address to the real one, and
+/// back again in responses. The container's host thus sees from a response's source address where to send it.
 ///
 /// The range is computed from this host's share of the overlay's subnet (its host subnet). It is `None` if this host
 /// has no host subnet.
@@ -48,16 +49,16 @@ impl LocalNetwork {
     }
 }
 
-/// The other hosts of a network and their endpoints: everything that the kernel needs to reach them.
+/// What the kernel needs to know to reach a network's other hosts and the endpoints on them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RemoteNetwork {
     /// The tunnel addresses of all other hosts in the network. They receive broadcasts.
     pub vteps: BTreeSet<IpAddr>,
     /// The endpoints of the other hosts.
     pub endpoints: BTreeMap<Mac, RemoteEndpoint>,
-    /// Each host's ingress range, by the host's tunnel address. When a host forwards a connection of the routing mesh
-    /// to a container on another host, it addresses the container by a stand-in address from this range. See
-    /// `IngressNetworks`.
+    /// Maps each host's tunnel address to its ingress range. An *ingress range* holds stand-in addresses for
+    /// containers. A host uses them as DNAT targets when it forwards a connection for a published port to a container
+    /// on another host. See `IngressNetworks`.
     pub ingress: BTreeMap<IpAddr, Ipv4Net>,
 }
 

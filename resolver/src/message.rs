@@ -1,7 +1,7 @@
-//! DNS messages (RFC 1035): parses queries and builds responses.
+//! DNS messages (RFC 1035): parses queries, builds responses, and checks the responses of upstream servers.
 //!
-//! Only the header, the question section and an OPT record are read, and no compression pointer is followed. So the
-//! parsing time does not depend on a message's length, and unknown record types do no harm.
+//! Only the header, the question section and the OPT record (EDNS) are read, and no compression pointer is followed. So
+//! the parsing time does not depend on a message's length, and unknown record types do no harm.
 
 use std::net::IpAddr;
 
@@ -194,8 +194,10 @@ impl Query {
         }
     }
 
-    /// Returns the maximum number of addresses to collect for the response. The limit is slightly more than the
-    /// response can hold, so that an overlong list still overflows and sets the TC (truncated) bit.
+    /// Returns how many addresses the caller should collect for the response, at most.
+    ///
+    /// The limit is deliberately higher than the number that fits. If a name has too many addresses, [`Self::response`]
+    /// thus notices that some are left out, and sets the TC (truncated) bit.
     pub(crate) fn address_limit(&self) -> usize {
         // The shortest address record is an A record, with 4 bytes of RDATA.
         self.max_response() / (RECORD_OVERHEAD + 4)
@@ -309,6 +311,7 @@ fn start_response(query: &[u8], rcode: Rcode, questions: u16) -> Vec<u8> {
 
 /// Appends an answer record for the queried name. The TTL is 0, because containers come and go.
 fn write_record(response: &mut Vec<u8>, record: &Record<'_>) {
+    // The record's name is a compression pointer to the queried name, which directly follows the header.
     const POINTER_TO_QUESTION: u16 = 0xc000 | HEADER_LENGTH as u16;
     let (kind, length) = match record {
         Record::Address(IpAddr::V4(_)) => (A, 4),

@@ -83,6 +83,7 @@ fn overlay_without_file(runtime: &Runtime, argument: &str) -> Option<String> {
     remote_name.or_else(|| definitions::is_claimed(argument).then(|| argument.to_owned()))
 }
 
+/// Removes one network. `if_in_use` says what happens if containers are still connected to it.
 fn remove_one(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
     // If Docker removed the network while cnm's driver `cnm-overlay` was unreachable, the driver has missed the
     // removal. Delete the state that the driver still has for the network.
@@ -141,13 +142,16 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
         style.table(["NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNET", "ENDPOINTS"], &rows)
     };
 
+    // With `--noheading`, drop the first line if it holds the column headings.
     let skipped_lines = usize::from(has_headings && arguments.noheading);
     let text = text.split_inclusive('\n').skip(skipped_lines).collect();
     let json = networks.iter().map(|network| summary_json(network, count_endpoints(network))).collect();
     Ok(Output::new(text, json))
 }
 
-/// Returns the template of `ls --format`, with Docker's shorthands `raw` and (with `--quiet`) `table` expanded.
+/// Returns the template for `ls --format`, or `None` if the option is missing or empty.
+///
+/// As in Docker, `raw` is short for a predefined template, and `table` together with `--quiet` prints only the ids.
 fn list_format(arguments: &ListArguments) -> Option<&str> {
     match (arguments.format.as_deref()?, arguments.quiet) {
         ("", _) => None,
@@ -284,6 +288,7 @@ fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&Attachment>>, style: S
     text
 }
 
+/// Returns an endpoint's row in the table that `inspect --pretty` prints.
 fn endpoint_row(locator: &Locator, attachment: &Attachment) -> [String; 5] {
     let state = match locator.netns_state(attachment) {
         NetnsState::Exists => "connected",

@@ -26,6 +26,8 @@ const MAX_LINE_LENGTH: usize = 39;
 /// Above this number of boxes, `layout-rs` is told not to minimise edge crossings, because that takes too long.
 const MAX_SORTED_BOXES: usize = 150;
 
+/// The image's CSS. The classes `host`, `container` and `network` are for boxes, and `name` and `problem` are for lines
+/// of text. `member` is for an edge to a network. `broken` marks a box or an edge that has a problem.
 const STYLE: &str = "text{font:12px monospace;fill:#1f2328}.name{font-weight:bold}.problem{fill:#b42318}\
     .host{fill:#f6f8fa;stroke:#59636e}.network{fill:#ddf4ff;stroke:#54aeff}.container{fill:#fff;stroke:#818b98}\
     path{fill:none;stroke:#818b98}.member{stroke:#0969da}.broken{stroke:#b42318;stroke-width:2}\
@@ -53,6 +55,7 @@ pub(crate) fn draw(hosts: &[GraphHost], networks: &[GraphNetwork]) -> String {
 }
 
 impl Picture {
+    /// Adds the boxes of a host and its containers, and their edges. `networks` has the networks' boxes, by name.
     fn add_host(&mut self, host: &GraphHost, networks: &BTreeMap<&str, NodeHandle>) {
         let mut lines = box_lines(&host.name, &host.details, &host.problems);
         lines.extend(problem_lines(host.broken_paths.iter().map(|path| &path.problem)));
@@ -93,6 +96,7 @@ impl Picture {
         }
     }
 
+    /// Adds a box that is large enough for the text `lines`. `class` is the box's CSS class.
     fn add_box(&mut self, class: &'static str, lines: Vec<Line>) -> NodeHandle {
         let characters = lines.iter().map(|(_, line)| line.chars().count()).max().unwrap_or_default();
         let size =
@@ -109,6 +113,7 @@ impl Picture {
         self.graph.add_edge(Arrow::simple_with_properties("", class), from, to);
     }
 
+    /// Lays out the picture, and returns the SVG document.
     fn render(mut self) -> String {
         let mut paths = Paths::default();
         // Compute the layout. The three flags are `debug_mode`, `disable_opt` and `disable_layout`.
@@ -211,6 +216,7 @@ fn interface_lines(container: &Container) -> impl Iterator<Item = Line> {
     box_lines("", details, &container.problems).into_iter().skip(1)
 }
 
+/// Returns the text of a box: `name` as the title, then the `details`, then the `problems`.
 fn box_lines<'a>(name: &str, details: impl IntoIterator<Item = &'a String>, problems: &[String]) -> Vec<Line> {
     let details = details.into_iter().map(String::as_str).filter(|word| !word.is_empty());
     let mut lines = vec![("name", fit(name, MAX_LINE_LENGTH))];

@@ -59,11 +59,11 @@ pub(crate) fn recorded_mac(interface: Option<&Interface>) -> Option<Mac> {
     interface?.mac.parse().ok()
 }
 
-/// Replaces the host-side veth's name `from` with `to` in `resources`, which describe a container's addresses, routes
-/// and port settings.
+/// Corrects the name of the host-side veth in `resources`, which describe a container's addresses, routes and port
+/// settings.
 ///
-/// The resources use the name that cnm would give to the veth. If a reference plugin has created the veth, its real
-/// name is different.
+/// A driver refers to the veth by the name that cnm would give it (`from`). But if a reference plugin has created the
+/// veth, it has a different name (`to`).
 pub(crate) fn replace_link_name(resources: &mut [Resource], from: &str, to: &str) {
     for resource in resources {
         if let Resource::Port { link, .. }

@@ -1,11 +1,14 @@
-//! Redirects DNS queries for the networks' gateway addresses to the sockets of `cnm-resolver`. This leaves port 53 of
-//! the host free for another DNS server.
+//! Redirects DNS queries from port 53 of the networks' gateway addresses to the sockets of `cnm-resolver`. This leaves
+//! port 53 of the host free for another DNS server.
 //!
 //! `cnm-resolver` (the *resolver*) is cnm's DNS server for containers. It listens at the gateway addresses, on a port
 //! other than 53. The rules in `table inet cnm-gateway-dns` change a query's destination port from 53 to the resolver's
 //! port, and change the response's source port back to 53. A query is rewritten after it has passed all other chains,
 //! and a response is rewritten before it passes any of them. So the host's firewall and connection tracking see only
 //! port 53.
+//!
+//! If another DNS server does listen on port 53, a query is redirected only if it comes from a local container of the
+//! gateway's network. The rules look up the addresses of gateways and local containers in nftables sets.
 //!
 //! The rules rewrite each packet instead of using NAT, which decides only once per connection. So a change of the rules
 //! applies at once, even to clients that keep their socket.
@@ -23,7 +26,7 @@ use crate::wire::{
     Table, TableFamily, Verdict,
 };
 
-/// The nftables table on the host that redirects DNS queries for gateway addresses to `cnm-resolver`.
+/// The nftables table on the host that redirects DNS queries from port 53 of the gateway addresses to `cnm-resolver`.
 ///
 /// Inside a container, `table inet cnm-resolver` redirects DNS queries. The two tables need different names: if cnm
 /// itself runs in a container, that network namespace has both.
@@ -54,7 +57,8 @@ static CONTAINERS: [Set; 2] = [
 /// `cnm-resolver` even if another DNS server listens on port 53.
 pub type GatewayClients = BTreeMap<IpAddr, BTreeSet<IpAddr>>;
 
-/// The rules that redirect DNS queries for gateways, in the network namespace of the calling thread.
+/// Manages the nftables rules that redirect DNS queries from port 53 of the gateway addresses to `cnm-resolver`. Its
+/// methods act on the network namespace of the calling thread.
 #[derive(Debug)]
 pub struct GatewayRedirection {
     /// The port of the resolver's sockets.
@@ -91,6 +95,7 @@ impl GatewayRedirection {
         let TableState { mut nft, has_rules, .. } = open(&chains)?;
         let mut is_updated = false;
         let mut may_have_deleted = true;
+        // If the rules are intact and the contents of the sets are known, change only the elements that differ.
         if let Some(installed) = self.installed.take()
             && has_rules
         {
@@ -167,9 +172,10 @@ fn commit_in_chunks(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
     steps.chunks(MAX_STEPS).try_for_each(|chunk| nft.commit(chunk))
 }
 
-/// An open socket, and what the kernel has reported about `table inet cnm-gateway-dns`.
+/// An open nf_tables netlink socket, and the state of `table inet cnm-gateway-dns` that was read through it.
 struct TableState {
     nft: Nft,
+    /// nf_tables' transaction counter, which changes whenever the ruleset changes.
     generation: u32,
     /// Whether all chains exist and have all their rules.
     has_rules: bool,
@@ -224,12 +230,14 @@ fn of_family(sets: &'static [Set; 2], family: Family) -> &'static Set {
 
 /// Returns all chains in creation order: the target of a jump comes first. The resolver listens on `port`.
 fn chains(port: u16) -> Vec<Chain> {
+    // Change a query's destination port to the resolver's port.
     let to_resolver = PROTOCOLS.map(|protocol| {
         Rule::default()
             .l4proto(protocol.number())
             .set_port(protocol, Selector::DPORT, port)
             .comment("port of cnm-resolver")
     });
+    // Pass packets for a gateway address to the chain that chooses the DNS server.
     let queries = Family::BOTH.map(|family| {
         to_gateway(Rule::default(), family).verdict(Verdict::Goto(SELECT_SERVER.into())).comment("to a gateway")
     });
@@ -291,10 +299,11 @@ fn select_server_rules(port: u16) -> Vec<Rule> {
         let of_container = Rule::default().family(family).lookup(&addresses, of_family(&CONTAINERS, family));
         rules.push(of_container.verdict(to_resolver.clone()).comment("a container of the network"));
     }
-    // Leave the query unchanged if another DNS server listens on port 53. The rules detect such a server with the
-    // expression `socket transparent`: it looks up the socket that would receive the packet, and never matches if there
-    // is none. The expression returns the socket's `IP_TRANSPARENT` option, which does not matter here. So add one rule
-    // for each of the values 0 and 1.
+    // Leave the query unchanged if another DNS server listens on port 53.
+    //
+    // The expression `socket transparent` serves as the test for such a server, because it can match only if a local
+    // socket would receive the packet. The expression's value, the socket's `IP_TRANSPARENT` option, is irrelevant
+    // here. So there is one rule for the value 0 and one for 1.
     for is_transparent in [0, 1] {
         let socket = [
             Expression::SocketTransparent,

@@ -118,6 +118,7 @@ fn read_below(root: &str, path: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
+/// Returns the addresses that `hosts`, the text of an `/etc/hosts` file, lists for `name`.
 fn find_in_hosts(hosts: &str, name: &str) -> Vec<IpAddr> {
     let mut addresses = Vec::new();
     for line in hosts.lines() {
@@ -165,6 +166,8 @@ fn search(namespace: &Namespace, server: IpAddr, names: &[String]) -> io::Result
     result
 }
 
+/// Sends one DNS query over UDP from `namespace`, and returns the addresses in the response. The list is empty if the
+/// name does not exist.
 fn query(namespace: &Namespace, server: IpAddr, name: &str, kind: TYPE) -> io::Result<Vec<IpAddr>> {
     let mut query = Packet::new_query(random() as u16);
     query.set_flags(PacketFlag::RECURSION_DESIRED);

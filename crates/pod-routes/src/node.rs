@@ -26,8 +26,8 @@ pub enum Mode {
     Direct,
     /// Pod traffic between nodes goes through a WireGuard tunnel.
     Wireguard,
-    /// All pods are bridged into one `vxlan-overlay` network, as in clusters that were installed with cnm 0.2.0. This
-    /// crate does not implement this mode.
+    /// COMPAT(0.2.0): all pods are bridged into one `vxlan-overlay` network. Clusters that were installed with that
+    /// release use this mode. This crate does not implement it.
     Overlay,
 }
 
@@ -64,7 +64,7 @@ pub struct Advertisement {
     pub overlay: Option<OverlaySettings>,
 }
 
-/// The settings of the mode `overlay`, the pod network of clusters that were installed with cnm 0.2.0.
+/// COMPAT(0.2.0): the settings of the mode `overlay`, the pod network of clusters installed with that release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OverlaySettings {
     /// The subnets of all pods.

@@ -10,8 +10,8 @@ use libcni::plugin_kind::PluginKind;
 use pod_routes::{NETWORK, OverlaySettings};
 use serde_json::{Map, Value};
 
-/// The keys that [`merge`] deletes from the installed CNI configuration if cnm's newly generated configuration lacks
-/// them. `merge` deletes no other keys.
+/// The only keys that [`merge`] may delete from the installed CNI configuration. Such a key is deleted if it is absent
+/// from the configuration that cnm has just generated.
 ///
 /// Each entry is a JSON pointer and a key. For example, `("/plugins/0", "mtu")` is the first plugin's key `mtu`.
 ///
@@ -118,11 +118,13 @@ pub(crate) fn find_copy(value: &Value) -> Option<&Value> {
     }
 }
 
-/// Updates a CNI configuration: returns a copy of `installed` in which each key of `wanted` has the value from
-/// `wanted`.
+/// Merges the CNI configuration that cnm has generated (`wanted`) into the `installed` one, and returns the result.
 ///
-/// Keys and plugins that only `installed` has stay where they are, except for [`OPTIONAL_KEYS`]. If `installed` is
-/// broken or has a different main plugin, the result is just `wanted`.
+/// The values in `wanted` take precedence. Additional keys and plugins in `installed` are kept, so that other programs'
+/// edits survive. There are two exceptions:
+///
+/// - A key in [`OPTIONAL_KEYS`] is deleted if `wanted` does not have it.
+/// - If `installed` is broken or has a different main plugin, the result is just `wanted`.
 pub(crate) fn merge(installed: &Value, wanted: &Value) -> Value {
     let mut plugins = installed["plugins"].as_array().cloned().unwrap_or_default();
     let has_same_main_plugin = installed["plugins"][0]["type"] == wanted["plugins"][0]["type"];

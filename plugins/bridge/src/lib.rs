@@ -11,6 +11,8 @@
 //!
 //! An [`Owner`] identifies a container's interface by network name, container id and interface name. The *sandbox* is
 //! the container's network namespace.
+//!
+//! The driver `vxlan-overlay` builds on this driver, and extends the bridge to other hosts (see [`OtherHosts`]).
 
 #![forbid(unsafe_code)]
 
@@ -169,12 +171,12 @@ Keys that the CNI reference plugin does not have:
             join.endpoint = self.endpoint_resources(owner, &result);
             join.mac = self.mac_from_address(&result);
             if join.mac.is_some() {
-                // ADD sends no gratuitous ARP here: the IP address always has the same MAC address, so the neighbours'
-                // ARP entries for it are still valid. Enable `arp_notify` instead, so that the kernel sends gratuitous
-                // ARP if the MAC address changes later.
+                // The MAC address is derived from the IP address, so the neighbours' ARP entries are still valid, and
+                // no gratuitous ARP is needed during ADD. It is needed only if the MAC address changes later. The
+                // sysctl `arp_notify` makes the kernel send it then.
                 //
-                // `arp_notify` also sends gratuitous ARP when the link comes up. To avoid that, enable it last, when
-                // the link is already up.
+                // Set the sysctl last, when the link is already up. Otherwise, bringing the link up would trigger
+                // gratuitous ARP, too.
                 join.endpoint.push(Resource::ArpNotify { link: owner.ifname.clone() });
             } else {
                 // The neighbours may have cached another MAC address for this IP address, so send gratuitous ARP.
@@ -185,9 +187,11 @@ Keys that the CNI reference plugin does not have:
         }
 
         if self.internal {
-            // Policy routing rules keep an internal network isolated even if its firewall rules are deleted: they
-            // forbid the host to forward the network's packets. If the host is the gateway and containers may reach
-            // each other (`icc`), packets to the network's own `subnets` are exempt.
+            // Add policy routing rules that forbid the host to forward the network's packets. They keep an internal
+            // network isolated even if its firewall rules are deleted.
+            //
+            // If the host is the gateway and containers may reach each other (`icc`), the rules still allow forwarding
+            // to the network's own `subnets`. A container needs that to reach another container's published port.
             let routed = self.is_gateway && self.icc;
             let subnets: Vec<IpNet> =
                 if routed { result.ips.iter().map(|ip| ip.address).collect() } else { Vec::new() };
@@ -228,7 +232,7 @@ impl Bridge {
         self
     }
 
-    /// Marks the network as one with endpoints on other hosts.
+    /// Sets whether the network extends to other hosts, and how these hosts learn a container's MAC address.
     #[must_use]
     pub const fn with_other_hosts(mut self, other_hosts: OtherHosts) -> Self {
         self.other_hosts = other_hosts;
@@ -274,16 +278,18 @@ impl Bridge {
     /// Derives the container's MAC address from its IP address. A reused IP address then has the same MAC address as
     /// before, so the neighbours' ARP entries stay valid, and ADD need not send gratuitous ARP to all bridge ports.
     ///
-    /// Returns `None` if a MAC address is configured, or where a derived address could do harm, for example:
+    /// Returns `None` if the user has configured a MAC address. Also returns `None` in networks where a derived MAC
+    /// address could cause trouble, for example:
     ///
-    /// - A bridge on which the host is not the gateway may be connected to a LAN. If the MAC address was last used on
-    ///   another host, the LAN's switches would keep sending its frames there.
-    /// - A DHCP server identifies the container by the MAC address in its DHCP request, so that address must not
-    ///   change.
+    /// - The host is not the gateway, so the bridge may be connected to a LAN. If a container on another host last used
+    ///   the same MAC address, the LAN's switches would keep sending the frames to that host.
+    /// - The IP address comes from DHCP. The server knows the container by the MAC address in its DHCP request, so the
+    ///   container must keep that MAC address.
     fn mac_from_address(&self, lease: &AddResult) -> Option<Mac> {
         let ipam = self.ipam.as_deref().map(PluginKind::from_name);
         match (self.other_hosts, &lease.ips[..]) {
             _ if self.mac.is_some() => None,
+            // A network on a single host, in which `host-local` has assigned exactly one address, an IPv4 address.
             (OtherHosts::None, [Ip { address: IpNet::V4(address), .. }])
                 if self.is_gateway && ipam == Some(PluginKind::HostLocal) =>
             {
@@ -318,13 +324,13 @@ impl Bridge {
         resources
     }
 
-    /// Returns the resources of the host's gateway interface for a network that has the key `vlan`.
+    /// Returns the resources that connect the host, as the gateway, to a network in a VLAN (configuration key `vlan`).
     ///
-    /// As in the reference plugin, this is a veth pair with both ends on the host. One end is a port of the bridge in
-    /// that VLAN. The other end is named `device`, and gets the gateway address.
+    /// As in the reference plugin, the connection is a veth pair with both ends on the host. One end is a bridge port
+    /// in the network's VLAN. The other end gets the gateway address, and the parameter `device` is its name.
     fn vlan_gateway_resources(&self, device: &str) -> Vec<SharedResource> {
-        // Every ADD must choose the same name for this bridge port. So generate the name as for a container's veth,
-        // from a hash of an `Owner`. There is no container here, so "gateway" stands in for the container id.
+        // Every ADD must choose the same name for this bridge port. `Owner::host_link` generates such a stable name for
+        // a container's veth, so reuse it, with "gateway" in place of the container id.
         let port = Owner::new(&self.bridge, "gateway", device).host_link();
         let peer = Peer { name: device.to_owned(), netns: Netns::Host, mac: None };
         let pair = LinkSpec {

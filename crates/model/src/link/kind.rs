@@ -14,7 +14,8 @@ pub enum LinkKind {
     Veth,
     /// A VXLAN device (RFC 7348).
     Vxlan(Vxlan),
-    /// An intermediate functional block: packets redirected to it pass its queueing discipline and return.
+    /// An IFB (intermediate functional block) device, for traffic shaping. Packets that are redirected to it go through
+    /// its qdisc, and then continue on their original path.
     Ifb,
     /// A link with a MAC address of its own on the network of its parent.
     Macvlan {
@@ -67,8 +68,8 @@ impl Default for LinkKind {
 }
 
 impl LinkKind {
-    /// Returns the kernel's name for this kind of link (`IFLA_INFO_KIND`). [`LinkKind::Moved`] can be any kind of link,
-    /// so its name is just `interface`.
+    /// Returns the kernel's name for this kind of link (`IFLA_INFO_KIND`), such as `bridge`. For [`LinkKind::Moved`],
+    /// the kind is unknown, so the result is the generic word `interface`.
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
@@ -87,8 +88,9 @@ impl LinkKind {
         }
     }
 
-    /// Compares this wanted kind with `have`, the actual kind of the link `name`. Returns the first difference as the
-    /// end of a sentence: `has mode vepa, not bridge`.
+    /// Compares the wanted kind (`self`) with the actual kind (`have`) of the link called `name`.
+    ///
+    /// Returns the first difference, worded to follow the link's name in a message: `has mode vepa, not bridge`.
     #[must_use]
     pub fn difference(&self, name: &str, have: &Self) -> Option<String> {
         match (self, have) {

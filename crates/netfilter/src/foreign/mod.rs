@@ -7,17 +7,26 @@
 //! before the catch-all rule or the policy, so the administrator's more specific rules still decide first. The module
 //! [`chain_default`] finds that position.
 //!
-//! To remember that a subnet needs accept rules, cnm creates an empty marker chain in `inet cnm`, with a name like
-//! `accept-cni0-10.1.2.0/24` (see [`marker_chains`]).
+//! cnm records in the kernel which subnets need accept rules, so that DEL and GC can find the rules without the
+//! network's configuration. Each record is an empty chain in `inet cnm`, with a name like `accept-cni0-10.1.2.0/24`
+//! (see [`marker_chains`]).
 //!
-//! For example, a client connects to the host's port 8080, which is published for port 80 of the container 10.1.2.3 on
-//! the bridge `cni0`. The client's first packet takes the following path. The chains of steps 2 to 4 usually have the
-//! same priority, so their order is not fixed.
+//! The administrator controls the accept rules with settings in `/etc/cni/cnm-firewall.json`, such as:
+//!
+//! - `acceptPublishedPorts` says whether cnm opens published ports in other firewalls. By default, cnm opens them,
+//!   except in the chains of an active ufw. A network can override this setting.
+//! - `forbiddenTables` lists tables that cnm should keep its accept rules out of.
+//!
+//! # Example: the path of a packet
+//!
+//! A client connects to the host's port 8080, which is published for port 80 of the container 10.1.2.3 on the bridge
+//! `cni0`. The client's first packet takes the following path. The chains of steps 2 to 4 usually have the same
+//! priority, so their order is not fixed.
 //!
 //! 1. The chain `publish-prerouting` in `inet cnm` changes the destination to 10.1.2.3:80 (DNAT).
 //! 2. cnm's forward chains drop the packet if the network's settings forbid it. These chains are `firewall-forward`,
 //!    `isolate-forward`, `gateway-mode-forward`, `ingress-policy-forward`, `overlays-forward` and
-//!    `ingress-addresses-forward`. The first of them also jumps to the chain `admin`, which holds the administrator's
+//!    `ingress-addresses-forward`. `firewall-forward` also jumps to the chain `admin`, which holds the administrator's
 //!    rules.
 //! 3. In the chain `FORWARD` of iptables, the packet passes these rules:
 //!    - A jump to `CNI-FORWARD`, which jumps to the administrator's chain `CNI-ADMIN` and then to the subnet's chain
@@ -25,14 +34,15 @@
 //!      connections to it, so it does not match the client's first packet.
 //!    - The administrator's rules in `FORWARD`, such as bans of certain clients. They can drop the packet.
 //!    - A jump to `CNM-INBOUND`, which jumps to `CNM-IN-<hash>` (see [`iptables_inbound`]). There, a rule with
-//!      `--ctstate DNAT` accepts the packet. cnm omits that rule if the setting `acceptPublishedPorts` is false, or if
-//!      the setting is unset and ufw is active.
+//!      `--ctstate DNAT` accepts the packet. That rule exists only if cnm opens published ports (see above).
 //!    - The catch-all rule or the policy, for example `DROP`, if no earlier rule has decided.
 //! 4. In any other nftables chain that drops by default, the packet first passes the administrator's rules. Then it
 //!    reaches cnm's three accept rules, which match outgoing packets, responses and published ports (see
 //!    [`other_tables`]). cnm adds no rules to a VPN's kill switch, or to the tables in the setting `forbiddenTables`.
 //! 5. firewalld treats the packet according to its zones. cnm adds no rules to firewalld, but puts the subnet into a
 //!    zone, which is `trusted` by default (see [`zones`]).
+//!
+//! # Entry points
 //!
 //! [`backends`] runs ADD, CHECK and DEL of the plugin `firewall`. [`default_drop`] lists the chains that drop by
 //! default, for `cnm status` and `cnm upgrade`.

@@ -1,4 +1,7 @@
 //! Checks whether a network is ready for new containers, mainly by calling its plugins with CNI's STATUS command.
+//!
+//! STATUS exists only since CNI 1.1.0. If a network has a lower `cniVersion`, cnm still sends STATUS to its own
+//! plugins, in a request of version 1.1.0. Other projects' plugins are then only asked for their supported versions.
 
 pub(crate) mod default_bridge;
 pub(crate) mod host_addresses;
@@ -24,8 +27,9 @@ use crate::privileges::require_root;
 /// The first problem that the checks find.
 pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let all_called = check_plugins(runtime, network).map_err(|error| {
-        // Reword the error for the user. If the built-in network `bridge` has a subnet conflict, explain it. If the
-        // error names a plugin's key, name the corresponding network option instead.
+        // Reword the error for the user:
+        // - If the built-in network `bridge` overlaps a subnet of the host, add advice on how to change its subnet.
+        // - Refer to the option that the user typed (such as `parent`) instead of the plugin's key (`master`).
         replace_key_with_option(default_bridge::explain(network, error), &network.metadata.options, None)
     })?;
     check_host_addresses(network)?;
@@ -34,9 +38,12 @@ pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool,
 
 /// Calls each plugin of a network with STATUS. Returns `false` if a plugin had to be skipped.
 ///
-/// STATUS exists since CNI 1.1.0. If the network has a lower `cniVersion`, a plugin is skipped in two cases:
+/// Plugins are skipped only if the network's `cniVersion` is below 1.1.0, the version that introduced STATUS. In such a
+/// network, a plugin is skipped in these cases:
+///
+/// - The plugin is not one of cnm's.
+/// - The plugin or its IPAM plugin does not support CNI 1.1.0.
 /// - The user is not root.
-/// - `gc_or_status_request` cannot build a 1.1.0 request for the plugin.
 ///
 /// # Errors
 /// The error of the first plugin that is not ready. If the network's `cniVersion` is 1.1.0 or later, no plugin may be
@@ -53,7 +60,7 @@ pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Resul
     for plugin in &network.plugins {
         match gc_or_status_request(runtime, network, plugin)? {
             Some(mut request) if is_root() => {
-                // With this key, STATUS includes problems that limit connectivity without making ADD fail.
+                // Ask the plugin to also report problems that let ADD succeed but limit the containers' connectivity.
                 request[ALL_PROBLEMS] = true.into();
                 runtime.call(Command::Status.as_str(), plugin, &request, &ContainerVariables::default())?;
             }
@@ -65,9 +72,11 @@ pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Resul
 
 /// Builds the request with which a plugin is called for GC or STATUS. Returns `None` if the plugin must be skipped.
 ///
-/// Both commands exist only since CNI 1.1.0. If the network has a lower `cniVersion`, this function sets the request's
-/// `cniVersion` to 1.1.0. It does so only for a cnm plugin whose IPAM plugin (if any) supports 1.1.0. All other plugins
-/// of such a network are skipped.
+/// Both commands exist only since CNI 1.1.0. If the network has a lower `cniVersion`, the result depends on the plugin:
+///
+/// - A cnm plugin gets a request with `cniVersion` 1.1.0. But it is skipped if it or its IPAM plugin does not support
+///   that version.
+/// - Another project's plugin is always skipped.
 ///
 /// # Errors
 /// If the plugin or its IPAM plugin is missing, or does not support the network's `cniVersion`. This is checked only

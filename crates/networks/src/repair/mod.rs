@@ -2,8 +2,8 @@
 //! have changed them.
 //!
 //! For each attachment (one container interface in one network), the plugins' CHECK compares the kernel's state with
-//! the saved result of ADD. An error from CHECK is called a *difference*. A plugin that finds a difference is called
-//! with REPAIR, a command that cnm adds to CNI.
+//! the saved result of ADD. An error from CHECK is a *difference*. If a plugin reports a difference, cnm runs that
+//! plugin again with REPAIR, a command that cnm adds to CNI. A *sandbox* is a container's network namespace.
 //!
 //! `cnm repair` also restores the routing mesh (`ingress`) of overlays. In a routing mesh, every host publishes the
 //! containers' ports, even a host that has no container in the overlay. Such a host must *join* the overlay, that is,
@@ -84,13 +84,15 @@ pub(crate) fn repair_attachments(
 ) -> Vec<Outcome> {
     // For speed, start each of cnm's plugins only once, and send further CHECK and REPAIR calls to the running process.
     let runtime = &runtime.batched();
-    // COMPAT(0.2.0): find the networks whose firewall rules come from that release or an earlier one. CHECK accepts
-    // those rules without converting them, so all containers of these networks get a REPAIR below. Make the list before
-    // repairing anything: after the first container's REPAIR, its whole network looks converted.
+    // COMPAT(0.2.0): firewall rules from that release or an earlier one pass CHECK, but only REPAIR converts them to
+    // the current format. So every container of a network with such rules gets a REPAIR, even if its CHECK succeeds.
+    //
+    // Find these networks before repairing anything. Once one container is repaired, its whole network looks converted.
     let outdated = if mode == RepairMode::Differences { outdated_networks(attachments) } else { HashSet::new() };
 
-    // Several containers may publish the same host port, but only one can have it, and that must be the oldest. So set
-    // aside each container that shares a port with an older one. These containers are repaired last, one at a time.
+    // If several containers ask for the same host port, only one of them gets the port's connections. That must be the
+    // oldest container, so it has to be repaired first. The newer ones (`later_publishers`) are left out of `order`,
+    // and are repaired at the end, one at a time.
     let later_publishers = held_ports::later_publishers(runtime, attachments);
     let mut order: Vec<usize> = (0..attachments.len()).filter(|index| !later_publishers.contains(index)).collect();
     // Move the first container of each network to the front, because its repair restores the links and rules that the
@@ -151,8 +153,10 @@ fn outdated_networks(attachments: &[Attachment]) -> HashSet<&str> {
 /// The agent lacks a definition if the overlay was created while the agent was not running, or by cnm before 0.3.0.
 fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
     let mut missed_overlays = store::read_networks(runtime)?.networks;
-    // Select the overlays that use `overlay-agent`, but whose definition the agent lacks. Such an overlay has no driver
-    // options in the agent's state files. Skip networks that were not created by cnm, podman or Docker.
+    // Keep only the overlays that meet all of these conditions:
+    // - cnm, podman or Docker has created the overlay.
+    // - The overlay uses `overlay-agent`.
+    // - The agent lacks the definition: the overlay's driver options are missing from the agent's state files.
     missed_overlays.retain(|network| {
         network.metadata.origin != Origin::Other
             && definitions::is_agent_overlay(network)
@@ -186,8 +190,8 @@ pub fn join_ingress_networks(runtime: &Runtime, name: Option<&str>) -> Result<()
             runtime.warn(error);
         }
         ingress::join_all(runtime, is_selected)?;
-        // Repeat until podman's overlays stop changing. The systemd unit `cnm-ingress.path` starts this command after
-        // such a change, but misses changes while the command runs.
+        // If podman has changed its overlays during this pass, run another pass. The systemd unit `cnm-ingress.path`
+        // normally starts this command after each change, but it misses changes that happen while the command runs.
         if podman_copies::overlays(runtime)? == overlays {
             return Ok(());
         }
@@ -207,8 +211,9 @@ fn repair_attachment(
     let endpoint = locator.locate(listed_attachment);
     // Lock the sandbox, so that no other cnm process connects or disconnects it during the repair.
     //
-    // `cnm repair --watch` (`HostOnly`) needs no lock if the interface is missing, because it then only reports the
-    // fault. Taking the lock would create a lock file, even on a host whose containers do not use cnm's plugins.
+    // There is one exception. If the interface is missing, `cnm repair --watch` (`HostOnly`) only reports the fault,
+    // and so needs no lock. Skipping the lock avoids creating lock files on hosts whose containers do not use cnm's
+    // plugins.
     let is_only_reported = mode == RepairMode::HostOnly && endpoint.link_state == LinkState::Missing;
     let lock = if is_only_reported { None } else { lock(&endpoint.netns)? };
     let Some(attachment) = runtime.cache.read_again(listed_attachment) else {
@@ -241,7 +246,8 @@ fn repair_attachment(
         report.differences.insert(0, lease_change);
     }
 
-    // The container's default routes may be reordered only under two conditions:
+    // A container in several networks can have several default routes. Restore their order, too, but only if both of
+    // these hold:
     // - cnm manages the interface, as the link's name or alias shows (`LinkState::Marked`).
     // - The network namespace is still at the path in the saved result, because `GatewayOrder` opens that path.
     let can_reorder = endpoint.link_state == LinkState::Marked && endpoint.netns == attachment.netns;
@@ -255,8 +261,9 @@ fn repair_attachment(
 
 /// Puts a sandbox's default routes back into the order that `--gw-priority` has set.
 ///
-/// `differences` lists the faults that the plugins have found. A wrong order is added to that list only if the list is
-/// empty. Otherwise the routes are reordered silently, because the plugins' repairs may have disturbed the order.
+/// `differences` holds the differences that the plugins have found. If there are none, a wrong order is added to the
+/// list as a difference. If there are some, the plugins' repairs may themselves have disturbed the order. In that case,
+/// the routes are reordered without reporting another difference.
 fn repair_gateway_order(
     runtime: &Runtime,
     attachment: &Attachment,
@@ -265,6 +272,7 @@ fn repair_gateway_order(
     differences: &mut Vec<Error>,
 ) -> Result<(), Error> {
     let Some(order) = GatewayOrder::for_sandbox_of(attachment, host_attachments) else { return Ok(()) };
+    // If the plugins have found nothing and the order is right, return without reading all attachments again.
     if differences.is_empty() && order.find_difference()?.is_none() {
         return Ok(());
     }

@@ -11,8 +11,8 @@ use libcni::runtime::Runtime;
 /// Adds to `networks` each network that is known only from a saved CNI result. `attachments` lists the saved results,
 /// each with a copy of its network's configuration. Results of deleted containers are ignored.
 ///
-/// `networks` may include cnm's built-in networks `bridge`, `host` and `none`. If a container uses a different network
-/// with such a name, like nerdctl's own `bridge`, that network replaces the built-in one.
+/// An added network replaces a built-in network (`bridge`, `host` or `none`) of the same name. For example, nerdctl has
+/// its own network named `bridge`. If a container uses nerdctl's `bridge`, then cnm's is removed from `networks`.
 pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, attachments: &[Attachment]) {
     let locator = Locator::default();
     for attachment in attachments.iter().filter(|attachment| !attachment.is_loopback()) {
@@ -30,6 +30,7 @@ pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, attach
             continue;
         }
 
+        // Replace the built-in network of the same name, if there is one.
         networks.retain(|network| network.name != saved.name);
         networks.push(NetworkConfig { is_from_cached_result: true, ..saved });
     }

@@ -24,6 +24,7 @@ pub(crate) fn ensure(
     floods_only_to_listed: bool,
 ) -> Result<(), Error> {
     let index = session.index(Netns::Host, link)?;
+    // A device that this session has just created has no old flood entries to delete.
     if floods_only_to_listed && !session.has_created(link) {
         delete_other_hosts(session, index, entries)?;
     }
