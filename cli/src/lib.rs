@@ -142,10 +142,12 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         NetworkCommand::Del(arguments) => connect::del(runtime, arguments, style),
         NetworkCommand::Check(arguments) => {
             require_root()?;
+            // Fetch the names and ports of new Docker containers from Docker's API.
             docker_driver::catch_up(runtime, Containers::New);
             connect::check(runtime, arguments, style)
         }
-        // Any user may ask for the status of one network. Root is needed only for some networks and some checks.
+        // Any user may ask for the status of one network, so there is no `require_root` here. Without root, the status
+        // leaves out the checks of the host and of the containers.
         NetworkCommand::Status { network: Some(network) } => {
             run_batched(runtime, |runtime| status::of_network(runtime, &network, style))
         }

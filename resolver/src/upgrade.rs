@@ -41,8 +41,8 @@ const DRAIN_TIME: Duration = Duration::from_secs(1);
 pub(crate) fn replace_0_1_0(directory: &Directory) -> io::Result<Vec<OwnedFd>> {
     let Some(process) = find_0_1_0(directory) else { return Ok(Vec::new()) };
     let numbers = file_names(&process.path("fd")).unwrap_or_default();
-    // Copying another process's descriptors needs ptrace permission. Ignore failures: this process then binds new
-    // sockets instead.
+    // Copying the old resolver's descriptors needs ptrace permission. Ignore failures: the new resolver binds its own
+    // sockets if it cannot take over the old ones.
     let descriptors = numbers.iter().filter_map(|number| process.descriptor(number.parse().ok()?).ok()).collect();
     process.end(Signal::SIGTERM)?;
     Ok(descriptors)

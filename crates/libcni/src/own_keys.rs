@@ -27,12 +27,13 @@ pub struct OwnKey {
     pub name: &'static str,
     /// What is lost if the key is ignored.
     pub purpose: Purpose,
-    /// The value that turns the key's feature off, such as `false` for `internal`. A network with that value does not
-    /// need cnm's plugin.
+    /// The value that turns the key's feature off, such as `false` for `internal`. With this value, nothing is lost if
+    /// another project's plugin ignores the key.
     off_value: Option<&'static str>,
 }
 
-/// All keys that only cnm's plugins have. `tests/tests/reference/own_keys.rs` fails if a key is missing.
+/// All configuration keys that cnm's plugins support, but that other projects' plugins of the same names ignore. The
+/// test in `tests/tests/reference/own_keys.rs` fails if such a key is missing from this list.
 const OWN_KEYS: &[OwnKey] = &[
     OwnKey::new("bridge", "internal", Safety).turned_off_by("false"),
     OwnKey::new("bridge", "icc", Safety).turned_off_by("true"),
@@ -68,12 +69,13 @@ impl OwnKey {
         Self { plugin, name, purpose, off_value: None }
     }
 
-    /// Sets the value that turns the key's feature off. A network with that value does not need cnm's plugin.
+    /// Sets the value that turns the key's feature off. A configuration with this value counts as not using the key.
     const fn turned_off_by(self, off_value: &'static str) -> Self {
         Self { off_value: Some(off_value), ..self }
     }
 
-    /// Whether a plugin's configuration has the key, with a value that needs cnm's plugin.
+    /// Whether a plugin's configuration sets the key to a value that has an effect. `null`, an empty value and
+    /// `off_value` have none.
     fn is_used_in(&self, conf: &Node<'_>) -> bool {
         let Ok(Some(node)) = conf.get(self.name) else { return false };
         match node.value() {

@@ -50,6 +50,7 @@ fn write_file(directory: &Path, name: &str, text: &str) -> io::Result<()> {
         if error.kind() == io::ErrorKind::NotFound {
             file::create_directory(directory, Access::Private, Durability::Volatile)?;
         }
+        // Try again, because the directory may have been missing. If linking still fails, fall back to renaming.
         write_then_link(directory, &path, text).or_else(|_| write_then_rename(directory, name, &path, text))
     })
 }

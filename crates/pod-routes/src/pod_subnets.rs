@@ -52,11 +52,11 @@ pub(crate) fn plan(local: &Node, nodes: &Nodes, underlay: &Underlay, previous: V
 
     for node in nodes.values() {
         for pod_cidr in &node.pod_cidrs {
-            // Skip a podCIDR that overlaps the nodes' own LANs or addresses, because its `unreachable` route would cut
-            // off the machines there.
+            // Skip a podCIDR if its `unreachable` route would cut off machines in the nodes' own LANs (`underlay`):
             //
-            // If the node runs cnm, the test is less strict (`find_within`): the podCIDR may be a part of a larger LAN.
-            // cnm routes that part to the node anyway, so the `unreachable` route does no further harm.
+            // - A podCIDR that contains such a LAN or one of the underlay's addresses is always skipped.
+            // - A podCIDR that is only a part of a larger LAN is skipped unless its node runs cnm. If the node does,
+            //   cnm routes that part of the LAN to the node anyway, so the `unreachable` route does no further harm.
             let runs_cnm = node.advertisement.is_some();
             let conflict = if runs_cnm { underlay.find_within(*pod_cidr) } else { underlay.find_overlap(*pod_cidr) };
             if conflict.is_none() {

@@ -55,7 +55,8 @@ impl Transition<'_> {
         let mut tables: Vec<Option<u32>> = old.iter().map(|route| route.table).collect();
         tables.sort_unstable();
         tables.dedup();
-        // If the interface has no route from the old lease, use the table that has the route to the old subnet.
+        // The new routes go into the same routing tables as the old lease's routes. If the old lease has left no
+        // routes, they go into the table that has the route to the old subnet, or else into the main table.
         if tables.is_empty() {
             let subnet = self.routes.iter().find(|route| is_subnet_route(route, self.from));
             tables.push(subnet.map_or(Some(TABLE_MAIN), |route| route.table));
@@ -89,13 +90,13 @@ impl Transition<'_> {
                 .max()
                 .unwrap_or_default();
         }
-        // If two default routes have the same metric, the kernel uses the newer one. This route is about to be added,
-        // so it would win every tie. Therefore raise its metric until it differs from the metrics of the other
-        // interfaces' default routes.
+        // If two default routes have the same metric, the kernel uses the one that was added last. This route is about
+        // to be added, so it would win a tie and take over another interface's traffic. Therefore raise its metric
+        // until no other default route has the same one.
         //
-        // A tie may remain if the old route (`previous`) has already won it, because the traffic then stays where it
-        // was. The old route has won against each interface that was connected earlier, which is one with a lower
-        // index.
+        // There is one exception. If this route replaces an old one (`previous`), it may tie with the default route of
+        // an interface that has a lower index. That interface was connected earlier, so the kernel has already
+        // preferred `previous`, and no traffic moves.
         let is_taken = |metric| {
             self.other_defaults
                 .iter()
@@ -105,7 +106,7 @@ impl Transition<'_> {
     }
 
     /// Returns the interface's routes that did not come from the old lease, but from the kernel, another plugin or the
-    /// container. Where such a route refers to the old subnet, gateway or address, the result has the new one.
+    /// container. In these routes, the old lease's subnet, gateway and address are replaced with the new lease's.
     pub(crate) fn other_routes(&self) -> Vec<Route> {
         let mut routes: Vec<Route> =
             self.routes.iter().filter(|route| !belongs_to(route, self.from)).cloned().collect();

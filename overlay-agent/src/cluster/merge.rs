@@ -43,8 +43,8 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this_host: &Member, other_h
         // address (VTEP) as this host. No packets are sent to a host that is left out, and the firewall drops its
         // packets.
         if let Some(difference) = own_settings.conflict(&settings.network) {
-            // Report the conflict here only if the other host uses this VNI for a network with another name. The module
-            // `decision` reports conflicts between networks with the same name.
+            // If both hosts call the network by the same name, the module `decision` reports their conflicting
+            // settings. So report only the other case here: two networks with different names use the same VNI.
             if settings.network.name != *name {
                 problems.push(difference_problem(&own_settings, &difference, settings.host, "one of the two hosts"));
             }
@@ -154,10 +154,11 @@ impl<'a> Owners<'a> {
             "address conflict: {id} on {loser_host} has lost its address {address} to {winner_name} on {winner_host}"
         );
 
-        // During a network partition, two hosts can reserve the same host subnet (a range of addresses for their
-        // containers), and so get the same gateway address. After the partition, one host loses its reservation but
-        // keeps using the address. Look for such a host: it advertises the address, but has not reserved a range that
-        // contains it.
+        // Two gateways can have the same address after a network partition. While the hosts could not reach each other,
+        // both may have reserved the same host subnet (the address range for a host's containers). Afterwards, one of
+        // them loses the reservation, but keeps using its gateway address.
+        //
+        // Find that host: none of the subnets that it has reserved (`claims`) contains the disputed address.
         let host_without_subnet = [loser.host, winner.host].into_iter().find(|host| {
             let claim = host.claims.get(&vni).zip(lost_ip);
             claim.is_some_and(|(claim, ip)| !claim.subnets.keys().any(|subnet| subnet.contains(ip)))
@@ -187,8 +188,11 @@ fn host_label<'a>(host: &'a Member, this_host: &Member) -> &'a str {
 /// Assigns a sequence number ([`EndpointRecord::sequence`]) to each local endpoint. If two endpoints have the same
 /// address, the endpoint with the higher number gets the packets.
 ///
-/// A new endpoint gets a higher number than all `remote` endpoints with one of its addresses. An endpoint that is in
-/// `previous` keeps its number, even across a restart of the agent.
+/// `previous` holds the endpoints that this host has already advertised. They keep their numbers, even across a restart
+/// of the agent.
+///
+/// `remote` holds the other hosts' endpoints. If a new local endpoint shares a MAC or IP address with some of them, it
+/// gets a higher number than they have.
 pub(super) fn number_endpoints(local: &LocalNetwork, previous: &[&Endpoints], remote: &[&Endpoints]) -> Endpoints {
     let mut numbered = Endpoints::new();
     for (mac, endpoint) in &local.endpoints {

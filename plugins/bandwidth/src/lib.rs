@@ -40,8 +40,9 @@ same keys in runtimeConfig.bandwidth, but limits and subnets in the configuratio
         let mut result = previous;
         let mut endpoint = Vec::new();
         if ingress.is_some() || egress.is_some() {
-            // The limits are set on the host's end of the container's veth pair. prevResult may list several host
-            // interfaces without saying which one is the veth, so pass all of their names (`ports`).
+            // The limits are set on the host's end of the container's veth pair. `prevResult` may list several host
+            // interfaces without saying which one is the veth. So put all their names into `ports`; the crate
+            // `lifecycle` finds the veth among them.
             let on_host = result.interfaces.iter().filter(|link| link.sandbox.is_empty());
             let ports = on_host.map(|link| link.name.clone()).collect();
             let owner = owner.clone();

@@ -5,11 +5,12 @@ use cni::{AddResult, Interface};
 
 use crate::{Host, KernelError, LinkName, Owner};
 
-/// Returns whether one of cnm's plugins has created the container's interface, judging by the host-side veth's name in
-/// `prevResult`.
+/// Returns whether one of cnm's plugins has created the container's interface. That is the case if `previous`
+/// (`prevResult`) lists a host interface with the name that cnm gives to the container's veth.
 ///
-/// Only then may a chained plugin create one firewall rule for all containers of the network. cnm's main plugins, such
-/// as `bridge`, delete such rules with the network's last container; other projects' plugins do not.
+/// A chained plugin needs to know this before it creates a firewall rule that all containers of the network share.
+/// cnm's main plugins, such as `bridge`, delete shared rules when the last container leaves the network. Other
+/// projects' plugins would leave them behind.
 #[must_use]
 pub fn is_attached_by_cnm(previous: &AddResult, owner: &Owner) -> bool {
     let port = owner.host_link();
@@ -17,23 +18,22 @@ pub fn is_attached_by_cnm(previous: &AddResult, owner: &Owner) -> bool {
 }
 
 /// Returns the name of the host interface that leads to the container, usually the bridge. `previous` is `prevResult`.
-/// The choice depends on the plugin that has created the container's interface:
 ///
-/// - cnm's plugins list the right host interface first in `prevResult`. The exception is a bridge network in a VLAN,
-///   whose gateway interface `<bridge>.<vlan>` comes later in the list.
-/// - With another project's plugin, the result is the interface of the host's direct route to the container. A host
-///   that is not the network's gateway has no such route. The result is then the first host interface in `prevResult`.
-///
-/// Returns `None` if neither `prevResult` nor a route yields an interface.
+/// Returns `None` if neither `prevResult` nor the host's routes reveal such an interface.
 pub fn host_device(previous: &AddResult, owner: &Owner, host: &dyn Host) -> Result<Option<String>, KernelError> {
     let mut host_interfaces = previous.interfaces.iter().filter(|interface| is_on_host(interface));
     let Some(first) = host_interfaces.next().map(|interface| &interface.name) else {
         return find_device_by_route(previous, host);
     };
     if is_attached_by_cnm(previous, owner) {
+        // cnm's plugins list the right interface first. The exception is a bridge network in a VLAN: its gateway
+        // interface, such as `cni0.100`, comes later in the list.
         let gateway = host_interfaces.find(|interface| is_vlan_of(&interface.name, first));
         return Ok(Some(gateway.map_or(first, |interface| &interface.name).clone()));
     }
+    // Another project's plugin has connected the container, so prefer the interface of the host's direct route to the
+    // container. A host that is not the network's gateway has no such route. In that case, take the first host
+    // interface in `prevResult`.
     match find_device_by_route(previous, host)? {
         None => Ok(host.link(&LinkName::Name(first.clone()))?.map(|link| link.name)),
         device => Ok(device),

@@ -54,8 +54,8 @@ pub(crate) struct InstallFindings {
     /// Whether `install` had to add an element to `CHAIN_OWNERS`, the map that records which networks and containers
     /// need each chain.
     pub(crate) has_new_owners: bool,
-    /// Whether cnm's rules seem to have been restored from a saved ruleset with `nft -f`. To find out, `install` calls
-    /// [`owners::is_loaded`] on the required elements that it finds in the map `CHAIN_OWNERS`.
+    /// Whether cnm's rules seem to have been restored from a saved ruleset with `nft -f`. [`owners::is_loaded`]
+    /// explains how such a restore is recognised.
     pub(crate) had_loaded_owners: bool,
 }
 
@@ -85,10 +85,10 @@ pub(crate) fn install_with(
             findings.has_new_owners |= existing.is_none();
             findings.had_loaded_owners |= existing.as_ref().is_some_and(owners::is_loaded);
         }
-        // The transaction also corrects the accept rules in other programs' tables, but only for the subnets in
-        // `new_chains`. That is normally enough, because a subnet's accept rules are created together with its chain.
-        // But `nft -f` can restore cnm's chains without the accept rules. After such a restore, treat all required
-        // chains as new.
+        // If another program's table would drop a subnet's packets, cnm adds accept rules to that table. Normally, it
+        // does so only when it creates the subnet's chain (`new_chains`). But `nft -f` can restore cnm's chains without
+        // the accept rules. After such a restore, treat all required chains as new, so that their accept rules are
+        // checked, too.
         if findings.had_loaded_owners {
             new_chains.clone_from(&required.chains);
         }
@@ -106,9 +106,9 @@ pub(crate) fn install_with(
 
 /// Returns the conflicts with existing chains and set elements that would make [`install`] fail. Changes nothing.
 ///
-/// A chain is not reported if it is left over from an earlier configuration of `owner`'s own network, because ADD would
-/// delete that chain. Such a chain is recognised by `intents`, which describe the rules that the current configuration
-/// needs.
+/// `owner` is the endpoint that is about to be connected, and `intents` are the rules that its current configuration
+/// requests. A chain that is left over from an earlier configuration of the same network does not count as a conflict,
+/// because ADD would delete that chain.
 pub(crate) fn find_conflicts(
     nft: &mut Nft,
     required: &RequiredObjects,
@@ -127,15 +127,16 @@ pub(crate) fn find_conflicts(
             Err(error) => return Err(error),
         };
 
-        // The conflicting element jumps to a chain, which several networks or containers may need. Report one conflict
-        // for each of these owners, because the caller ignores a conflict whose owner has been deleted.
+        // The conflicting element jumps to a chain. Find the chain's owners: the networks and containers that need it.
+        // Each owner gets its own `RuleConflict`, so that the caller can ignore the owners that no longer exist.
         let mut chain_owners = nft.elements(&[&CHAIN_OWNERS])?;
         chain_owners.retain(|chain_owner| chain_owner.target() == existing.target());
-        // Skip the owners for which the chain is only a leftover of this network's earlier configuration.
+        // If the network of `owner` needed the chain only in an earlier configuration, ADD would remove the network
+        // from the chain's owners. Report no conflict for such outdated entries (`contradicting`).
         let contradicting = owners::find_contradicting(&chain_owners, owner, intents);
         for chain_owner in chain_owners.iter().filter(|chain_owner| !contradicting.contains(chain_owner)) {
-            // Parse the owner's id from the element's comment. `of_comment` also takes an interface and an address, but
-            // the id does not depend on them, so leave them empty.
+            // The element's comment names the network or container that needs the chain. Only its id matters here, so
+            // pass no interface (`""`) and no address (`None`) to the parser.
             let holder = RuleOwner::of_comment(&chain_owner.comment, "", None).map(|holder| holder.id);
             conflicts.push(RuleConflict { error: error.clone(), holder });
         }
@@ -146,7 +147,9 @@ pub(crate) fn find_conflicts(
     Ok(conflicts)
 }
 
-/// Returns the steps that create or replace an element. `steps` are the earlier steps of the same transaction.
+/// Returns the steps that create or replace the set element `wanted`, or an error if it conflicts with an element in
+/// the kernel. `existing` is the kernel's element with the same key. `steps` are the earlier steps of the same
+/// transaction.
 fn plan_element(
     nft: &mut Nft,
     wanted: Element,
@@ -168,25 +171,27 @@ fn plan_element(
 
     match existing {
         None => Ok(vec![Step::AddElement(wanted)]),
+        // The existing element belongs to another network or container.
         Some(existing) if OwnerTag::read(&existing.comment) != OwnerTag::read(&wanted.comment) => {
             Err(owner_conflict(&wanted, &existing))
         }
-        // Keep a correct element, unless it is an element of `CHAIN_OWNERS` that `nft -f` has restored. Such an element
-        // lacks the mark that cnm puts on the elements that it writes. The last arm rewrites it with the mark, so that
-        // the next call does not detect the same restore again.
+        // The element is already correct, so keep it.
         //
-        // COMPAT(0.1.0-beta): the element's comment must be correct, too. The upgrade from 0.1.0-beta puts a flag into
-        // the comment, which says that the network lacks some rules. ADD creates these rules, so it must replace the
-        // element to remove the flag.
+        // An element of `CHAIN_OWNERS` that `nft -f` has restored (`is_loaded`) does not count as correct. It must be
+        // rewritten, or every later call would detect the same restore again.
+        //
+        // COMPAT(0.1.0-beta): compare the comments, too. The upgrade from 0.1.0-beta inserts "from an older version"
+        // into an element's comment to record that the network lacks some rules. ADD creates these rules, and must then
+        // replace the element to remove those words.
         Some(existing)
             if (&existing.verdict, &existing.comment) == (&wanted.verdict, &wanted.comment)
                 && !owners::is_loaded(&existing) =>
         {
             Ok(Vec::new())
         }
-        // An element without a comment sends all packets of an interface or subnet to a chain, and several networks may
-        // rely on it. Here, `existing` jumps to a different chain than `wanted`. Report a conflict, because replacing
-        // `existing` could break another network.
+        // `existing` sends the packets of an interface or subnet to a different chain than `wanted` would. Such
+        // elements have no comment that names an owner, because several networks may rely on them. Report a conflict,
+        // because replacing `existing` could break one of these networks.
         Some(existing) if wanted.comment.is_empty() => Err(chain_conflict(nft, &wanted, &existing)?),
         Some(_) => Ok(vec![Step::DeleteElement(wanted.clone()), Step::AddElement(wanted)]),
     }

@@ -71,7 +71,7 @@ impl RequiredOverlay {
         Self { overlay, registration: overlay.registration(comment), senders }
     }
 
-    /// Returns the required set elements for each [`Intent::Vxlan`] among a plugin's firewall requests (`intents`).
+    /// Returns one `RequiredOverlay` for each [`Intent::Vxlan`] among a plugin's firewall requests (`intents`).
     fn of(network: &str, intents: &[Intent]) -> impl Iterator<Item = Self> {
         intents.iter().filter_map(move |intent| match intent {
             Intent::Vxlan { port, vni, from } => Some(Self::new(network, Overlay { port: *port, vni: *vni }, from)),
@@ -128,11 +128,11 @@ impl RequiredOverlay {
     }
 }
 
-/// Returns the nftables comment for an overlay's element in the set `vxlan_overlays`, if a control plane such as
-/// `overlay-agent` discovers the overlay's hosts.
+/// Returns the nftables comment for an overlay's element in the set `vxlan_overlays`. Use it only for an overlay with a
+/// control plane, such as `overlay-agent`.
 ///
-/// Normally, the comment contains a hash of the overlay's hosts. With a control plane, ADD does not know the hosts, so
-/// the comment contains a hash of the control plane's name instead.
+/// Normally, the comment contains a hash of the overlay's hosts. But a control plane discovers the hosts at run time,
+/// so ADD does not know them. The comment contains a hash of the control plane's name instead.
 fn dynamic_comment(network: &str, control_plane: ControlPlane) -> String {
     OwnerTag::shared_comment_with_hash(network, control_plane_label(control_plane))
 }
@@ -190,8 +190,8 @@ fn replace_senders(existing: &[Element], senders: &[Element]) -> Vec<Step> {
 /// Updates an overlay's sets, so that its VXLAN packets are accepted only from `hosts`. Does nothing unless the overlay
 /// exists and a control plane discovers its hosts.
 ///
-/// A concurrent DEL may remove the overlay, but the caller needs no lock. Each transaction deletes and re-adds the
-/// overlay's element in [`OVERLAYS`]. If DEL has removed that element, the kernel refuses the whole transaction.
+/// The caller needs no lock against a concurrent DEL. If DEL removes the overlay in the meantime, the kernel refuses
+/// the update.
 pub(crate) fn set_hosts(
     nft: &mut Nft,
     network: &str,
@@ -215,9 +215,9 @@ pub(crate) fn set_hosts(
             let registration = existing.filter(|existing| dynamic_comments.contains(&existing.comment));
             let mut steps = Vec::new();
             if registration.is_some() {
-                // Until the hosts are known, the set `devices` lists interfaces on which packets from any source
-                // address are accepted. Empty that set, too: `senders` contains no interfaces, so `replace_senders`
-                // deletes all elements of `devices`.
+                // Replace the allowed hosts, and also empty the set `devices`. ADD has filled that set with interfaces
+                // on which VXLAN packets from any address are accepted, because the hosts were not known yet.
+                // `replace_senders` deletes these interfaces because `senders` lists only hosts.
                 steps = replace_senders(&nft.elements(&[hosts4, hosts6, devices])?, &senders);
             }
 
@@ -226,7 +226,8 @@ pub(crate) fn set_hosts(
             if let Some(registration) = registration
                 && !steps.is_empty()
             {
-                // These two steps cancel out, but make the transaction fail if DEL has removed the overlay meanwhile.
+                // Delete and re-add the overlay's element in `vxlan_overlays`. This changes nothing, but makes the
+                // whole transaction fail if DEL has removed the overlay meanwhile.
                 steps.extend([Step::DeleteElement(registration.clone()), Step::AddElement(registration)]);
             }
             Ok((Some(generation), steps))

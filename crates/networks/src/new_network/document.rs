@@ -31,7 +31,8 @@ pub struct Conflist {
     main_index: usize,
 }
 
-/// The options of `cnm connect` that are saved in the configuration of one attachment.
+/// The options of `cnm connect` that apply to one container: its gateway priority and its sysctls. They are stored in
+/// the copy of the conflist that is saved with the container's CNI result.
 pub(crate) struct EndpointSettings {
     pub(crate) gateway_priority: Option<i64>,
     pub(crate) sysctls: BTreeMap<String, String>,
@@ -145,11 +146,11 @@ impl Conflist {
         self.json["loadOnlyInlinedPlugins"] = json!(true);
     }
 
-    /// Restricts a Docker network's plugin `portmap` to the routing mesh, which publishes ports on all hosts of an
-    /// overlay. Docker publishes ordinary ports itself, so `portmap` is removed unless its key `ingress` is set.
+    /// Removes the plugin `portmap` from a Docker network, because Docker publishes ordinary ports itself. `portmap`
+    /// stays only if it has `"ingress": true`, which publishes ports on all hosts of an overlay (the routing mesh).
     ///
-    /// If `portmap` stays, it is moved to the end of the list. `dnsname` then runs first, and registers the container's
-    /// DNS names even if `portmap` fails.
+    /// If `portmap` stays, it is moved to the end of the list. `dnsname` then runs before it, and registers the
+    /// container's DNS names even if `portmap` fails.
     pub(crate) fn publish_only_ingress_ports(&mut self) {
         if let Some(plugins) = self.json["plugins"].as_array_mut() {
             plugins.retain(|plugin| kind_of(plugin) != PluginKind::Portmap || plugin["ingress"] == true);

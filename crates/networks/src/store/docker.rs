@@ -29,8 +29,9 @@ const METRIC: &str = "4096";
 /// at the gateway address and at 169.254.53.53. The resolver cannot use 127.0.0.11 in Docker's containers, because
 /// Docker's embedded DNS server occupies that address.
 pub const GATEWAY_ONLY: &str = "gatewayOnly";
-/// A CNI capability (a key of `runtimeConfig`) of the plugin `vxlan-overlay`. It keeps ADD from assigning an IPv6
-/// address, because the container may have IPv6 switched off.
+/// A CNI capability (a key of `runtimeConfig`) of the plugin `vxlan-overlay`. If it is true, ADD assigns no IPv6
+/// address. The driver sets it when Docker has requested no IPv6 address, because the container may then have IPv6
+/// switched off.
 pub const IPV4_ONLY: &str = "ipv4Only";
 /// The key in `Attachment::capabilities` that lists the ports which Docker publishes itself, without `portmap`. The
 /// list is saved only for `cnm graph` to show, and no plugin receives it.
@@ -184,8 +185,8 @@ pub fn read_all() -> Vec<(PathBuf, Result<DockerNetwork, Error>)> {
     files.into_iter().filter_map(|file| read(&file).transpose().map(|network| (file, network))).collect()
 }
 
-/// Appends the saved Docker networks to `directory.networks`. Leaves out the networks whose names cnm has not yet
-/// fetched from Docker's API.
+/// Adds the saved Docker networks to `directory`, the list of networks that were read from the CNI configuration
+/// directory. Leaves out the networks whose names cnm has not yet fetched from Docker's API.
 pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) {
     for (file, saved) in read_all() {
         let has_name = saved.as_ref().is_ok_and(|saved| saved.name.is_some());

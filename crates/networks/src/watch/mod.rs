@@ -44,9 +44,6 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 const LONGEST_ADD: Duration = Duration::from_secs(300);
 
 /// Watches the network with this name, or all networks, until the process is ended.
-///
-/// # Errors
-/// If the kernel's notifications cannot be read.
 pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Error> {
     let mut monitors = Monitors::open().map_err(|error| {
         Error::internal(format!("cannot subscribe to netlink notifications of the host's links and routes: {error}"))
@@ -146,7 +143,8 @@ impl<'a> Watcher<'a> {
             self.failures.retry_soon();
         }
         // cnm enables IPv6 forwarding. With forwarding on, an interface ignores router advertisements unless it has
-        // `accept_ra=2`. So set that value on any uplink that may have appeared in the meantime.
+        // `accept_ra=2`. So set that value on the host's uplinks when the watcher starts, and again whenever a link may
+        // have become an uplink.
         //
         // Skip this step if the user watches only one network, because the uplinks belong to the whole host.
         if self.network.is_none() && (summary.has_link_improved || self.is_first_round) {
@@ -154,6 +152,7 @@ impl<'a> Watcher<'a> {
         }
 
         let is_retry_due = self.failures.next_retry().is_some_and(|time| time <= Instant::now());
+        // `has_podman_changed` means that podman may have created or removed an overlay, which the round must handle.
         let needs_check = summary.has_damage() || summary.has_podman_changed || summary.has_new_results;
         if !needs_check && !is_retry_due {
             self.schedule.end_round(start, start, RoundOutcome::Skipped);
@@ -169,8 +168,10 @@ impl<'a> Watcher<'a> {
         }
     }
 
-    /// Returns what the round that begins at `start` must check: everything that the recorded events may have broken,
-    /// and further containers if a periodic check is due. Clears the recorded events.
+    /// Returns what the round that begins at `start` must check, and clears the recorded events.
+    ///
+    /// The round must check everything that these events may have broken. If a periodic check is due, the round must
+    /// also check either one container of each network or all containers, as the schedule decides.
     fn take_summary(&mut self, start: Instant) -> EventSummary {
         let mut summary = std::mem::take(&mut self.summary);
         if summary.has_damage() {
@@ -185,10 +186,9 @@ impl<'a> Watcher<'a> {
 
     /// Checks and repairs the containers that may be broken according to `summary`, and schedules the next check.
     fn check_and_repair(&mut self, mut summary: EventSummary, start: Instant) {
-        // For a while after rules or links were deleted, the watcher also checks newly connected containers (see
-        // `LONGEST_ADD`). It finds them by the files in which runtimes save the result of ADD. The thread in `polled`
-        // reports new files, but may be late. So during that time, make every round look for new files, even if none
-        // were reported.
+        // While `checks_new_results` is set, this round must also check the containers that were connected since the
+        // last round. Do not wait for an event that reports their saved ADD results: such events come from polling, and
+        // may be late.
         summary.has_new_results = self.checks_new_results;
         // `batched` reuses one process for the calls of each cnm plugin, which is faster for many containers.
         let round =

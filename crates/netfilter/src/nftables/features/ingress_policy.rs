@@ -24,6 +24,7 @@ pub(crate) static POLICY_BASE: Base = Base {
     sets: &[&CHAIN_OWNERS, &CHAINS_BY_INPUT, &POLICY_BRIDGES],
     empty_chains: &[],
     chains: || {
+        // If the packet comes from a bridge with a policy, jump to that bridge's chain.
         let rule = Rule::default()
             .lookup(&[Selector::IIFNAME], &CHAINS_BY_INPUT)
             .comment("from a network with an ingressPolicy");

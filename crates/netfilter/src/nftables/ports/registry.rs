@@ -35,10 +35,11 @@ pub(super) type Entries = BTreeMap<HostPort, Vec<Entry>>;
 /// attachment publishes. For each host port that the caller has asked about, it also lists all attachments that publish
 /// the port.
 pub(super) struct Registry {
-    /// Which of the `required` chains that were passed to `read` exist in the kernel. Also has the generation
-    /// (transaction counter) of nf_tables at the time of reading.
+    /// The kernel's state of the chains and set elements that the caller needs (the parameter `required` of `read`).
+    /// The snapshot also holds the generation (transaction counter) of nf_tables at the time of reading.
     pub(super) snapshot: Snapshot,
-    /// The host port ranges that the attachment publishes, except the ranges that `read` was told to skip.
+    /// The host port ranges that the attachment publishes. If `read` was called with a `first_range_index` above 0, the
+    /// ranges before that index are left out.
     pub(super) ranges: Vec<PortRange>,
     /// Whether the attachment publishes ports that the `portmap` keys `conditionsV4` or `conditionsV6` restrict.
     pub(super) has_conditions: bool,
@@ -107,7 +108,8 @@ fn read_slots(
         if list.len() < asked {
             return Ok(list);
         }
-        // All requested elements exist, so the list may be longer. Double the number of requested elements.
+        // No key was missing, so the map may hold further items. Look up the next slots, in growing batches: for
+        // example, slots 4 to 7 after the first four, and then slots 8 to 15.
         let slots: Vec<Element> = (asked..asked * 2).map(slot).collect();
         replies = look_up_elements(nft, slots.iter())?;
     }
@@ -149,7 +151,8 @@ pub(super) fn plan_replacement(
 ) -> Result<Vec<Step>, KernelError> {
     let mut existing: HashMap<_, Element> = before.into_iter().map(|element| (identity(&element), element)).collect();
     if is_uncertain {
-        // Look up the keys of both the old and the new elements, and keep only what the kernel returns.
+        // Any of the old and new elements may or may not be in the kernel. Collect them all in `existing`, look up
+        // their keys, and then replace `existing` with the elements that the kernel really has.
         for new in &after {
             existing.entry(identity(new)).or_insert_with(|| new.clone());
         }
