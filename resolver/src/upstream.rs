@@ -41,8 +41,8 @@ pub(crate) enum Origin {
     Sandbox(Weak<UdpSocket>),
     /// The host's namespace, as a fallback for a container that cannot reach the server itself.
     ///
-    /// The field records whether the server has ever answered a query from the container's namespace. If it has, the
-    /// fallback is unnecessary, so [`Origin::connect`] returns an error and nothing is sent.
+    /// The field is the server's health as seen from the container's namespace. Once the server has answered a query
+    /// from there, the fallback is unnecessary: [`Origin::connect`] then returns an error, and nothing is sent.
     HostFallback(Rc<Health>),
 }
 

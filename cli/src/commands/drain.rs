@@ -59,11 +59,12 @@ fn host_links(attachments: &[Attachment], argument: &str) -> Result<Vec<String>,
         id = Some(&container.container_id);
     }
 
-    // Select the attachments by namespace path or container id. A veth's name is derived from the attachment's network,
-    // container id and interface name.
+    // Select the attachments by namespace path or container id.
     let connected = attachments
         .iter()
         .filter(|attachment| sandbox.is_at(&attachment.netns) || id == Some(&attachment.container_id));
+    // The veths need not be looked up: `Owner::host_link` computes a veth's name from the attachment's network,
+    // container id and interface name.
     let owners = connected.map(|attachment| {
         Owner::new(attachment.network.as_str(), attachment.container_id.as_str(), attachment.ifname.as_str())
     });

@@ -60,7 +60,7 @@ pub struct ContainerVariables {
 }
 
 impl Runtime {
-    /// Reads `NETCONFPATH` and `CNI_PATH`.
+    /// Creates a runtime from the environment variables `NETCONFPATH` and `CNI_PATH`, or from their defaults.
     pub fn from_environment() -> Self {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         Self {
@@ -116,7 +116,8 @@ impl Runtime {
         Self { batch: Some(self.batch.clone().unwrap_or_default()), ..self.clone() }
     }
 
-    /// Returns a copy of the runtime that reuses plugin processes between calls, but shares none of them with `self`.
+    /// Like [`Runtime::batched`], but the returned runtime always starts its own plugin processes, even if `self`
+    /// already has some. This lets several threads call the same plugin in parallel.
     pub(crate) fn with_own_batch(&self) -> Self {
         Self { batch: Some(Arc::default()), ..self.clone() }
     }
@@ -202,14 +203,14 @@ impl Runtime {
         batch.keys.entry(program.to_owned()).or_insert_with(|| delegate::ask_for_keys(program)).clone()
     }
 
-    /// Replaces the key `acceptPublishedPorts` in `network` with the value from the network's current configuration
-    /// file. `network` is the copy of the configuration that was saved at a container's ADD.
+    /// Updates the key `acceptPublishedPorts` in `network`, a configuration that was saved at a container's ADD. The
+    /// new value is read from the network's configuration file.
     ///
-    /// This key controls firewall rules that all containers of the network share. If the administrator has changed the
-    /// key since that ADD, a repair with the saved value would undo the change for all of them.
+    /// The key controls firewall rules that all containers of the network share, and the administrator may have changed
+    /// it since that ADD. A repair with the saved value would undo that change for all containers.
     ///
-    /// If the file is missing or invalid, this function uses the value that the network's most recent ADD or
-    /// `cnm repair` has applied, and returns `Certainty::MayBeOutdated`. See [`crate::published_ports`].
+    /// If the file is missing or invalid, the last known value is used, and the result is `Certainty::MayBeOutdated`.
+    /// That value comes from the network's most recent ADD or repair (see [`crate::published_ports`]).
     pub fn refresh_accept_published_ports(&self, network: &mut NetworkConfig) -> Certainty {
         match self.batch() {
             Some(mut batch) => batch.networks.update(network, &self.config_dir, &self.cache),
@@ -279,9 +280,11 @@ pub fn is_rootless_podman() -> bool {
 
 /// Returns the directory in which libcni and the plugins save their state.
 ///
-/// Under rootless podman, this is `/run/cni`, because the user cannot write to `/var/lib/cni`. podman runs the plugins
-/// in its own mount and network namespaces, and mounts a user-owned directory over `/run` there. It deletes that
-/// directory when it deletes the network namespace.
+/// This is normally `/var/lib/cni`. Under rootless podman, the user cannot write there, so it is `/run/cni`.
+///
+/// `/run` is writable in that case because podman runs the plugins in its own mount and network namespaces, and mounts
+/// a user-owned directory over `/run`. The state is lost when podman deletes that network namespace, because podman
+/// deletes the directory with it.
 pub fn state_directory() -> &'static Path {
     Path::new(if is_rootless_podman() { "/run/cni" } else { "/var/lib/cni" })
 }

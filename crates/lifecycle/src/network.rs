@@ -25,12 +25,12 @@ use crate::resources::routing::{rule, unreachable};
 
 /// Deletes a network's shared objects if it has no endpoint left on this host.
 ///
-/// The links of a network's endpoints are all in one link group (`IFLA_GROUP`), by which they are counted. Every DEL
-/// takes its own link out of that group before it counts. So if the last two endpoints are deleted concurrently, at
-/// least one DEL finds the network empty.
+/// The remaining endpoints are found by their link group (`IFLA_GROUP`). Concurrent calls are safe:
 ///
-/// A concurrent ADD is safe, too. Either its link is counted here, or the ADD gets the host lock later and creates the
-/// missing shared objects again.
+/// - Each DEL takes its own link out of the group before it looks for other endpoints. So if the last two endpoints are
+///   deleted at the same time, at least one DEL finds the group empty.
+/// - If a concurrent ADD has already created its link, this function finds the link and deletes nothing. Otherwise the
+///   ADD gets the host lock after the deletion, and creates the shared objects again.
 pub(crate) fn delete_if_unused(kernel: &mut dyn LockableKernel, name: &str, network: &Network) -> Result<(), Error> {
     if has_endpoint(kernel, name, &network.endpoint_links)? {
         return Ok(());
@@ -44,8 +44,8 @@ pub(crate) fn delete_if_unused(kernel: &mut dyn LockableKernel, name: &str, netw
     let mut failures = Failures::default();
     failures.add(delete_shared(lock.kernel(), name, network));
     drop(lock);
-    // Remove the network's subnets from their firewalld zone. firewalld can be slow, so the host lock is released
-    // first.
+    // If the network's firewall rules were deleted, also remove its subnets from their firewalld zone. firewalld can be
+    // slow, so the host lock is released first.
     failures.add(kernel.firewall().remove_from_zones(name));
     failures.into_result()
 }
@@ -54,8 +54,8 @@ pub(crate) fn delete_if_unused(kernel: &mut dyn LockableKernel, name: &str, netw
 fn has_endpoint(kernel: &mut dyn Kernel, name: &str, endpoint_links: &EndpointLinks) -> Result<bool, Error> {
     let group = network_group(name);
     Ok(match endpoint_links {
-        // The endpoints of such a network share no objects, so there is nothing to delete. Pretend that the network is
-        // in use, so that the caller skips the clean-up.
+        // `EndpointLinks::None` means that the network's endpoints share no objects, so there is nothing to delete.
+        // Pretend that the network is in use, so that the caller skips the clean-up.
         EndpointLinks::None => true,
         EndpointLinks::OnHost { bridge: None } => kernel.has_link_of_group(ALL_LINKS, group)?,
         EndpointLinks::OnHost { bridge: Some(bridge) } => {
@@ -94,8 +94,10 @@ fn delete_shared(kernel: &mut dyn Kernel, name: &str, network: &Network) -> Resu
     failures.into_result()
 }
 
-/// If no container is connected on this host, deletes all links, routes and rules that cnm has created for the network.
-/// This includes objects from an earlier configuration, such as a former bridge.
+/// Deletes all links, routes and rules that cnm has created for the network. This includes objects from an earlier
+/// configuration, such as a former bridge.
+///
+/// Does nothing if the network still has an endpoint on this host.
 fn delete_everything(kernel: &mut dyn Kernel, name: &str) -> Result<(), Error> {
     let group = network_group(name);
     let is_created = created_for(name);
@@ -157,8 +159,10 @@ fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResour
     failures.into_result()
 }
 
-/// Deletes the network's shared links that are ports of the bridge `link`, such as an overlay's VXLAN device. Then
-/// deletes `link` itself, if cnm has created it for the network and it has no other ports.
+/// Deletes `link` if cnm has created it for the network and no port is attached to it.
+///
+/// If `link` is a bridge, it may have ports that cnm has created for the network as a whole, such as an overlay's VXLAN
+/// device. These ports are deleted first, even if the bridge has to stay.
 fn delete_with_ports(kernel: &mut dyn Kernel, name: &str, link: &Link) -> Result<(), Error> {
     let mut ports = kernel.links(Netns::Host, link.index)?;
     // Ignore the veths that a DEL is already removing: they must not keep the bridge alive.

@@ -87,9 +87,10 @@ struct SavedClaim {
     /// This host's claim: its reserved host subnets, and the network's settings. A restarted agent advertises the claim
     /// again.
     own: OwnClaim,
-    /// This host's address ranges (host subnets) and gateways, which ADD reads while the agent is not running. After
-    /// announcing its first ranges, a host waits for conflicting claims from other hosts. The value is `None` during
-    /// that wait.
+    /// This host's address ranges (host subnets) and gateways, which ADD reads while the agent is not running.
+    ///
+    /// `None` until the host is allowed to use a range. After announcing its first ranges, a host must wait to see
+    /// whether another host claims them, too.
     #[serde(rename = "hostParts")]
     host_subnets: Option<HostSubnets>,
     /// The Unix time until which the host subnets stay reserved for this host, unless the agent renews the reservation.
@@ -238,8 +239,9 @@ impl StateDirectory {
             if matches!(file, StateFile::Claim(vni) if self.claims.contains_key(&vni) && self.is_removed(vni)) {
                 continue;
             }
-            // Try to write the file to the state directory. If that fails, `save` also records the error and writes a
-            // copy to the fallback directory. The `else` branch skips these two steps, because they are already done.
+            // Try again to write the file to the state directory. If that fails, `save` writes a fallback copy and
+            // records the error. If both the copy and a recorded error already exist, use `write_to` instead, which
+            // does not rewrite the copy.
             if location == Location::Memory || self.write_error.is_none() {
                 self.save(file);
             } else if self.write_to(&self.path, file).is_ok() {
@@ -269,9 +271,11 @@ impl StateDirectory {
 
     /// Reads a state file. Returns `None` if the file is missing or damaged.
     ///
-    /// The fallback directory has a copy of the file only if the last write to the state directory has failed. So that
-    /// copy is the newer one, and is preferred. If the file in the state directory is outdated or damaged, `retry`
-    /// rewrites it later.
+    /// A copy in the fallback directory takes precedence. It exists only if the last write to the state directory has
+    /// failed, so it is newer than the file in the state directory.
+    ///
+    /// If the file in the state directory is outdated or damaged, it is added to `unsaved`, so that `retry` rewrites
+    /// it.
     fn load<T: DeserializeOwned>(&mut self, file: StateFile) -> Option<T> {
         if let Ok(Some(content)) = read(&file.path_in(&self.fallback)) {
             self.unsaved.insert(file, Location::Fallback);

@@ -18,8 +18,10 @@ use tracing::debug;
 
 use crate::problem::Problem;
 
-/// How many probes in a row a closed port may leave unanswered before it counts as open again. A port is known to be
-/// closed only while it replies with RST; silence may just mean that a firewall drops the probes.
+/// A port stops counting as closed after more than this number of unanswered probes in a row.
+///
+/// Only an RST proves that a port is closed. If the RSTs stop, the port may be open behind a firewall that drops the
+/// probes.
 const MAX_UNANSWERED: u8 = 4;
 /// How many probes are sent before the replies are read. The replies must fit into the socket's buffer.
 const MAX_UNREAD: usize = 64;
@@ -117,8 +119,9 @@ impl Probes {
 impl Prober {
     /// Probes `targets`. Returns whether any port has opened or closed.
     ///
-    /// This function does not wait: the kernel normally passes a packet through a veth pair, and answers it, within
-    /// send(2). A later reply is read by the next call.
+    /// This function does not wait for replies. They have normally arrived by the time send(2) returns, because the
+    /// kernel delivers the probe to the container and sends the reply within that system call. A reply that arrives
+    /// later is read by the next call of this function.
     fn probe(&mut self, gateway: &Gateway, targets: &BTreeSet<SocketAddr>) -> bool {
         if self.socket.is_none() {
             let socket = SynSocket::open(gateway);
@@ -127,7 +130,9 @@ impl Prober {
         let Some(socket) = &self.socket else { return false };
         let before: Vec<SocketAddr> = self.closed.keys().copied().collect();
 
-        // Count the coming probe as unanswered in advance. An RST resets the count below.
+        // For each closed port that is about to be probed, add 1 to its count of unanswered probes. If the port replies
+        // with RST, the loop below resets the count to 0. A port whose count exceeds the limit stops counting as
+        // closed.
         self.closed.retain(|target, unanswered| {
             *unanswered += u8::from(targets.contains(target));
             *unanswered <= MAX_UNANSWERED
@@ -185,6 +190,7 @@ impl SynSocket {
     /// Returns the sender and the TCP flags of each reply that has arrived.
     fn replies(&self) -> impl Iterator<Item = (SocketAddr, u8)> {
         std::iter::from_fn(|| {
+            // 80 bytes hold the longest IPv4 header (60 bytes) and the fixed part of the TCP header (20 bytes).
             let mut packet = [0; 80];
             let (_, sender) = self.raw.recv_from(&mut packet).ok()?;
             // Raw IPv4 sockets receive the IP header, too. Its length is in its first byte.

@@ -6,8 +6,11 @@
 //!   problem of the application.
 //! - No VXLAN packets arrive, because the host's tunnel address is wrong or a firewall drops them.
 //!
-//! A host's own address in an overlay is called its *gateway*. Checking a working path takes one ping to the other
-//! host's gateway. That ping travels inside the overlay, so it needs only the VXLAN port, and no ICMP on the underlay.
+//! Each host has two addresses that can be pinged. Its *tunnel address* (VTEP) is the underlay address at which it
+//! receives VXLAN packets. Its *gateway* is its own address inside the overlay.
+//!
+//! Checking a working path takes one ping to the other host's gateway. That ping travels inside the overlay, so it
+//! needs only the VXLAN port, and no ICMP on the underlay.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -112,11 +115,11 @@ impl Paths {
             let own_gateways: BTreeSet<IpAddr> = network.gateways().collect();
             for host in members.others() {
                 let Some(record) = host.networks.get(&vni) else { continue };
-                // Choose the address to ping. The other host's gateway (its own address in the overlay) is used if all
-                // of these conditions hold. Otherwise `gateway` is `None`, and the pings go to the tunnel address.
-                // - This host has FDB entries for the other host.
-                // - This host's own gateways include one of the same IP family.
-                // - The two hosts do not use the same gateway address.
+                // Choose the address to ping. Prefer the other host's gateway (its own address in the overlay). Set
+                // `gateway` to `None`, and ping the tunnel address instead, in any of these cases:
+                // - This host has no FDB entries for the other host.
+                // - This host has no gateway address of the same IP family.
+                // - Both hosts use the same gateway address.
                 let has_fdb = cluster.remote().get(&vni).is_some_and(|remote| remote.vteps.contains(&record.vtep));
                 let gateway = record.gateways.first().copied().filter(|gateway| {
                     let has_family = own_gateways.iter().any(|address| address.is_ipv4() == gateway.is_ipv4());
@@ -217,12 +220,11 @@ impl PathState {
             self.mtu_due = Some(now + if fault.is_some() { SMALL_MTU_INTERVAL } else { MTU_INTERVAL });
         }
 
-        // A successful small ping says nothing about the MTU, so it must not clear a stored MTU fault. The stored fault
-        // is therefore replaced only in these cases:
-        // - The ping was lost, and that counts as a fault (`has_failed`).
-        // - The MTU was measured.
-        // - No MTU has been measured since the path was created or last failed (`mtu_due` is `None`), so the stored
-        //   fault is not about the MTU.
+        // Replace the stored fault, unless it may be an MTU fault and this measurement was only a small ping that found
+        // no fault. A small ping says nothing about the MTU, so it must not clear an MTU fault.
+        //
+        // The stored fault can be an MTU fault only if `mtu_due` is set. `None` means that no MTU has been measured
+        // since the path was created or last failed.
         if has_failed || has_mtu || self.mtu_due.is_none() {
             self.is_repeated = self.fault == fault;
             self.fault = fault;
@@ -258,9 +260,9 @@ async fn measure(
             Some(_) if Pinger::open(sockets, vtep.into(), timeout)?.echo(ping::SMALLEST_SIZE).await.is_some() => {
                 Some(Fault::VxlanIsDropped)
             }
-            // The lost ping was sent over the underlay, to the other host's tunnel address. That host's heartbeats come
-            // from the same address and still arrive, so the path works. A firewall merely drops ICMP, which is not a
-            // fault.
+            // The ping to the other host's tunnel address got no answer. But that host's agent sends its heartbeats
+            // from this very address, and they arrive. So the path works, and a firewall merely drops ICMP, which is
+            // not a fault.
             None if vtep == agent.ip() => None,
             Some(_) | None => Some(Fault::Unreachable),
         };

@@ -44,6 +44,7 @@ pub(crate) fn select(sockets: &mut Sockets, is_selected: &dyn Fn(&Link) -> bool)
     Ok(list(sockets, Netns::Host, ALL_LINKS)?.into_iter().filter(is_selected).collect())
 }
 
+/// Adds a dump request for the ports of the bridge `master` to `batch`, or for all links if `master` is `ALL_LINKS`.
 fn request_ports(batch: &mut Batch, master: u32) {
     request_all(batch);
     batch.nonzero_u32(IFLA_MASTER, master);

@@ -54,8 +54,8 @@ pub(crate) fn find_in_other_netns(
     Ok(if unreadable { SearchResult::Unknown } else { SearchResult::NotFound })
 }
 
-/// Returns the netns ID of the host's own namespace, if there is one. Each namespace has its own table of netns IDs,
-/// and the host's table can include the host itself.
+/// Returns the netns ID by which the host refers to its own network namespace, or `None` if no such ID is assigned. The
+/// kernel uses this ID to report that a container's link has its parent on the host.
 fn get_host_id(sockets: &mut Sockets) -> Result<Option<i32>, KernelError> {
     let host = sockets.open_host_netns()?;
     netns_id::get(sockets, host.as_raw_fd(), "look up the id of the host's namespace")
@@ -67,9 +67,9 @@ fn get_host_id(sockets: &mut Sockets) -> Result<Option<i32>, KernelError> {
 /// host. In the result, `parent_netns` is `None` if the parent is on the host. Otherwise it is the netns ID of the
 /// parent's namespace.
 ///
-/// To recognise a parent on the host, this function needs `host_id`: the netns ID under which the kernel reports the
-/// host's namespace. If `host_id` is `None` and the kernel assigns that ID during the dump, this function updates
-/// `host_id`.
+/// `host_id` is the netns ID of the host's own namespace, by which a parent on the host is recognised. It is `None` if
+/// the kernel has not assigned that ID yet. Listing the links can make the kernel assign the ID, and this function then
+/// stores it in `host_id`.
 fn list(
     sockets: &mut Sockets,
     netns_id: i32,

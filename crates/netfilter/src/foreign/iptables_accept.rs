@@ -2,16 +2,16 @@
 //! `FORWARD`. A [`ForwardAccept`] describes the rules of one subnet. This module handles both `iptables-nft` and
 //! `iptables-legacy`.
 //!
-//! The rules are in two places:
+//! Normally, some accept rules come before the host's own rules in `FORWARD`, and some come after them:
 //!
-//! - Before the host's own rules, cnm accepts the subnet's outgoing packets and their responses, as the reference
-//!   plugin `firewall` does. `FORWARD` jumps to `CNI-FORWARD`, which jumps to the *subnet's chain* `CNM-<hash>` with
-//!   these two rules.
-//! - After the host's own rules, cnm accepts new connections to the subnet. The module `iptables_inbound` plans those
+//! - Before the host's rules, cnm accepts the subnet's outgoing packets and their responses, as the reference plugin
+//!   `firewall` does. For this, each subnet has a chain `CNM-<hash>`, called the *subnet's chain*. `FORWARD` jumps to
+//!   `CNI-FORWARD`, which jumps to the subnet's chain.
+//! - After the host's rules, cnm accepts new connections to the subnet. The module `iptables_inbound` plans those
 //!   rules.
 //!
-//! If `ForwardAccept::precedes_host_rules` is false, the first place is not used, and all of the subnet's rules come
-//! after the host's own rules.
+//! The exception is a subnet whose `ForwardAccept::precedes_host_rules` is false. All of its accept rules come after
+//! the host's rules.
 //!
 //! For `iptables-nft`, this module does not apply its changes. It returns them as *steps*: netlink messages that the
 //! caller sends in its nf_tables transaction. Changes to `iptables-legacy` are applied at once.
@@ -41,7 +41,8 @@ fn by_family(accepts: &[ForwardAccept]) -> impl Iterator<Item = (Family, Vec<&Fo
     Family::BOTH.map(of_family).into_iter().filter(|(_, family_accepts)| !family_accepts.is_empty())
 }
 
-/// Returns the two rules of a subnet's chain, and the jump from `CNI-FORWARD` to that chain.
+/// Returns the rules that accept a subnet's outgoing packets and their responses. These are two ACCEPT rules in the
+/// subnet's chain `CNM-<hash>`, and the jump from `CNI-FORWARD` to that chain.
 fn subnet_rules(accept: &ForwardAccept) -> [RequiredRule; COMPLETE_USE_COUNT] {
     let ForwardAccept { device, subnet, chain, .. } = accept;
     let device = device.as_ref().map(|device| format!(" -i {}", quote(device))).unwrap_or_default();
@@ -55,9 +56,8 @@ fn subnet_rules(accept: &ForwardAccept) -> [RequiredRule; COMPLETE_USE_COUNT] {
 
 /// Returns the netlink requests whose replies [`compare`] needs. They look up these chains, in this order:
 ///
-/// 1. The marker chains for the setting `acceptPublishedPorts` (whether to open published ports in the host's
-///    firewall). cnm stores this setting in the kernel by creating an empty chain that has the value in its name. To
-///    read the value, every possible name is looked up.
+/// 1. The chains that store the option `acceptPublishedPorts`, which says whether to open published ports in the host's
+///    firewall. cnm stores the option's value in the name of an empty chain, so each possible name is looked up.
 /// 2. ufw's chains for IPv4 and IPv6, which show whether the host uses ufw.
 /// 3. For each address family, `FORWARD` and the chain of each container subnet.
 pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
@@ -72,16 +72,18 @@ pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
 
 /// Returns a message for each accept rule or chain that is missing or wrong in `iptables-nft`.
 ///
-/// Reports nothing if the host has neither the iptables binaries nor the chain `FORWARD`. Such a host must not get
-/// accept rules: without iptables, nft(8) cannot load a saved ruleset that contains these rules.
+/// Reports nothing for a host that does not use iptables: it has neither the iptables binaries nor the chain `FORWARD`.
+/// On such a host, cnm must not create accept rules. They would become part of a saved nftables ruleset, and `nft -f`
+/// cannot load iptables rules unless iptables is installed.
 pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply]) -> Result<Vec<String>, KernelError> {
     let mut replies = replies.iter();
-    // The replies are in the order in which `requests` lists the chains. This call consumes the first group of replies,
-    // and fills in each subnet's `acceptPublishedPorts` from them.
+    // Read the replies in the order of `requests`. The first replies give each subnet's `acceptPublishedPorts`, and the
+    // next two say whether ufw's chains exist.
     let accepts = with_settings_from_replies(nft, accepts, &mut replies)?;
     let has_ufw4 = replies.next().is_some_and(Reply::exists);
     let has_ufw6 = replies.next().is_some_and(Reply::exists);
 
+    // The remaining replies describe, for each family, the chain `FORWARD` (`state`) and then each subnet's chain.
     let mut states = replies.map(Reply::chain);
     let mut differences = Vec::new();
     for (family, family_accepts) in by_family(&accepts) {
@@ -156,8 +158,8 @@ fn find_differences(
         let problem = match use_count {
             0 => "is missing",
             1..COMPLETE_USE_COUNT => "has lost rules",
-            // COMPAT(0.2.0): a higher use count can mean that a version before 0.3.0 has added a rule that accepts new
-            // connections. Report the chain only if it has that outdated rule, and tolerate any other additional rule.
+            // COMPAT(0.2.0): releases before 0.3.0 put a third rule into the chain, which accepts new connections. So
+            // if the use count is too high, look for that outdated rule. Any other extra rule is not reported.
             _ if use_count == COMPLETE_USE_COUNT || outdated_subnet_rules(tables, accept)?.is_empty() => continue,
             _ => "has an outdated rule that opens published ports before the host's own rules can block them",
         };
@@ -202,8 +204,8 @@ fn plan_steps(nft: &mut Nft, accepts: &[ForwardAccept], plan: &PlanSubnets<'_>) 
 /// A function that computes the iptables changes for the subnets of one address family.
 type PlanSubnets<'a> = dyn Fn(&mut Tables<'_>, &[&ForwardAccept]) -> Result<Vec<Change>, KernelError> + 'a;
 
-/// Whether an earlier ADD has already set up a subnet. This affects whether the subnet gets accept rules in
-/// `iptables-legacy`.
+/// Whether an earlier ADD has already set up a subnet. If `iptables-legacy` is the host's default `iptables`, a new
+/// subnet gets accept rules there even if the chain `FORWARD` drops no packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SubnetState {
     /// The subnet's accept rules may be missing from `iptables-legacy`, for one of two reasons:
@@ -261,8 +263,11 @@ fn plan_creation(
 
 /// Plans the changes that create or correct the subnets' accept rules.
 ///
-/// `required_rules` lists further rules to create if they are missing: the jump from `FORWARD` to `CNI-FORWARD`, and
-/// the jump from there to the chain for the administrator's own rules (by default `CNI-ADMIN`).
+/// The rules in `required_rules` are also created if they are missing. The caller can use this for the two jumps that
+/// all subnets share:
+///
+/// - From `FORWARD` to `CNI-FORWARD`.
+/// - From `CNI-FORWARD` to the chain for the administrator's own rules, by default `CNI-ADMIN`.
 pub(crate) fn plan_correction(
     tables: &mut Tables<'_>,
     accepts: &[&ForwardAccept],

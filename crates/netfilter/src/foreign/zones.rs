@@ -80,12 +80,12 @@ fn zone_setting(intents: &[Intent]) -> ZoneSetting<'_> {
     ZoneSetting { zone: DEFAULT_ZONE, requires_firewalld: false }
 }
 
-/// Returns what must be in the firewalld zone: the subnets for which cnm has accept rules (`accepts`), and the bridges
-/// of overlays with `ingress` (the routing mesh).
+/// Returns the subnets and interfaces that must be in the firewalld zone. These are the subnets of the accept rules
+/// `accepts`, and the bridge of each overlay that has the option `ingress`.
 ///
-/// The routing mesh forwards a published port's packets over the overlay with the client's source address, which is in
-/// none of the subnets. If `bridge-nf-call-iptables` is on, firewalld filters these packets as they cross the overlay's
-/// bridge. So the bridge itself must be in the zone.
+/// With `ingress`, hosts forward the connections to a published port across the overlay (the routing mesh). These
+/// packets keep the client's source address, so they match none of the subnets in the zone. firewalld filters them on
+/// the overlay's bridge if `bridge-nf-call-iptables` is on. Adding the bridge to the zone lets them through.
 fn required_members(accepts: &[ForwardAccept]) -> Vec<Member> {
     // Find the bridges of the overlays with `ingress`. Only such an overlay has accept rules for the address range that
     // the routing mesh uses (240.0.0.0/4 in IPv4), and these rules name the overlay's bridge.
@@ -167,8 +167,11 @@ impl HostFirewall {
         Ok(())
     }
 
-    /// Asks firewalld whether a network's subnets and bridges are in their zone, and returns a message for each missing
-    /// one. `accepts` are the network's accept rules, which name these subnets and bridges.
+    /// Asks firewalld about a network's subnets and bridges, and returns a message for each one that is in no zone.
+    /// `accepts` are the network's accept rules, which name these subnets and bridges.
+    ///
+    /// A subnet or bridge in a zone other than the configured one is not reported, because the administrator may have
+    /// moved it there.
     pub(crate) fn compare_zone(
         &mut self,
         intents: &[Intent],
@@ -223,18 +226,19 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
     nft.transact(|nft| {
         let generation = nft.generation()?;
         let mut elements = elements_of(nft, member)?;
-        // Check that a network still needs this subnet or interface in the zone. During a repair, a concurrent DEL may
-        // have deleted the network's rules while this process waited for firewalld. In that case, record a pending
-        // removal, which `remove_member` carries out below.
+        // During a repair, a concurrent DEL may have deleted the network's rules while this process waited for
+        // firewalld. So check whether any network still needs the subnet or interface in the zone. If none does, record
+        // a pending removal instead of `element`. The call of `remove_member` below then undoes the addition to the
+        // zone.
         is_needed = required_members(&existing_accepts(nft)?).contains(member);
         let wanted = if is_needed { element.clone() } else { leaving_element(element, network, member) };
 
-        // Make sure that the set `firewalld_subnets` contains `wanted`:
-        // - If the set has a copy of `wanted` that `nft -f` has restored, replace the copy. ADD trusts only the
-        //   elements that cnm has written itself.
-        // - If the subnet or interface stays in the zone, also delete the elements that record its pending removal.
+        // Add `wanted` to the set `firewalld_subnets` if it is missing. If `nft -f` has restored an element with the
+        // same key, replace that element, because ADD trusts only the elements that cnm has written itself.
         let is_restored = |other: &Element| other.key == wanted.key && other.has_writer_mark != wanted.has_writer_mark;
         let must_add = elements.iter().all(|other| other.key != wanted.key || is_restored(other));
+        // Select the elements to delete: the restored element, and the pending removals if the subnet or interface
+        // stays in the zone.
         elements.retain(|other| is_restored(other) || (is_needed && PendingRemoval::parse(other).is_some()));
         let mut steps: Vec<Step> = elements.into_iter().map(Step::DeleteElement).collect();
         if must_add {
@@ -367,9 +371,10 @@ pub(crate) fn remove_leaving(nft: &mut Nft, network: &str) -> Result<(), KernelE
 /// `firewalld_subnets` that recorded these removals. The caller must hold `lock_zone_member` for `member`.
 fn remove_member(nft: &mut Nft, member: &Member) -> Result<(), KernelError> {
     let elements = elements_of(nft, member)?;
-    // Besides the pending removal, the set `firewalld_subnets` may have an element that records the subnet as added.
-    // This happens if an earlier release of cnm adds the subnet while the removal is pending, or if `nft -f` restores a
-    // saved ruleset. In that case, leave the subnet in the zone if a network needs it.
+    // Leave the subnet or interface in its zone if it is recorded as added again, and a network needs it.
+    //
+    // The set `firewalld_subnets` can record a subnet both as added and as waiting for removal. This happens if an
+    // earlier release of cnm adds the subnet while the removal is pending, or if `nft -f` restores a saved ruleset.
     let is_added = elements.iter().any(|element| PendingRemoval::parse(element).is_none());
     let is_needed = is_added && required_members(&existing_accepts(nft)?).contains(member);
 

@@ -1,8 +1,12 @@
-//! Ensures that published ports which ufw restricts to certain clients stay restricted after an upgrade from cnm 0.3.0.
+//! Keeps ufw's allow-lists in force after an upgrade from cnm 0.3.0. An *allow-list* is a ufw rule that opens a port
+//! only to certain clients.
 //!
-//! 0.3.0 opens a subnet's published ports in an iptables chain `CNM-IN-<hash>`. If ufw allows a port only from certain
-//! sources (an allow-list), that chain has a RETURN rule for the port, so that ufw decides. Later releases write no
-//! such RETURN rules, so their chain would open the port to everyone. cnm therefore keeps using the old chain.
+//! Each subnet has an iptables chain `CNM-IN-<hash>` that accepts connections to its published ports. 0.3.0 adds a
+//! RETURN rule to this chain for each port with an allow-list, so that ufw decides who may connect to that port.
+//!
+//! Later releases write no such RETURN rules. With `"acceptPublishedPorts": true`, they create a second chain for the
+//! subnet, with a different hash in its name. Accept rules in that chain would open every published port to everyone.
+//! So cnm leaves the second chain empty for as long as the chain from 0.3.0 has a RETURN rule.
 
 use model::KernelError;
 
@@ -17,8 +21,9 @@ use crate::iptables::tables::{FILTER, Tables};
 /// published ports, except the ports that have an allow-list. If such a chain exists, the caller must not add the
 /// current version's accept rules, because they would open the restricted ports to everyone.
 pub(crate) fn has_old_allow_list(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<bool, KernelError> {
-    // The old chain's name contains a hash of the comment that 0.3.0 puts on the subnet's iptables rules. That comment
-    // equals `accept.comment` without the suffix `//published`. So strip the suffix to compute the old name.
+    // Compute the name of the chain that 0.3.0 has created. A chain's name is derived from the comment of its subnet's
+    // accept rules. The current comment looks like `cnm accept-cni0-10.1.2.0/24//published`, and 0.3.0 uses the same
+    // comment without the suffix `//published`.
     let Some(old) = accept.comment.strip_suffix("//published").and_then(parse_comment) else { return Ok(false) };
     // A RETURN rule in the old chain means that ufw restricts a port.
     Ok(!tables.rules(FILTER, &old.inbound_chain(), &|rule| rule.target == Some(Target::Return))?.is_empty())

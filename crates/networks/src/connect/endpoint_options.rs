@@ -14,6 +14,7 @@ use crate::text::misspelling::most_similar;
 
 /// Docker's `--driver-opt` key that sets the name of the container's interface.
 pub const IFNAME: &str = "com.docker.network.endpoint.ifname";
+/// Docker's `--driver-opt` key that sets the MAC address of the container's interface.
 const MAC: &str = "com.docker.network.endpoint.macaddress";
 /// Docker's `--driver-opt` key that sets sysctls for the container's interface.
 pub const SYSCTLS: &str = "com.docker.network.endpoint.sysctls";
@@ -89,8 +90,8 @@ impl DriverOptions {
             return Ok(());
         }
 
-        // Match sysctls like `net.ipv6.conf.IFNAME.disable_ipv6=1`. Allow `lo` and `default` in place of `IFNAME`:
-        // these two sysctls do not affect the container's interface in this network.
+        // Look for a sysctl like `net.ipv6.conf.IFNAME.disable_ipv6=1`. The same sysctl for `lo` or `default` is
+        // harmless, because it does not affect the container's interface in this network.
         let disables_ipv6 = |(name, value): &(&String, &Value)| {
             let parts: Vec<&str> = name.rsplit(['.', '/']).take(2).collect();
             matches!(parts[..], ["disable_ipv6", link] if link != "lo" && link != "default") && **value != "0"
