@@ -270,8 +270,8 @@ impl Directory {
         replace(&path, &self.root.join("new-host"), text)
     }
 
-    /// Creates the subdirectories, accessible only to root: any user who can open a file could block others with
-    /// flock(2).
+    /// Creates the subdirectories. Only root may access them, because any user who can open a file could lock it with
+    /// flock(2), and so block other processes.
     pub fn create(&self) -> io::Result<()> {
         [self.networks(), self.domains(), self.sandboxes(), self.hosts()]
             .iter()
@@ -320,7 +320,7 @@ pub(crate) fn list(path: &Path) -> Result<Vec<String>, KernelError> {
     file_names(path).map_err(|error| KernelError::io(format!("list {}", path.display()), &error))
 }
 
-/// Runs a test in a directory that does not exist yet.
+/// Calls `test` with a [`Directory`] at a temporary path. The directory itself is not created.
 #[cfg(test)]
 pub(crate) fn in_new_directory(test: impl FnOnce(&Directory)) {
     let root = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! Builds the test packet (probe) of a trace, and the byte patterns by which the trace's nftables rules recognise the
-//! probe and its reply.
+//! Builds the test packet (*probe*) that `cnm trace` and `cnm status` follow through the firewalls. Also builds the
+//! byte patterns (*signatures*) by which the trace's nftables rules recognise the probe and its reply.
 //!
 //! NAT may change every address and port, so the patterns match a random id instead. A probe carries this id in a field
 //! that NAT does not change, and that shows up in the reply: TCP's sequence number, the data of an echo request, or the
@@ -72,7 +72,8 @@ pub(crate) enum Role {
     Reply,
     /// An ICMP error about the request.
     IcmpError,
-    /// A TCP reset or an ICMP error that rejects the server's reply to the probe.
+    /// A packet that rejects the server's reply to the probe: the client's TCP reset, or an ICMP error about that
+    /// reply.
     Abort,
 }
 
@@ -96,11 +97,11 @@ pub(crate) struct Probe {
     /// A serial number that distinguishes successive TCP or UDP probes. These probes may all carry the same `id`, so
     /// that one set of nftables rules matches them all.
     ///
-    /// A UDP probe stores the number in the field ARCOUNT of its DNS query, so any number but 0 makes the query
-    /// invalid. No server receives such a query: `cnm trace` always uses 0, and the probes of `cnm status` are dropped
-    /// by cnm's own rules before they reach a server.
+    /// A TCP probe stores the number in its window size, and a UDP probe in the field ARCOUNT of its DNS query. A
+    /// non-zero ARCOUNT makes the query invalid, but that is harmless. Only `cnm status` uses non-zero numbers, and it
+    /// drops its probes before they reach a server.
     pub(crate) number: u16,
-    /// The length to which a UDP or ICMP packet is padded.
+    /// The length to which a UDP or ICMP packet is padded, including its IP header.
     pub(crate) size: u16,
 }
 
@@ -130,7 +131,8 @@ impl Probe {
         }
     }
 
-    /// Builds the reply of a TCP or UDP server that has received the probe with these headers.
+    /// Builds the reply that a TCP or UDP server would send. `headers` are the probe's headers as the server would see
+    /// them, after any NAT.
     pub(crate) fn reply_to(&self, headers: &Headers) -> Vec<u8> {
         let reversed = Self { source: headers.destination, destination: headers.source, size: 0, ..*self };
         match self.protocol {
@@ -219,9 +221,11 @@ impl Probe {
         pattern(protocol, inner.fields.iter().map(|(offset, bytes)| (start + offset, bytes.clone())))
     }
 
+    /// Builds an IP packet with a TCP segment without data, from the probe's source to its destination.
     fn tcp_packet(&self, sequence: u32, acknowledgement: u32, flags: u8) -> Vec<u8> {
         /// The option `mss 1460`. Some firewalls drop a SYN without it.
         const MSS: [u8; 4] = [2, 4, 0x05, 0xb4];
+        /// The length of the TCP header with the MSS option, in 32-bit words.
         const HEADER_WORDS: u8 = 6;
         let mut segment = [self.source.port(), self.destination.port()].map(u16::to_be_bytes).concat();
         segment.extend(sequence.to_be_bytes());
@@ -272,6 +276,7 @@ impl Probe {
         self.id.to_be_bytes()[..2].to_vec()
     }
 
+    /// Returns the first label of the name in the probe's DNS query: `id` as eight hexadecimal digits.
     fn dns_label(&self) -> Vec<u8> {
         format!("{:08x}", self.id).into_bytes()
     }
@@ -290,6 +295,8 @@ impl Probe {
     }
 }
 
+/// Returns a pattern for packets of the IP protocol `protocol`. Each item of `fields` is an offset from the start of
+/// the transport header, and the bytes that the packet must have there.
 fn pattern(protocol: u8, fields: impl IntoIterator<Item = (u32, Vec<u8>)>) -> Pattern {
     Pattern { protocol, fields: fields.into_iter().collect(), destination: None, stop: Stop::Never }
 }

@@ -1,10 +1,15 @@
 //! Chooses how this Kubernetes node reaches the pods of another node, a *peer*: through a tunnel, or by a direct route.
 //!
 //! Each node describes itself in an annotation on its Node object, its *advertisement*. The advertisement has the
-//! node's mode (`vxlan`, `direct`, `wireguard` or `overlay`), and the data that this mode needs, such as a WireGuard
-//! key.
+//! node's mode, and the data that this mode needs, such as a WireGuard key. The modes are:
 //!
-//! Both nodes of a pair choose the same path, because strict `rp_filter` drops replies that arrive by another link.
+//! - `vxlan` and `wireguard`: pod traffic goes through a tunnel of that kind.
+//! - `direct`: pod traffic is routed without a tunnel to nodes on the same link, and through VXLAN to all other nodes.
+//! - `overlay`: all pods are bridged into one overlay network. This crate does not implement that mode, so it treats
+//!   such a peer as unreachable.
+//!
+//! Two nodes must choose the same path to each other. Otherwise, a reply would arrive on a different interface than the
+//! one that has sent the request, and a strict `rp_filter` would drop it.
 
 use std::net::IpAddr;
 
@@ -22,7 +27,7 @@ pub enum Path {
     Tunnel,
     /// Without a tunnel. The node is on the same link, and this address is the next hop.
     Direct(IpAddr),
-    /// There is no path, because the addresses or modes of the two nodes conflict.
+    /// There is no path, because the addresses, modes or VXLAN ports of the two nodes conflict.
     Unreachable,
 }
 
@@ -63,7 +68,7 @@ fn overlaps_pod_cidr(node: &Node, subnet: &IpNet) -> bool {
 
 impl Peer {
     /// Decides how the node `local` reaches the node `remote`, whose name is `name`. Returns `None` if cnm has never
-    /// run on `remote`, or if `remote` has no `podCIDR`.
+    /// run on `remote`, if `remote` has no `podCIDR`, or if `local` has no address.
     pub(crate) fn new(local: &Node, local_advertisement: &Advertisement, name: &str, remote: &Node) -> Option<Self> {
         let remote_advertisement = remote.advertisement.as_ref()?;
         if remote.pod_cidrs.is_empty() {
@@ -107,8 +112,8 @@ impl Peer {
     /// Returns the addresses of a reachable peer for the nftables sets `nodes4` and `nodes6`: its tunnel address, and
     /// the address that its kubelet reports.
     ///
-    /// The firewall drops the VXLAN packets that pods send to addresses in these sets. The sets need both addresses,
-    /// because a pod could otherwise inject packets into the peer's tunnel by sending them to the unlisted address.
+    /// The firewall drops the VXLAN packets that pods send to addresses in these sets, so that a pod cannot inject
+    /// packets into the peer's tunnel. The peer would accept such packets at either address, so the sets need both.
     pub(crate) fn node_addresses(&self) -> impl Iterator<Item = IpAddr> {
         let is_reachable = self.address.is_some();
         let reported_address = if is_reachable { self.reported_address } else { None };

@@ -77,9 +77,11 @@ pub fn is_own_binary(path: &Path) -> io::Result<bool> {
 /// Whether a file is the binary of a cnm daemon. In all releases, these binaries contain the string `/run/cnm`.
 #[must_use]
 pub fn is_own_daemon(path: &Path) -> bool {
-    // A running daemon checks its upgraded binary with this function, so future daemon binaries must also contain
-    // `/run/cnm`. The literal below puts that string into the binary. Without `black_box`, the compiler could store the
-    // string in pieces, and a search of the file would not find it.
+    // Future daemon binaries must also contain `/run/cnm`: after an upgrade, a running daemon restarts from the new
+    // binary only if this function accepts that binary.
+    //
+    // The literal below puts the string into the binary. `black_box` keeps the compiler from storing the string in
+    // pieces, which a search of the file would not find.
     contains(path, std::hint::black_box("/run/cnm")).unwrap_or(false)
 }
 

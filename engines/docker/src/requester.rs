@@ -8,11 +8,9 @@
 //! 3. dockerd locks a container while connecting it to a network, and an inspection waits for that lock. So each
 //!    candidate whose inspection returns is ruled out.
 //!
-//! If several candidates remain, or if Docker's API is unavailable, the driver guesses.
-//!
-//! A `Holder` is the record in which the IPAM plugin `host-local` remembers which container had an address last. The
-//! guess is based on these records: it picks the most recently released address that may belong to the requesting
-//! container.
+//! If several candidates remain, or if Docker's API is unavailable, the driver guesses. The guess uses the records of
+//! the IPAM plugin `host-local`, which remembers the last container that had each free address (a `Holder`). Of the
+//! containers that may be making the request, the driver picks the one that has released its address most recently.
 
 use std::sync::mpsc;
 use std::thread;
@@ -32,17 +30,18 @@ const ENDPOINT_NAME: &str = "com.docker.network.endpoint.name";
 /// The timeout for listing a network's containers through Docker's API. If it expires, the driver guesses which
 /// container is requesting an address.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for `docker inspect` of the containers that may be requesting an address. If Docker has not
-/// responded for a container by then, the driver assumes that dockerd has locked the container to connect it to a
-/// network.
+/// The timeout for the `docker inspect` calls with which the driver finds the container that requests an address.
 ///
-/// This timeout expires only if several containers are locked at once. When only one container is left, the shorter
-/// [`CONFIRMATION_TIME`] applies.
+/// dockerd locks a container while connecting it to a network, and the lock blocks the inspection. So if an inspection
+/// times out, its container may be the requesting one.
+///
+/// The driver waits this long only while several inspections are pending. For the last pending inspection, it waits
+/// only for [`CONFIRMATION_TIME`].
 const INSPECT_TIMEOUT: Duration = Duration::from_millis(250);
-/// How long to wait for a pending `docker inspect`, to confirm that a container is the one that requests an address.
+/// How long the driver waits for the last pending `docker inspect`, after the other containers have been ruled out.
 ///
-/// dockerd locks a container while connecting it to a network, and the lock blocks the inspection. So an inspection
-/// that is still pending after this time counts as confirmation.
+/// dockerd locks a container while connecting it to a network, and the lock blocks the inspection. If the inspection is
+/// still pending after this time, the driver concludes that Docker is requesting the address for that container.
 const CONFIRMATION_TIME: Duration = Duration::from_millis(30);
 /// How many of a network's stopped containers, newest first, are inspected to find the container that is starting.
 const MAX_STOPPED: usize = 32;
@@ -55,10 +54,13 @@ const MAX_DISCONNECTED: usize = 8;
 pub(crate) enum Requester {
     /// Docker has passed the container's name.
     Named(Identity),
-    /// The container has a static address, so its identity does not matter.
+    /// Docker asks for a specific (static) address. The driver need not look for the container's earlier address, so it
+    /// does not identify the container.
     Static,
-    /// The containers that may be requesting the address, because the driver could not rule them out. If the requesting
-    /// container has no earlier address to get back, it may be missing from this list.
+    /// The containers that the driver could not rule out.
+    ///
+    /// The requesting container is not always among them. For example, the driver does not consider a running container
+    /// that joins the network for the first time.
     OneOf(Vec<Identity>),
     /// The driver knows nothing about the container, because Docker's API is unavailable. Usually dockerd is still
     /// starting.
@@ -91,11 +93,12 @@ pub(crate) fn identify(network: &NetworkConfig, request: &AddressRequest) -> Res
 }
 
 impl Requester {
-    /// Settles on one container as the requester, by guessing if necessary. That container gets its earlier address in
-    /// `subnet` back.
+    /// Decides which container is requesting an address, by guessing if necessary. The chosen container gets its
+    /// earlier address in `subnet` back.
     ///
-    /// Returns that container, or an empty `Identity` if there is none. Also returns how Docker has asked for the
-    /// address, which `host-local` saves with the address.
+    /// Returns the chosen container, or an empty `Identity` if none was chosen. Also returns the kind of the request:
+    /// whether Docker has named a container, a static address, or neither. `host-local` saves the kind with the
+    /// address.
     ///
     /// The caller must hold the network's lock, so that concurrent requests choose different containers.
     pub(crate) fn choose(self, network: &str, subnet: IpNet) -> Result<(Identity, RequestKind), Error> {
@@ -108,10 +111,12 @@ impl Requester {
             Self::OneOf(_) | Self::Unknown => {}
         }
 
-        // The requesting container is not known for certain. Guess it among the containers that last had the free
-        // addresses. A wrong guess gives one container's address to another. To limit the harm, consider only addresses
-        // that Docker had requested without naming a container or an address (`Anonymous`). So a guess never gives away
-        // a static address, or the address of a podman container in the same network.
+        // The requesting container is not known, so guess it. `possible` lists the containers whose earlier address is
+        // still free, beginning with the container that has released its address most recently.
+        //
+        // A wrong guess gives one container's address to another. To limit the harm, list only containers that got
+        // their address through an `Anonymous` request, in which Docker names neither a container nor an address. This
+        // protects static addresses, and the addresses of podman containers in the same network.
         let holders = earlier_holders_in(network, subnet)?;
         let guessable = holders.iter().filter(|holder| holder.request_kind == RequestKind::Anonymous);
         let mut possible: Vec<&Identity> = guessable.map(|holder| &holder.identity).collect();
@@ -122,15 +127,14 @@ impl Requester {
             // containers that have a restart policy.
             possible.retain(|holder| holder.has_restart_policy);
         }
-        // The guess is the first container in `possible`, which has released its address most recently. Trust the guess
-        // only if no other container is likely to be the requester: dockerd is probably starting (`Unknown`), and at
-        // most one container with a restart policy is waiting for its earlier address.
+        // The driver will guess the first container in `possible`. Trust this guess only in one case: dockerd seems to
+        // be starting (`Unknown`), and at most one container with a restart policy is waiting for its earlier address.
         let is_guess_trusted = self == Self::Unknown && possible.len() <= 1;
 
-        // If the guess is not trusted, give new IPv6 addresses to all containers in `possible`. The reason is that a
-        // wrong guess changes a container's IPv4 address, and with it the MAC address, which is derived from the IPv4
-        // address. If the container kept its IPv6 address, its neighbours would still send IPv6 packets to the old MAC
-        // address in their caches.
+        // A wrong guess changes a container's IPv4 address, and also its MAC address, which is derived from the IPv4
+        // address. If the container kept its IPv6 address, its neighbours would go on sending IPv6 packets to the old
+        // MAC address in their caches. So if the guess is doubtful, make every container that it may affect get a new
+        // IPv6 address.
         if !is_guess_trusted {
             host_local::forget_ipv6_holders(network, &possible)?;
         }
@@ -138,7 +142,8 @@ impl Requester {
     }
 }
 
-/// Returns the free addresses of a subnet with their last containers, most recently released first.
+/// Returns the released addresses in `subnet`, each with the container that had it last. The most recently released
+/// address comes first.
 fn earlier_holders_in(network: &str, subnet: IpNet) -> Result<Vec<Holder>, Error> {
     let mut holders = host_local::earlier_holders(network)?;
     holders.retain(|holder| subnet.contains(&holder.address));
@@ -147,9 +152,8 @@ fn earlier_holders_in(network: &str, subnet: IpNet) -> Result<Vec<Holder>, Error
 
 /// Returns the containers that Docker may be connecting to a network at this moment.
 ///
-/// `holders` lists the free addresses, each with the container that had it last. The search stops early once none of
-/// the remaining containers appears in `holders`. None of them has an address to get back then, so it does not matter
-/// which one Docker is connecting.
+/// `holders` lists the free addresses, each with the container that had it last. The purpose of the search is to give
+/// such a container its address back. So the search stops early if no remaining candidate is listed in `holders`.
 fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Identity>, Error> {
     let network_id = &network.metadata.id;
     let start = Instant::now();
@@ -173,9 +177,11 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
         return Ok(candidates);
     }
 
-    // Inspect all candidates. dockerd locks the container that it is connecting, so a candidate whose inspection
-    // returns is ruled out. On a busy host, every inspection is slow. So extend the timeout in proportion to the time
-    // that Docker took to list the stopped containers.
+    // Inspect all candidates, as `docker inspect` does. dockerd locks the container that it is connecting, and the lock
+    // blocks that container's inspection. So rule out each candidate for which Docker responds.
+    //
+    // On a busy host, every inspection is slow. So extend the timeout in proportion to the time that Docker took to
+    // list the stopped containers.
     let unlocked_ids = inspect_all(&candidates, INSPECT_TIMEOUT + start.elapsed() * 5)?;
     while candidates.len() > 1
         && candidates.iter().any(has_reusable_address)
@@ -184,8 +190,8 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
         candidates.retain(|candidate| candidate.id != id);
     }
 
-    // Rule out the containers that are already connected to this network. Such a container can still be among the
-    // candidates: dockerd keeps it locked until it runs, so `docker inspect` has not returned for it.
+    // Rule out the containers that are already connected to this network. The inspections may not have ruled them out,
+    // because dockerd keeps a starting container locked even after connecting it, until the container is running.
     let endpoints = api::network(network_id, LIST_TIMEOUT)?.unwrap_or_default().containers;
     candidates.retain(|candidate| endpoints.values().all(|endpoint| endpoint.name != candidate.name));
     // Wait briefly for the pending inspections, and rule out each container whose inspection returns. Do this even if

@@ -45,6 +45,7 @@ struct LeaseFile {
     /// The DHCP options that the server has sent.
     #[serde(with = "hex_options")]
     received: Options,
+    /// The address of the DHCP server.
     server: Ipv4Addr,
     server_mac: String,
     /// The start of the lease in seconds since 1970. Used only if `since_boot` is missing, because the wall clock can
@@ -146,7 +147,8 @@ impl Lease {
             state: file.state,
             binding: Binding { address: file.address, options: file.received },
             server: Server { ip: file.server, mac: parse_mac(&file.server_mac)? },
-            // `now()` counts seconds since the boot. A lease cannot have started in the future.
+            // A lease cannot have started in the future, so limit its start to the current time. Both values are
+            // seconds since the boot.
             since: since.min(now()),
             has_changed: file.changed,
             former: file.former.map(|SavedFormer { address, received, routes }| FormerConfig {

@@ -55,6 +55,8 @@ impl Conf {
             }
         }
 
+        // The range sets come from three places: the runtime's `ipRanges`, the single range in `ipam.subnet`, and
+        // `ipam.ranges`.
         let mut sets = Vec::new();
         if let Some(runtime) = &runtime {
             read_sets(&runtime.list("ipRanges")?, &mut sets)?;
@@ -117,8 +119,10 @@ fn is_on_lan(conf: &Node<'_>) -> Result<bool, Error> {
     })
 }
 
-/// Returns the paths of the network's files. Does not parse the address ranges, so that DEL and GC work even with
-/// invalid ranges, unlike in the reference plugin.
+/// Returns the paths of the files in which the network's address reservations are stored.
+///
+/// Does not parse the address ranges, so that DEL and GC work even if the ranges are invalid. The reference plugin
+/// fails in that case.
 pub(crate) fn paths(request: &Request) -> Result<Paths, Error> {
     let data_dir = ipam_of(request)?.text("dataDir")?.unwrap_or(DATA_DIR);
     // The crate `cni` validates the network's name, too, but a direct call of `HostLocal` bypasses that check.

@@ -25,11 +25,12 @@ pub(crate) struct AllowedSenders {
     pub(crate) network: String,
     pub(crate) vxlan: Vxlan,
     pub(crate) hosts: Vec<IpAddr>,
-    /// `true` if this agent is known to be the network's control plane. If `false`, the control plane may be another
-    /// daemon, such as FRR with EVPN.
+    /// Whether the network is known to use this agent as its control plane. If `false`, it may use another daemon, such
+    /// as FRR with EVPN.
     ///
-    /// This matters if another program deletes the firewall rules that check the senders of VXLAN packets. The agent
-    /// restores the rules only if it knows that it manages the network, because they would be wrong for EVPN.
+    /// The value `true` allows the agent to recreate the firewall rules that check the senders of the network's VXLAN
+    /// packets, if another program has deleted them. The agent must be sure first, because its rules would be wrong for
+    /// a network that uses EVPN.
     pub(crate) uses_agent: bool,
 }
 
@@ -38,6 +39,7 @@ pub(crate) trait HostTables: Debug + Send + Sync {
     fn links(&mut self) -> Result<Vec<Link>, KernelError>;
     /// Lists all addresses, each with the index of its link.
     fn addresses(&mut self) -> Result<Vec<(u32, IpNet)>, KernelError>;
+    /// Lists the policy routing rules (`ip rule`).
     fn rules(&mut self) -> Result<Vec<RoutingRule>, KernelError>;
     /// Lists all forwarding (FDB) and neighbour entries.
     fn entries(&mut self) -> Result<Vec<ListedEntry>, KernelError>;
@@ -132,6 +134,7 @@ impl HostTables for KernelTables {
     }
 }
 
+/// Converts the kernel's refusal of a netlink message to an error. `what` names the failed operation.
 pub(crate) fn refused(what: impl Into<String>, refusal: Refusal) -> KernelError {
     KernelError::new(what, refusal.errno, refusal.message)
 }

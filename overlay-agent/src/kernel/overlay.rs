@@ -34,7 +34,7 @@ pub(super) struct Devices {
     pub(super) bridge: u32,
 }
 
-/// The link to a container of this host, with the addresses of the container.
+/// The host-side veth of a local container, which is a port of the overlay's bridge, and the container's addresses.
 #[derive(Debug)]
 pub(super) struct ContainerPort<'a> {
     pub(super) link: &'a Link,
@@ -50,7 +50,7 @@ pub(super) struct Overlay<'a> {
     /// The VXLAN device.
     pub(super) device: &'a Link,
     pub(super) bridge: &'a Link,
-    /// The containers of this host, by the index of their link.
+    /// The containers of this host, by the link index of their host-side veth.
     pub(super) ports: HashMap<u32, ContainerPort<'a>>,
     /// The forwarding and neighbour entries of the bridge and its ports.
     pub(super) entries: Vec<&'a ListedEntry>,
@@ -64,7 +64,7 @@ pub(super) struct Overlay<'a> {
 /// of other hosts.
 pub(super) fn control_plane_overlay(device: &Link) -> Option<(&Link, Vxlan)> {
     let LinkKind::Vxlan(vxlan) = device.kind else { return None };
-    // cnm writes the network's name into the alias of each VXLAN device that it creates.
+    // Skip other programs' VXLAN devices: cnm's devices have the network's name in their alias.
     Owner::network_of_alias(&device.alias)?;
     // If a daemon writes the overlay's FDB entries, then `learning` is off, `local` is set, and the bridge floods
     // broadcasts and multicasts to the device. No other kind of overlay has this combination:
@@ -80,6 +80,8 @@ impl Tables {
         self.links.iter().filter_map(|device| self.overlay(device)).collect()
     }
 
+    /// Returns the overlay whose VXLAN device is `device`. Returns `None` if `device` is not the VXLAN device of an
+    /// overlay with a control plane, or is not attached to a bridge.
     fn overlay<'a>(&'a self, device: &'a Link) -> Option<Overlay<'a>> {
         let (_, vxlan) = control_plane_overlay(device)?;
         let name = Owner::network_of_alias(&device.alias)?;

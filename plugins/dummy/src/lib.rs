@@ -19,6 +19,7 @@ use model::{
 /// A dummy network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dummy {
+    /// The type of the IPAM plugin, such as `host-local`.
     ipam: Option<String>,
     dns: Dns,
 }

@@ -44,10 +44,12 @@ Keys:
 
     fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
         let attachment = AttachedContainer::parse(&previous, owner, self.ingress, host)?;
+        // `endpoint` collects the objects that ADD sets up for this container.
         let mut endpoint = Vec::new();
-        // To isolate the container's bridge port, its name must be known. `shares_rules` means that one of cnm's own
-        // plugins has attached the container to a bridge or a similar shared device. In that case, the port is named
-        // `owner.host_link()`.
+        // If `ingressPolicy` is `isolated`, set the flag `isolated` on the container's bridge port.
+        //
+        // `shares_rules` is true if one of cnm's own plugins has attached the container to a shared device, such as a
+        // bridge. Only then is the port's name known to be `owner.host_link()`.
         if attachment.shares_rules && self.ingress == Ingress::Isolated {
             // Firewall rules alone cannot isolate the containers on one bridge: the rules see packets between two ports
             // of a bridge only if `bridge-nf-call-iptables` is 1.

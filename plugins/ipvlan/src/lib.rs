@@ -32,6 +32,7 @@ pub struct Ipvlan {
     mode: IpvlanMode,
     flag: IpvlanFlag,
     mtu: Option<u32>,
+    /// The type of the IPAM plugin, such as `host-local`.
     ipam: Option<String>,
     /// The result of the plugins before this one. Its addresses are used if there is no IPAM plugin.
     previous: AddResult,
@@ -57,9 +58,13 @@ Other keys: mtu, ipam, dns";
         let command = request.command;
         let netns = if conf.flag("linkInContainer")? { Netns::Sandbox } else { Netns::Host };
         let previous = if command == Command::Add { request.prev_result()? } else { None };
-        // The parent is the configured interface, else the interface in prevResult, else the interface with the default
-        // route. With `linkInContainer`, that route is in the container. STATUS has no container, so it skips the
-        // lookup in that case.
+        // Choose the parent interface, in this order of preference:
+        // 1. the interface that the configuration names;
+        // 2. the interface in prevResult;
+        // 3. the interface of the default route.
+        //
+        // Only ADD and STATUS look up the default route. With `linkInContainer`, the lookup must be done in the
+        // container. STATUS has no container, so it then skips the lookup.
         let looks_up_default_route = command == Command::Add || (command == Command::Status && netns == Netns::Host);
         let parent = match (ignore_error_on_delete(command, Parent::of_conf(&conf, netns))?, &previous) {
             (Some(parent), _) => Some(parent),

@@ -25,8 +25,9 @@ pub(crate) enum OnUnusablePort {
     /// ADD fails. The key `cnm.dev/strict-ports` selects this behaviour. `cnm connect` and cnm's Docker and podman
     /// drivers set the key, because their user has explicitly asked to publish the port in this network.
     Refuse,
-    /// ADD skips the mapping with a warning. The reference plugin also skips it, because runtimes pass all ports of a
-    /// container to each of its networks, and another network may be able to publish the port.
+    /// ADD skips the mapping with a warning. This is the default, because runtimes pass all ports of a container to
+    /// each of its networks, and another network may be able to publish the port. The reference plugin also skips such
+    /// a mapping.
     Warn,
     /// The port mapping is skipped without a message. All commands other than ADD do this.
     Ignore,
@@ -71,11 +72,11 @@ pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
             parse_host_ip(&node, "hostIP")?;
         }
 
-        // Look for an earlier mapping that sends the same host port to a different container port. `port.address()` is
-        // `None` for both 0.0.0.0 and ::, so `same_host_port` can hold mappings of both address families. Mappings of
-        // different families do not conflict, which is why `overlaps` compares the families.
+        // Group the mappings by protocol, host port and host address. `port.address()` is `None` for both 0.0.0.0 and
+        // `::`, so one group can hold mappings of both address families.
         let same_host_port = by_host_port.entry((port.protocol, port.port, port.address())).or_default();
 
+        // Two mappings of a group conflict if they have an address family in common, but different container ports.
         let overlaps =
             |other: &PublishedPort| Family::BOTH.into_iter().any(|family| port.is_of(family) && other.is_of(family));
         if let Some(other) =
@@ -152,14 +153,15 @@ fn parse_port(node: &Node<'_>, key: &str, side: &str) -> Result<u16, Error> {
 
 /// Returns the ports that can be published for a container with the addresses `targets`.
 ///
-/// A mapping cannot be published if the container has no address in the family of the mapping's `hostIP`.
+/// A mapping is left out if its `hostIP` is of an address family that the container does not have. For example, an
+/// IPv4-only container cannot have a port at `2001:db8::1`.
 ///
-/// The `hostIP` 0.0.0.0 is an exception, because nerdctl sends it whenever the user gives no address. If the container
-/// has only IPv6 addresses, such a mapping is treated as if it had no `hostIP`, and the port is published at all
-/// addresses of the host.
+/// There is one exception: for an IPv6-only container, the `hostIP` 0.0.0.0 means all addresses of the host. The reason
+/// is that nerdctl sends 0.0.0.0 whenever the user gives no address.
 ///
 /// # Errors
-/// With [`OnUnusablePort::Refuse`], if a `hostIP` is an address of a family that the container does not have.
+/// With [`OnUnusablePort::Refuse`], if a `hostIP` is a specific address (not 0.0.0.0 or `::`) of a family that the
+/// container does not have.
 pub(crate) fn select(
     mappings: &[Mapping],
     targets: &[IpNet],

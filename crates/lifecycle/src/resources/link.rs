@@ -1,9 +1,9 @@
 //! Creates, checks and repairs *shared* links: the host links that serve all containers of a network, such as a bridge,
 //! a VXLAN device, or the veth pair that connects the host to one VLAN of a bridge (a VLAN gateway).
 //!
-//! The network driver describes the wanted state of each link in a [`LinkSpec`]. When cnm creates a link, it writes the
-//! network's identity into the link's alias and link group, and so recognises the link later. A link that another
-//! program has created is called *foreign*.
+//! The network driver describes the wanted state of each link in a [`LinkSpec`]. To recognise its own links later, cnm
+//! marks each link that it creates in two ways. The link's alias has the network's name, and its link group
+//! (`IFLA_GROUP`) is a number derived from that name. A link that another program has created is called *foreign*.
 
 use cni::{Code, Error};
 use model::errno::{EEXIST, EOPNOTSUPP};
@@ -88,7 +88,10 @@ pub(crate) fn check_available(
     }
 }
 
-/// Fails if an existing link belongs to another network, or differs from `spec` in a setting that ADD does not correct.
+/// Fails if the network cannot use the existing `link`. There are two possible reasons:
+///
+/// - The link differs from `spec` in a setting that ADD does not correct.
+/// - The link belongs to another network, and `lifetime` is [`LinkLifetime::UntilLastEndpoint`].
 fn check_usable(
     session: &mut Session<'_>,
     network: &str,
@@ -96,8 +99,8 @@ fn check_usable(
     spec: &LinkSpec,
     link: &Link,
 ) -> Result<(), Error> {
-    // With this lifetime, the link is deleted when the network's last container leaves. That would cut off any other
-    // network on the link, so refuse to share it.
+    // `UntilLastEndpoint` means that the link is deleted when this network's last container leaves. That would cut off
+    // any other network on the link, so refuse to share it.
     if lifetime == LinkLifetime::UntilLastEndpoint
         && let Some(other) = other_network(link, network)
     {
@@ -140,8 +143,8 @@ fn set_notify_sysctls(session: &mut Session<'_>, keys: &[String], value: &str) {
     }
 }
 
-/// Writes the network's name into the alias of a host link that cnm has created for the network, such as its bridge.
-/// Does nothing if the link already has an alias, or lacks the link group that cnm gives to this network's links.
+/// Writes the network's name into the alias of a host link, such as a bridge. Does so only if the link has no alias
+/// yet, and its link group (`IFLA_GROUP`) shows that cnm has created it for this network.
 ///
 /// The alias needs its own netlink request, because the kernel ignores an alias in the request that creates a link.
 pub(super) fn set_alias(session: &mut Session<'_>, network: &str, link: &Link) -> Result<(), Error> {
@@ -159,12 +162,12 @@ pub(crate) fn parent_or_master_index(session: &mut Session<'_>, spec: &LinkSpec)
     }
 }
 
-/// Looks up the host link that `spec` describes, by its name. If that fails and the link is a veth, finds the link
-/// through the name of its peer.
+/// Looks up the host link that `spec` describes, by its name. If no link has that name and `spec` describes a veth,
+/// looks for the veth's peer by name, and returns the other end of that pair.
 ///
-/// The lookup through the peer is needed if the reference plugin has created the gateway of a VLAN. Such a gateway is a
-/// veth pair. `spec` describes the end that is a port of the bridge, but the reference plugin gives that end a random
-/// name. Only the peer, which has the gateway address, has a predictable name like `cni0.100`.
+/// The second lookup finds a veth pair that the reference plugin `bridge` has created to connect the host to a VLAN of
+/// the bridge. The end with the gateway address has a predictable name like `cni0.100`. But `spec` describes the other
+/// end, the bridge port, to which the reference plugin gives a random name.
 fn find(session: &mut Session<'_>, spec: &LinkSpec) -> Result<Option<Link>, KernelError> {
     if let Some(link) = session.link(Netns::Host, &spec.name)? {
         return Ok(Some(link));
@@ -176,9 +179,10 @@ fn find(session: &mut Session<'_>, spec: &LinkSpec) -> Result<Option<Link>, Kern
     else {
         return Ok(None);
     };
+    // For a veth, `parent` is the index of the other end.
     let link = session.kernel.link(Netns::Host, &LinkName::Index(peer.parent))?;
-    // The link was found through its peer, so its real name is not `spec.name`. Cache it under `spec.name` anyway,
-    // because later lookups use that name.
+    // In the kernel, this link has a different name than `spec.name`. Put it into the session's link cache under
+    // `spec.name` anyway, because later lookups ask for that name.
     let link = link.map(|link| Link { name: spec.name.clone(), ..link });
     if let Some(link) = &link {
         session.add_known(Netns::Host, link.clone());
@@ -214,13 +218,14 @@ pub(super) fn create(session: &mut Session<'_>, network: &str, spec: &LinkSpec) 
     Ok(link)
 }
 
-/// Restores the master and the MTU of an existing shared link, such as a VXLAN device. [`ensure`] restores the other
-/// settings. Does nothing if another program has created the link.
+/// Repairs an existing shared link: attaches it to its bridge again and, if it is a VXLAN device, restores its MTU.
+/// [`ensure`] restores the other settings. Does nothing if another program has created the link.
 pub(super) fn repair(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
     let Some(link) = find(session, spec)?.filter(is_created_by_cnm) else { return Ok(()) };
 
     session.restore_master(&link, spec)?;
-    // Restore only a VXLAN device's MTU: the kernel derives a bridge's MTU from its ports.
+    // Restore the MTU only if the link is a VXLAN device. A bridge needs no such repair, because the kernel derives a
+    // bridge's MTU from its ports.
     if let (LinkKind::Vxlan(_), Some(mtu)) = (&spec.kind, spec.mtu.filter(|mtu| link.mtu != *mtu)) {
         session.queue(Netns::Host, Change::Mtu(LinkName::Index(link.index), mtu));
     }
@@ -240,19 +245,20 @@ pub(super) fn is_created_by_cnm(link: &Link) -> bool {
 /// Returns the names of the network's *foreign* links, which another program has created, such as an administrator's
 /// bridge.
 ///
-/// A deleted link cannot show who created it, so ADD lists the foreign links in the alias of each endpoint's host-side
-/// veth. The parameter `alias` is the alias of such a veth. A missing link counts as foreign if it is listed there.
+/// If a link exists, its own alias or link group shows whether cnm has created it. If a link is missing, it counts as
+/// foreign if `veth_alias` lists it. `veth_alias` is the alias of a container's host-side veth, in which ADD records
+/// the names of the network's foreign links.
 pub(crate) fn foreign_links(
     session: &mut Session<'_>,
     resources: &[SharedResource],
-    alias: &str,
+    veth_alias: &str,
 ) -> Result<Vec<String>, Error> {
     let mut names = Vec::new();
     for resource in resources {
         let SharedResource::Link(spec) = resource else { continue };
         let is_foreign = match find(session, spec)? {
             Some(link) => !is_created_by_cnm(&link),
-            None => OwnerTag::foreign_links(alias).any(|name| name == spec.name),
+            None => OwnerTag::foreign_links(veth_alias).any(|name| name == spec.name),
         };
         if is_foreign {
             names.push(spec.name.clone());

@@ -24,8 +24,10 @@ use crate::wire::{DataType, Element, Hook, Key, Nft, Rule, Selector, Set, Step, 
 /// `IPPROTO_UDP`.
 const UDP: u8 = 17;
 
-/// Records this host's overlays by UDP port and VNI. No rule uses this set. The type `Mark` serves as a plain 32-bit
-/// number for the VNI.
+/// The list of this host's overlays, keyed by UDP port and VNI. Each element's comment names the overlay's network.
+///
+/// No rule uses this set. It is bookkeeping, from which cnm learns which network owns a port and VNI. nftables has no
+/// data type for a VNI, so the key uses the type `Mark` as a plain 32-bit number.
 pub(super) static OVERLAYS: Set = set("vxlan_overlays", &[DataType::Port, DataType::Mark]);
 
 /// The chain that dispatches VXLAN packets by UDP port and VNI to per-overlay chains, such as `vxlan-4789-42`.
@@ -114,6 +116,7 @@ impl Overlay {
                 from_host(Family::V6, hosts6).lookup(&[Selector::IIFNAME], underlays6),
                 "from a host of the overlay, by the usual interface",
             ),
+            // IPv6 packets that arrive on any other interface must pass the reverse path check.
             (from_host(Family::V6, hosts6).by_reverse_path(), "from a host of the overlay"),
             // Accept any sender on the interfaces in the set `devices`. That set is for overlays whose hosts are not
             // known, for example with multicast.
@@ -171,6 +174,7 @@ impl Overlay {
         Some(Self { port: u16::from_be_bytes([*port_high, *port_low]), vni: u32::from_ne_bytes(vni.try_into().ok()?) })
     }
 
+    /// Returns the elements that list `hosts` as allowed senders in this overlay's sets `hosts4` and `hosts6`.
     pub(super) fn host_elements(self, hosts: &[IpAddr]) -> Vec<Element> {
         let Senders { hosts4, hosts6, .. } = Senders::of(self);
         let element =

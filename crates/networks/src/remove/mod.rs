@@ -91,11 +91,12 @@ pub enum OverlayRemoval {
     OnlyThisHost,
 }
 
-/// Removes an overlay that has no configuration file on this host. Releases the address ranges that this host has
-/// reserved in the overlay, and reports the removal to the cluster.
+/// Removes an overlay for which cnm finds no configuration file on this host. Releases the address ranges that this
+/// host has reserved in the overlay, and reports the removal to the cluster.
 ///
 /// # Errors
-/// If a container is still connected. That happens when the overlay's file is in a directory that cnm does not read.
+/// If a container on this host is connected to the overlay. This is possible if the overlay does have a configuration
+/// file, but in a directory that cnm does not read.
 pub fn remove_without_file(runtime: &Runtime, name: &str) -> Result<OverlayRemoval, Error> {
     if let Some(Owner { container, .. }) = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?.first()
     {
@@ -107,12 +108,12 @@ pub fn remove_without_file(runtime: &Runtime, name: &str) -> Result<OverlayRemov
     Ok(if is_on_other_hosts { OverlayRemoval::OnlyThisHost } else { OverlayRemoval::Complete })
 }
 
-/// Removes a network, and reports the attachments that were removed with it. The caller must hold the configuration
-/// lock.
+/// Removes a network: its configuration file, links, firewall rules and address reservations. The returned report lists
+/// the attachments that were removed with the network. The caller must hold the configuration lock
+/// ([`Runtime::lock_configurations`]).
 ///
-/// Normally, the network's links and address reservations are deleted together with its configuration file. But Docker,
-/// podman and `cnm` can share an overlay, each with its own file. While another of these files exists on this host, the
-/// links and reservations stay.
+/// Docker, podman and `cnm` can share an overlay, each with its own configuration file. The overlay's links, rules and
+/// reservations then stay until the last of these files is removed from this host.
 ///
 /// # Errors
 /// With [`IfInUse::Refuse`], if a container is connected.
@@ -129,18 +130,20 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         runtime.note(format!("{name} stays on this host, because {engine} still uses this network"));
         return delete_file(network).map(|()| Report::new(name));
     }
-    // An overlay with the routing mesh (the option `ingress`) needs its links even on a host without containers. cnm
-    // creates these links by connecting a temporary, empty network namespace. Remove that namespace if a killed cnm
-    // process has left it behind.
+    // Remove the temporary network namespace that a killed cnm process may have left connected to this network. cnm
+    // connects such a namespace in place of a container, to create the links that an overlay's routing mesh (the option
+    // `ingress`) needs on a host without containers.
     ingress::remove_stale_sandbox(runtime, network)?;
     if if_in_use == IfInUse::Refuse {
         check_unused(runtime, network)?;
     }
 
+    // Clean up the network as `cnm prune` does. With `--force`, also disconnect the running containers.
     let options = PruneOptions { all: if_in_use == IfInUse::Force, ..PruneOptions::default() };
     let pruned = match Pruner::new(runtime, &options, name)?.prune_network(network) {
-        // An invalid configuration does not prevent the removal, because no container can be connected with it. With
-        // `--force`, no error of the plugins prevents the removal.
+        // Go on with the removal despite the error in two cases:
+        // - The user has given `--force`.
+        // - The configuration is invalid. ADD would refuse it too, so it cannot be used to connect containers.
         Err(error) if if_in_use == IfInUse::Force || is_invalid_configuration(&error) => {
             runtime.warn(format!("{error}; the network is removed anyway, but its links or rules may remain"));
             Report::new(name)
@@ -159,18 +162,16 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
 
     // Delete the network's remaining links, such as its bridge.
     //
-    // The configuration file is already gone, but the user can still finish the removal if this process is killed here.
-    // `cnm prune` deletes the links, and a second `cnm network rm` releases this host's address ranges in an overlay.
+    // If this process is killed here, the user can finish the removal even without the configuration file. `cnm prune`
+    // deletes the links. For an overlay, a second `cnm network rm` releases this host's address ranges.
     let still_connected = Pruner::new(runtime, &options, name)?.prune_without_configuration(name)?.kept;
     // For an overlay, release the address ranges that this host has reserved for its containers, and report the removal
     // to the other hosts.
     if definitions::is_agent_overlay(network) {
         definitions::forget(runtime, name);
-        // If a new overlay with the same name already exists, advertise it again. `forget` has just withdrawn it from
-        // the cluster, because `forget` identifies overlays only by name.
-        //
-        // This can happen with podman: cnm cleans up some time after `podman network rm`, and the user may have
-        // recreated the overlay in between.
+        // The user may already have created a new overlay with the same name. This can happen with podman, because
+        // cnm's cleanup runs with a delay after `podman network rm`. `forget` identifies overlays only by name, so it
+        // has just withdrawn the new overlay from the cluster. Advertise the new overlay again.
         let current_networks = store::read_networks(runtime)?.networks;
         current_networks.iter().filter(|other| other.name == *name).for_each(definitions::define);
     }
@@ -184,13 +185,14 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     Ok(pruned)
 }
 
-/// Disconnects cnm's containers from an overlay that cnm shares with Docker or podman on this host. cnm's containers
-/// are the ones that were connected with the configuration file from `cnm network create`.
+/// Disconnects the containers that use cnm's own configuration file of a shared overlay.
 ///
-/// For a shared overlay, `cnm network rm` deletes only that file, and the links stay for Docker or podman. If cnm's
-/// containers stayed connected, they would be treated as stale when that engine later removes the overlay.
+/// Docker, podman and `cnm` can share an overlay on one host, each with its own configuration file. `cnm network rm`
+/// then deletes only the file from `cnm network create`, and leaves the links for Docker or podman. The containers that
+/// use this file must not stay connected: when Docker or podman later removes the overlay, the cleanup would take them
+/// for stale state.
 ///
-/// Does nothing if `network` is another program's configuration of the overlay, such as Docker's.
+/// Does nothing if `network` was not created by `cnm network create`, for example if it is Docker's configuration.
 fn disconnect_cnm_containers(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
     let mut attachments = runtime.attachments_to(&network.name)?;
     if network.metadata.origin != Origin::Cnm {
@@ -217,7 +219,8 @@ fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error>
     let attachments = runtime.attachments_to(name)?;
     refuse_running(name, &attachments)?;
 
-    // A container may be connected although its runtime has saved no result. Look for its link in the kernel.
+    // Some runtimes do not save the CNI result, so `attachments` can miss a connected container. Look for the links of
+    // such containers in the kernel.
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?;
     let container_hint = match connected.first() {
         Some(Owner { container, ifname, .. }) => Some(format!("the container is {container} ({ifname})")),

@@ -15,9 +15,8 @@ use model::{Kernel, Link, LinkName, Netns};
 /// Looks for an unknown container that the reference plugin `bridge` or `ptp` has connected to `network`. Returns the
 /// name of the container's host veth.
 ///
-/// A container is unknown if no saved CNI result names its veth. The function searches both the results that are saved
-/// at present and `known_attachments`. The caller has read `known_attachments` earlier, so their files may have been
-/// deleted since then.
+/// A container is *unknown* if no saved CNI result names its veth. `known_attachments` holds the results that the
+/// caller has read earlier. They still count as saved, even if their files have been deleted since.
 pub(super) fn find_veth(
     runtime: &Runtime,
     network: &NetworkConfig,
@@ -43,6 +42,7 @@ pub(super) fn find_veth(
                 master.is_some_and(|master| master.index == veth.master)
             }
             PluginKind::Ptp => {
+                // `ptp` adds a host route to each container address through the container's veth.
                 let routes = host.routes(Netns::Host, veth.index).unwrap_or_default();
                 let subnets = network.ip_subnets();
                 routes.iter().any(|route| subnets.iter().any(|subnet| subnet.contains(&route.dst)))
