@@ -38,8 +38,10 @@ const MAX_REQUEST: u64 = 1024;
 const MOUNTS_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after accept(2) has failed on the control socket.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
-/// How often to check whether any process still runs in a container's network namespace. The resolver needs this check
-/// to notice that a namespace was deleted if it cannot see the namespace's mount, as with rootless podman.
+/// How often to check whether any process still runs in a container's network namespace.
+///
+/// The resolver normally notices a deleted namespace when its mount disappears. This check covers the namespaces whose
+/// mounts the resolver cannot see, as with rootless podman.
 const PROCESSES_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Answers DNS queries and the CNI plugins' requests until no container is left. If an upgrade replaces the resolver's
@@ -107,8 +109,8 @@ async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) 
     // container's connection to a network. The file `/run/cnm-dns/sandboxes/TAG` holds the path of that container's
     // network namespace.
     let line = request.trim();
-    // COMPAT(0.1.0): `add` is a synonym of `update`, and `version` is a synonym of `ready`. The resolver of 0.1.0
-    // rejects both synonyms, so callers use them to detect that old resolver.
+    // COMPAT(0.1.0): the requests `add` and `version` let a caller detect a resolver of 0.1.0, which rejects them.
+    // Here, `add` does the same as `update`, and `version` does the same as `ready`.
     let error = match line.split_once(' ') {
         Some(("add" | "update", tag)) => sandboxes.borrow_mut().update(tag, plugin_pid).err(),
         None if matches!(line, "ready" | "version") => None,

@@ -1,4 +1,7 @@
 //! Saves a host link's name, group, state and alias while the plugin `host-device` lends the link to a container.
+//!
+//! The settings are saved as text on the link itself, in a new alias (`ip link set … alias`). That alias ends like
+//! this: `, device: enp3s0, group: 0, state: up, alias: uplink`.
 
 use crate::Owner;
 use crate::owner::tag::{MAX_ALIAS, truncate};

@@ -1,7 +1,9 @@
 //! Reports why this Kubernetes node cannot reach the pods of other nodes (its *peers*).
 //!
-//! Either the two nodes have conflicting settings, such as their addresses or tunnel modes, or another program's route
-//! overrides cnm's route.
+//! There are two kinds of causes:
+//!
+//! - This node and a peer have conflicting settings, such as their addresses or tunnel modes.
+//! - Another program's route overrides cnm's route to a peer's pods.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,10 @@
-//! Handles Docker's calls to the IPAM driver. Each host assigns addresses from its own range of the overlay's subnet
-//! (its host subnet), as the CNI plugin `vxlan-overlay` does.
+//! Handles Docker's calls to cnm's IPAM driver, which assigns the container addresses of overlay networks. Each host
+//! assigns addresses from its own range of the overlay's subnet (its host subnet), as the CNI plugin `vxlan-overlay`
+//! does. The code of the IPAM plugin `host-local` stores the reservations, each under a container id.
 //!
-//! Docker requests an address before it creates the container's endpoint. So `host-local` first reserves the address
-//! under a *placeholder*, a made-up container id. `Join` transfers the reservation to the endpoint, and
-//! `DeleteEndpoint` transfers it back to a placeholder until Docker calls `ReleaseAddress`.
+//! Docker requests an address before it creates the container's endpoint, so the reservation starts out under a
+//! *placeholder*, a made-up container id. Docker's call `Join` transfers the reservation to the endpoint.
+//! `DeleteEndpoint` transfers it back to a placeholder, where it stays until Docker calls `ReleaseAddress`.
 
 use std::fs;
 use std::net::IpAddr;
@@ -88,9 +89,10 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     if let Some(address) = requested {
         disconnect_stale_endpoint(runtime, &network, address)?;
     }
-    // After a crash, dockerd deletes its old containers' network namespaces without calling the driver. The clean-up in
-    // `Plugin.Activate` runs too early to notice all of them. Disconnect the remaining old endpoints here, so that the
-    // restarted containers get their addresses back.
+    // Disconnect the endpoints whose network namespaces are gone, so that restarted containers get their addresses
+    // back. When dockerd starts after a crash, it deletes the old namespaces without calling the driver. The driver
+    // also cleans up in Docker's first call, `Plugin.Activate`, but some of the namespaces may still exist at that
+    // time.
     if let Err(error) = disconnect_ended(runtime, &network) {
         eprintln!("cannot disconnect deleted containers from network {}: {error}", network.name);
     }
@@ -101,8 +103,8 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     // If a `ReleaseAddress` call was lost, the requested address is still reserved under a placeholder (a made-up
     // container id), so release it.
     //
-    // The placeholder could instead stand for another container that is just starting with the same address. Releasing
-    // it is safe even then: both containers are offered the address, but `Join` refuses the second.
+    // The reservation might instead belong to another container that is just starting with the same address. Releasing
+    // it is still safe: both containers are offered the address, but `Join` refuses the second container.
     if let Some(address) = requested {
         release_placeholder(runtime, &network, address)?;
     }
@@ -154,9 +156,9 @@ fn disconnect_stale_endpoint(runtime: &Runtime, network: &NetworkConfig, address
 
 /// `ReleaseAddress`: frees an address that `host-local` has reserved under a placeholder container id.
 pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Value, Error> {
-    // Skip the network if its name is still unknown. The driver fetches the name from Docker's API at the latest when
-    // the first container starts, so such a network has never had a container. Docker can then only be releasing the
-    // gateway's address, which was never reserved.
+    // Do nothing if the driver does not know the network's name yet. The driver learns the name before it reserves the
+    // first container's address, so such a network has no reservations. Docker is then releasing the gateway's address,
+    // which the driver never reserves.
     if let Some(network) = find_by_subnet(request.subnet).unwrap_or_default().filter(|network| network.name.is_some())
         && let Some(address) = request.address
     {

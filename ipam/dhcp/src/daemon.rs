@@ -217,6 +217,7 @@ impl Daemon {
 
         // This lock serializes creating and removing the socket.
         let _lock = lock(socket)?;
+        // A plugin may have connected just now. The daemon must then keep running to answer it.
         let has_pending_connection =
             poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO)? > 0;
         // Remove the socket file only if its inode is still this daemon's. After a switch back to the reference

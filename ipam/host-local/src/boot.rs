@@ -1,5 +1,9 @@
 //! Determines when this host was booted. An address reservation from before the boot can be released, because its
 //! container cannot be running.
+//!
+//! Each reservation is a file, so its modification time shows its age. The boot time is calculated as the wall clock
+//! minus the uptime. That result shifts when the clock is adjusted, so this module also consults the kernel's boot id
+//! and the oldest file in /run.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -41,13 +45,13 @@ pub(crate) struct Boot {
 impl Boot {
     /// Calculates when this host was booted.
     pub(crate) fn of_this_host() -> Self {
-        // The boot time is the wall clock minus the uptime. Read the wall clock first, so that a pause between the
-        // reads makes the result too early rather than too late. Reservations older than the boot time are released, so
-        // a late result could release a running container's address.
+        // The boot time is the wall clock minus the uptime. It must not come out too late, or a running container's
+        // reservation could seem older than the boot, and be released. So read the wall clock first: a pause between
+        // the two reads then only makes the result earlier.
         let now = wall_clock();
         let time = now.saturating_sub(read_clock(ClockId::CLOCK_BOOTTIME));
-        // The oldest file in a tmpfs gives a second estimate of the boot time. /dev is the fallback for running inside
-        // a container, where /run may not be a tmpfs.
+        // `stale_cutoff` needs a tmpfs, whose oldest file dates from early in this boot. Inside a container, /run may
+        // not be a tmpfs, so /dev is the fallback.
         Self { time, id: read_id().unwrap_or_default(), tmpfs_directories: &["/run", "/dev"] }
     }
 
@@ -65,13 +69,14 @@ impl Boot {
     /// Whether the host has rebooted since an earlier process saved its boot id (`id`) and boot time (`time`).
     /// `saved_at` is the wall-clock time at which that process saved them.
     ///
-    /// A different boot id is required, but does not prove a reboot: processes of the same boot can see different ids.
-    /// An LXC container sees a fake id, whereas the containers nested in it see the kernel's real id. So one of these
-    /// conditions must hold, too:
+    /// Returns `true` if the boot id has changed, and one of these signs confirms the reboot:
     ///
     /// - The boot time has changed.
-    /// - The wall clock shows a time before `saved_at`. This covers a host whose clock starts from the same date at
-    ///   every boot, so that its boot time never changes.
+    /// - The wall clock has gone back to before `saved_at`. That happens on a host whose clock starts from the same
+    ///   date at every boot, so that its boot time never changes.
+    ///
+    /// The boot id alone is no proof, because processes of the same boot can see different ids. An LXC container sees a
+    /// fake id, whereas the containers nested in it see the kernel's real id.
     pub(crate) fn is_after(&self, id: u128, time: i64, saved_at: i64) -> bool {
         let has_other_id = id != 0 && self.id != 0 && id != self.id;
         has_other_id && (!self.is_at(time) || wall_clock() < saved_at)
@@ -79,10 +84,12 @@ impl Boot {
 
     /// Returns a cutoff, in nanoseconds since 1970: a file with an earlier modification time predates the boot.
     ///
-    /// The calculated boot time (wall clock minus uptime) is not a safe cutoff. It moves forward when NTP advances the
-    /// clock or a virtual machine is paused, so files from this boot could seem older than the boot. The oldest ctime
-    /// in /run does not move: /run is a tmpfs that starts empty, so that ctime shows what the clock read early in this
-    /// boot. The cutoff is the earlier of these two times, minus a safety margin.
+    /// The cutoff is the earlier of two estimates of the boot time, minus a safety margin:
+    ///
+    /// - The wall clock minus the uptime. This estimate can be too late, because it moves forward when NTP advances the
+    ///   clock or a virtual machine is paused.
+    /// - The oldest ctime of the files in /run, a tmpfs that is empty at boot. This estimate is not affected by later
+    ///   changes of the clock.
     ///
     /// This lists a directory, so call it only on the slow path that reads all reservations.
     pub(crate) fn stale_cutoff(&self) -> i64 {

@@ -49,8 +49,8 @@ pub(crate) async fn find(config: &Config) -> anyhow::Result<IpAddr> {
 ///
 /// `seeds` are the resolved addresses of `config.seeds`, the hosts that the agent contacts first.
 pub(crate) fn find_changed(config: &Config, current: IpAddr, seeds: &[SocketAddr]) -> Option<IpAddr> {
-    // The route lookup needs the address of a host in `config.seeds` as its destination. So skip the check while none
-    // of these host names has been resolved.
+    // The check below looks up the route to a seed. Skip the check if seeds are configured, but none of their names has
+    // been resolved yet.
     let is_resolving = seeds.is_empty() && !config.seeds.is_empty();
     if config.address.is_some() || is_resolving {
         return None;

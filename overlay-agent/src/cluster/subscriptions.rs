@@ -4,12 +4,18 @@
 //! replicated key-value store), so only the network's hosts receive its endpoints. This host is *subscribed* to a
 //! network while it runs that instance.
 //!
-//! Before ADD connects a container, the plugin asks the agent to *admit* the ADD. For this host's first container in a
-//! network, the agent subscribes at that point, so that the ADD can avoid the addresses that other hosts use. At first,
-//! this host only receives endpoints. It has *joined* the network once the other hosts' endpoints have arrived, and may
-//! then advertise its own.
+//! A subscription normally goes through these steps:
 //!
-//! The received endpoints are stored by host in `Members::replicas`, and merged by network in the `View`.
+//! 1. The plugin asks the agent to *admit* (approve) the ADD of the network's first container on this host. The agent
+//!    subscribes, so that the ADD can avoid the addresses that other hosts use.
+//! 2. The other hosts' endpoints arrive, or [`JOIN_TIMEOUT`] passes. This host has then *joined* the network, which
+//!    means that it may *advertise* its own endpoints: send them to the other hosts.
+//! 3. The ADD creates the network and the container's link. The agent finds them in the kernel, and passes them to
+//!    [`Subscriptions::publish`], which only stores them.
+//! 4. [`Subscriptions::write`] advertises the stored endpoints.
+//!
+//! [`Subscriptions::read`] copies the received endpoints to two places. `Members::replicas` stores them by host. The
+//! `View` merges them by network, and the agent programs the kernel from it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -33,12 +39,12 @@ use crate::networks::{LocalNetwork, LocalNetworks, Vni};
 
 /// The longest time that this host waits to receive a network's endpoints before it advertises its own.
 ///
-/// The host waits because each endpoint that it advertises needs a sequence number. If two endpoints have the same
-/// address, the one with the higher number gets the packets. [`number_endpoints`] needs the received endpoints in two
-/// cases:
+/// The host waits because it must give each local endpoint a sequence number ([`number_endpoints`]). If two endpoints
+/// have the same address, the one with the higher number gets the packets. So if a container has moved to this host,
+/// the host must first learn the container's old number, and then choose a higher one.
 ///
-/// - A container that has moved to this host must get a higher number than it had on its old host.
-/// - After a restart of the agent, this host's containers must keep the numbers that the previous process advertised.
+/// A restarted agent also waits to get its own earlier endpoints back from the other hosts, so that its containers keep
+/// their numbers.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long this host waits for the endpoints of a host that is new in a network, before it requests them. The new host
 /// normally sends them unasked.
@@ -62,8 +68,9 @@ pub(super) enum ReadScope {
 /// The overlay networks whose endpoints this host exchanges with other hosts.
 pub(super) struct Subscriptions {
     pub(super) networks: BTreeMap<Vni, Subscription>,
-    /// Whether [`Subscriptions::publish`] has been called with the networks that the agent found in the kernel. A newly
-    /// started agent does not advertise this host to the cluster until this is true or [`JOIN_TIMEOUT`] has passed.
+    /// Whether the agent has read this host's networks from the kernel, and passed them to [`Subscriptions::publish`].
+    ///
+    /// A newly started agent waits for that step, at most for [`JOIN_TIMEOUT`], before it advertises anything.
     pub(super) is_published: bool,
     /// Notified when another host has changed its endpoints.
     wake: Arc<Notify>,
@@ -134,9 +141,8 @@ impl Subscriptions {
         });
     }
 
-    /// Updates the subscriptions from `networks`, this host's current networks and endpoints. Subscribes to new
-    /// networks, and unsubscribes from removed ones. The endpoints are only stored here; [`Subscriptions::write`] sends
-    /// them.
+    /// Stores `networks`, this host's current networks and endpoints. Subscribes to new networks, and unsubscribes from
+    /// removed ones. This function does not send the endpoints to other hosts; [`Subscriptions::write`] does that.
     ///
     /// Returns whether an endpoint has gained an IP address. The caller then sends the endpoints without delay.
     pub(super) async fn publish(&mut self, networks: &LocalNetworks, members: &mut Members) -> anyhow::Result<bool> {
@@ -167,8 +173,10 @@ impl Subscriptions {
         Ok(has_new_addresses)
     }
 
-    /// Records that the agent has allowed an ADD in the network `vni` to proceed. The IPAM plugin is about to give the
-    /// container an address, so [`Subscriptions::usage`] counts one more address as used until the container appears.
+    /// Records that the agent has allowed an ADD in the network `vni` to proceed.
+    ///
+    /// The ADD is about to take an address, so [`Subscriptions::usage`] counts one more address as used. That lasts
+    /// until the agent finds the container's address in the kernel, at most for [`CONNECT_TIMEOUT`].
     pub(super) fn note_admission(&mut self, vni: Vni) {
         if let Some(network) = self.networks.get_mut(&vni) {
             network.admitted.retain(|time| time.elapsed() < CONNECT_TIMEOUT);
@@ -208,8 +216,9 @@ impl Subscriptions {
                     Some(host) if *address != members.this.address => {
                         view.apply_remote(vni, host, changed, &network.local)
                     }
-                    // These endpoints are this host's own: the agent advertised them before its restart. `apply_remote`
-                    // handles only other hosts' endpoints, so mark the view for a full rebuild.
+                    // These are this host's own endpoints, which the agent advertised before its restart.
+                    // `apply_remote` can merge only other hosts' endpoints into `view`, so have `view` rebuilt from
+                    // scratch.
                     _ => view.is_outdated = true,
                 }
             }
@@ -244,14 +253,16 @@ impl Subscriptions {
         records.collect()
     }
 
-    /// Sends this host's endpoints in each network to the network's other hosts. Skips a network while this host is
-    /// still waiting for the other hosts' endpoints (`has_joined` is false).
+    /// Advertises this host's endpoints: writes them to each network's gossip instance, and sends the changes to the
+    /// network's other hosts. Skips a network while this host is still waiting for the other hosts' endpoints
+    /// (`has_joined` is false).
     pub(super) async fn write(&self, members: &mut Members, view: &mut View) {
         members.this.endpoints.retain(|vni, _| self.networks.contains_key(vni));
 
         for (vni, network) in self.local().filter(|(_, network)| network.has_joined) {
-            // Each endpoint gets a sequence number, which decides between endpoints with the same address. An endpoint
-            // keeps the number that this process, or the previous agent process on this host, has advertised for it.
+            // Give each local endpoint a sequence number: if two endpoints have the same address, the higher number
+            // wins. An endpoint that was advertised before keeps its number. So `previous` collects what this agent
+            // process has advertised, and what the agent advertised before its restart.
             let processes = [&members.this].into_iter().chain(members.replicas.get(members.this.address));
             let previous: Vec<&Endpoints> = processes.filter_map(|host| host.endpoints.get(vni)).collect();
             let remote: Vec<&Endpoints> = members.others().filter_map(|host| host.endpoints.get(vni)).collect();
@@ -279,13 +290,16 @@ impl Subscription {
         if missing.is_empty() {
             self.last_complete = Instant::now();
         }
-        // While joining, ask at once. Later, first give a new host some time to send its endpoints unasked.
+        // If this host is new in the network, request the missing endpoints at once. Otherwise, endpoints are usually
+        // missing because another host is new. That host sends them by itself, so wait for `WRITE_TIMEOUT` first.
         if !self.has_joined || self.last_complete.elapsed() >= WRITE_TIMEOUT {
             missing.sample(&mut rand::rng(), MAX_ASKED_HOSTS).for_each(|address| self.gossip.gossip(*address));
         }
-        // Just after the agent's start, `missing` may be empty only because no other host is known yet. So an empty
-        // list counts only once the hosts are known. The exception is a network without local containers
-        // (`is_receive_only`): the ADD of its first container is waiting for `has_joined`, and must not be delayed.
+        // An empty `missing` does not prove that all endpoints have arrived: a newly started agent may not know any
+        // other host yet. So also wait for `knows_hosts`.
+        //
+        // Skip that wait if the network has no local container yet (`is_receive_only`), because it would delay the
+        // first container's ADD.
         let has_all = missing.is_empty() && (knows_hosts || self.is_receive_only);
         self.has_joined |= has_all || self.gossip.age() >= JOIN_TIMEOUT;
     }

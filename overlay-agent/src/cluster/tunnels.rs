@@ -24,8 +24,10 @@ use crate::networks::Vni;
 use crate::wireguard::TunnelHost;
 
 impl Members {
-    /// Whether this host has detected that it is behind NAT, and can still switch from advertising its underlay address
-    /// to advertising its WireGuard address. `false` if it has switched already, or has no WireGuard.
+    /// Whether this host has detected that it is behind NAT, but still advertises its underlay address instead of its
+    /// WireGuard address.
+    ///
+    /// Always `false` on a host without WireGuard, which has no other address to switch to.
     pub(super) fn has_discovered_nat(&self) -> bool {
         let can_switch = !self.addresses.is_behind_nat && self.addresses.tunnel.is_some();
         can_switch && !self.socket.statistics().public_addresses.is_empty()
@@ -46,14 +48,15 @@ impl Members {
         address == self.addresses.underlay || reaches_itself || statistics.public_addresses.contains(&address.ip())
     }
 
-    /// Returns the public address of `host` if that host is a seed behind NAT. The public address is the source address
-    /// with which the host's datagrams arrive, and it must be listed in the setting `seeds`.
+    /// Returns the public address of `host`, if the host is a seed (a configured first contact) behind NAT. An example
+    /// is a cloud machine that advertises its private address, while the setting `seeds` lists the public address from
+    /// which its datagrams arrive.
     ///
-    /// Returns `None` for other hosts, and for a seed that can also be reached without NAT.
+    /// Returns `None` for all other hosts, and for a seed that can also be reached without NAT.
     pub(super) fn public_address(&self, host: &Member) -> Option<IpAddr> {
         let source = *self.socket.statistics().translated.get(&host.address)?;
-        // If datagrams also arrive from the address that `host` advertises, there is a path without NAT. But datagrams
-        // from a WireGuard address prove no such path, because the WireGuard tunnel itself may pass through NAT.
+        // The host can be reached without NAT if some of its datagrams arrive from the address that it advertises. A
+        // WireGuard address does not count, because the tunnel itself may pass through NAT.
         let is_direct =
             self.socket.statistics().authenticated.contains(&host.address) && !is_wireguard_address(host.address.ip());
         (!is_direct && self.seed_addresses().contains(&source)).then(|| source.ip())
@@ -73,7 +76,8 @@ impl Members {
         let mut hosts: BTreeMap<HostId, TunnelHost> = BTreeMap::new();
         for host in self.others().filter(|host| host.record.id != Some(self.id)) {
             let (Some(id), Some(tunnel)) = (host.record.id, host.record.tunnel.clone()) else { continue };
-            // After an address change, a host is briefly listed under both addresses. Prefer the entry that is alive.
+            // After an address change, a host is briefly listed under both addresses. Prefer the entry whose heartbeats
+            // still arrive.
             if hosts.contains_key(&id) && !self.is_alive(host) {
                 continue;
             }

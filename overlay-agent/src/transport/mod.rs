@@ -77,6 +77,7 @@ pub(crate) struct GossipSocket {
     port_tests: broadcast::Sender<u64>,
 }
 
+/// What the `Worker` task is asked to send.
 enum Outgoing {
     Message { to: SocketAddr, instance: u32, message: Vec<u8> },
     Handshake(SocketAddr),
@@ -174,14 +175,16 @@ impl Transport for InstanceTransport {
     }
 }
 
-/// The socket that one gossip instance sees: a pair of queues to and from the task that owns the UDP socket.
+/// What one chitchat instance uses in place of a UDP socket. It exchanges messages through two queues with the `Worker`
+/// task, which owns the real socket.
 struct InstanceSocket {
     instance: u32,
     inbox: mpsc::Receiver<Received>,
     outbox: mpsc::UnboundedSender<Outgoing>,
-    /// A copy of chitchat's list of cluster members, in which each start of an agent counts as a new member. `recv`
-    /// uses the copy to drop messages that would make the list too long. chitchat includes the list in its outgoing
-    /// messages, so `send` updates the copy from them.
+    /// A copy of the list of agent processes that this chitchat instance knows.
+    ///
+    /// chitchat panics if that list outgrows one message, so `recv` drops incoming messages that would add too many
+    /// processes. `send` refreshes the copy from chitchat's outgoing messages, which contain the list.
     processes: ProcessList,
     statistics: Arc<Mutex<Statistics>>,
 }
@@ -254,6 +257,7 @@ impl<D: Datagrams> Worker<D> {
             tokio::select! {
                 Ok(()) = self.keys.changed() => {
                     let previous = std::mem::replace(&mut keys, self.keys.borrow_and_update().clone());
+                    // If a key was removed, forget which senders are authenticated: they may have used that key.
                     if !keys.contains_all(&previous) {
                         lock(&self.statistics).note_removed_key();
                     }
@@ -269,7 +273,7 @@ impl<D: Datagrams> Worker<D> {
                             lock(&self.statistics).reject(from.ip(), rejection);
                         }
                     }
-                    // An ICMP error for a previous datagram: the other host's agent is not running.
+                    // Keep running after an error, because all gossip instances depend on this task.
                     Err(error) => debug!("receive datagram: {error}"),
                 },
             }
@@ -332,9 +336,11 @@ impl<D: Datagrams> Worker<D> {
     async fn receive(&mut self, datagram: &[u8], from: SocketAddr) -> Result<(), Rejection> {
         let (header, payload) = self.keys.borrow().open(datagram)?;
         if header.to != self.session {
-            // The sender does not know this process's session id, so answer with a handshake that contains the id. But
-            // never answer a handshake that was itself sent as an answer, or two agents could answer each other
-            // forever. A handshake is an answer if its header includes a session id for the receiver.
+            // The header lacks this process's current session id. Refuse the datagram, and send the id in a handshake.
+            //
+            // Send nothing if the datagram is itself a handshake that answers an earlier datagram, or two agents could
+            // answer each other forever. Such an answer has an outdated id in `header.to`, whereas a first handshake
+            // has `UNKNOWN_SESSION`.
             let is_answer = header.is_handshake() && header.to != UNKNOWN_SESSION;
             if !is_answer {
                 self.send_handshake(from, header.from).await;
@@ -343,6 +349,7 @@ impl<D: Datagrams> Worker<D> {
         }
 
         let session = self.sessions.entry(header.from).or_default();
+        // Refuse a replayed datagram, by its sequence number.
         session.accept(header.counter)?;
         let hello = if header.is_handshake() { Hello::decode(&payload) } else { None };
         let message = if header.is_handshake() { None } else { session.add(&header, payload)? };
@@ -370,9 +377,9 @@ impl<D: Datagrams> Worker<D> {
             }
         }
 
-        // If the peer is new or has restarted, it may not have stored this process's session id yet. An agent stores a
-        // sender's id only when it accepts a datagram, and it accepts only datagrams that contain its own id. So send
-        // the peer a handshake with both ids.
+        // A new or restarted peer may not have stored this process's session id yet, so send it a handshake. The peer
+        // stores ids only from datagrams that are addressed to its own session id. This handshake is addressed
+        // correctly, whereas earlier datagrams may not have been.
         if is_new {
             self.send_handshake(from, header.from).await;
         }

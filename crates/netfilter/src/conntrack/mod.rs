@@ -1,7 +1,9 @@
 //! Deletes tracked connections after the published ports have changed.
 //!
-//! The kernel applies the NAT decision for a connection's first packet to all later packets. TCP connections end by
-//! themselves, but a UDP or SCTP client may keep its source port, and so the old destination, for a long time.
+//! The kernel applies the NAT decision for a connection's first packet to all later packets. A UDP or SCTP client may
+//! keep its source port for a long time, and its packets then keep going to the old destination. Deleting the conntrack
+//! entry makes the kernel decide again. TCP connections end by themselves, so their entries are deleted only for
+//! ingress ports (see below).
 //!
 //! A `Redirection` is the DNAT from one published host port to a container. A `Flow` is a conntrack entry: its
 //! `destination` is the address that the client used, and its `reply_source` is where the packets go after DNAT.
@@ -25,7 +27,8 @@ use crate::redirection::{HostPort, Redirection};
 /// Returns whether an address belongs to the host. Broadcast and multicast addresses do not.
 pub type IsOwnAddress = fn(IpAddr) -> Result<bool, KernelError>;
 
-/// The protocols whose conntrack entries must be deleted when a published port changes.
+/// The protocols whose clients may keep one source port, and so one conntrack entry, for a long time. Such an entry can
+/// outlast a change of the published port.
 const UDP_AND_SCTP: [Protocol; 2] = [Protocol::Sctp, Protocol::Udp];
 
 /// Deletes the UDP and SCTP conntrack entries that still send a newly published port's packets to an old destination.
@@ -117,7 +120,8 @@ pub(crate) fn delete_without_target(
             let target = flow.reply_source;
             let is_redirected = flow.destination != target.ip();
             let is_misdirected = if wanted.is_reachable(&target) {
-                // The container still serves the port. If it is on standby, move its UDP clients to another container.
+                // The container still serves the port. If it is on standby (it gets no new connections), delete its UDP
+                // entries, so that these clients move to another container.
                 protocol == Protocol::Udp && wanted.standby.contains(&target) && is_redirected
             } else if wanted.unreachable.contains(&target) {
                 // The container's host is unreachable. Keep established TCP and SCTP connections, in case the host
@@ -128,15 +132,16 @@ pub(crate) fn delete_without_target(
                 // the container directly.
                 is_redirected
             } else if !UDP_AND_SCTP.contains(&protocol) {
+                // Keep all other TCP connections: they end by themselves.
                 false
             } else if !is_redirected {
                 // The connection has no DNAT. If it is addressed to this host, it began while no container served the
                 // port. Delete it, so that the client's next packet is redirected to a container.
                 host_addresses.contains(target.ip())?
             } else {
-                // The connection is redirected, but to none of the port's old or new containers. A previous
-                // `overlay-agent` process may have sent it to a container on another host. Such a leftover is
-                // recognised by its DNAT target, which is an ingress address (a remote container's stand-in address).
+                // The connection is redirected, but to none of the port's old or new containers. Delete it if its DNAT
+                // target is an ingress address, the stand-in address of a container on another host. Such a connection
+                // is left over from a previous `overlay-agent` process.
                 is_ingress_address(target.ip())
             };
             if is_misdirected {

@@ -88,7 +88,7 @@ impl<'a> GatewayOrder<'a> {
         Ok(None)
     }
 
-    /// Orders the default routes by gateway priority. Routes with the same priority keep their order.
+    /// Orders the default routes by gateway priority. Routes with the same gateway priority keep their order.
     pub(crate) fn apply(&self) -> Result<(), Error> {
         let mut kernel = self.sandbox.open()?;
         let links = self.attachments_by_ifindex(&mut kernel)?;

@@ -1,7 +1,8 @@
 //! Sets up an overlay network on a host that has no container in that overlay.
 //!
-//! Normally, the first container's ADD creates a network's links and rules. But some overlays are needed even on a host
-//! without containers, to reach the containers of other hosts. These overlays have one of two options:
+//! Normally, the first container's ADD creates a network's links and rules. But a host needs some overlays even without
+//! a local container, to reach the containers of other hosts. That is the case if the overlay has the option `ingress`
+//! or `podNetwork`:
 //!
 //! - `ingress`: a container's published ports are reachable on every host, as in Docker's routing mesh.
 //! - `podNetwork`: the overlay's containers are Kubernetes pods.
@@ -58,9 +59,9 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
 
 /// Returns the overlays to set up even without a local container: those with the option `ingress` or `podNetwork`.
 ///
-/// An overlay that was created with podman is included only if cnm has saved a copy of its configuration. podman does
-/// not report the removal of a network. cnm detects it by comparing the saved copies with podman's networks. Without a
-/// copy, cnm would never delete the overlay's links.
+/// An overlay that was created with podman is skipped if cnm has no copy of its configuration. cnm needs that copy to
+/// notice when podman removes the network, because podman does not report the removal. Without the copy, the overlay's
+/// links would never be deleted.
 pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::networks(runtime)?;
     let is_removal_detectable =
@@ -72,12 +73,13 @@ pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
 /// Sets up an overlay's links and firewall rules on this host, even if the host has no container in the overlay. This
 /// is for overlays with the option `ingress` or `podNetwork`.
 ///
-/// The links and rules are created by calling ADD and then DEL for a temporary, empty network namespace (a sandbox).
-/// That step is skipped in two cases:
+/// To create the links and rules, this function calls ADD and then DEL for a temporary, empty network namespace (a
+/// sandbox).
 ///
-/// - The overlay's configuration file is gone.
-/// - The overlay is already set up, because it has a container on this host. If it has the option `ingress`, this
-///   function still passes its settings to `overlay-agent`.
+/// An overlay that has a container on this host needs no such setup. This function then only passes the overlay's
+/// settings to `overlay-agent`, and only for overlays with `ingress`.
+///
+/// Does nothing if the overlay's configuration file is gone.
 ///
 /// # Errors
 /// If the sandbox cannot be connected; the sandbox is deleted in that case, too. The error is [`Code::TryAgain`] if the
@@ -94,9 +96,8 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
         return Ok(());
     }
 
-    // Docker protects the host by setting the policy of `FORWARD` to DROP, but only if host-wide forwarding is off when
-    // Docker starts. An overlay with IPv6 would prevent that, because IPv6 forwarding can be enabled only host-wide. So
-    // such an overlay must wait while Docker is starting.
+    // Postpone an overlay with IPv6 while Docker is starting. Its setup would turn on IPv6 forwarding for the whole
+    // host. If a starting Docker finds forwarding on, it does not protect the host with the `FORWARD` policy DROP.
     forwarding::check_docker_has_started(network)?;
     // Enable IPv4 forwarding on each link, and leave `net.ipv4.ip_forward` unchanged. If Docker starts later and finds
     // that sysctl on, it does not protect the host with the `FORWARD` policy DROP.
@@ -112,9 +113,8 @@ fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(
     named_netns::create(&name).map_err(|error| sandbox_error("create", &error))?;
     let joined = attach(runtime, network, &attachment, IfnameState::Free).and_then(|result| {
         let attachment = Attachment { result: Some(result), ..attachment };
-        // Run a repair after ADD. cnm adds accept rules to other firewalls, such as ufw, and these rules may have been
-        // deleted. ADD alone does not always restore them: if cnm's own nftables table is complete, ADD does not look
-        // at other firewalls.
+        // Run a repair, to restore any of cnm's accept rules that are missing from other firewalls, such as ufw. ADD
+        // alone is not enough, because it does not look at other firewalls if cnm's own nftables table is complete.
         let errors = repair(runtime, &Locator::default(), &attachment, RepairMode::HostOnly)
             .map_or_else(|error| vec![error], |report| report.errors);
         detach(runtime, &attachment).and(if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) })
@@ -154,7 +154,7 @@ pub(crate) fn remove_stale_sandbox(runtime: &Runtime, network: &NetworkConfig) -
 /// Returns the attachment of the temporary, empty network namespace that [`join`] connects to an overlay in place of a
 /// container.
 fn empty_sandbox(network: &NetworkConfig) -> Attachment {
-    // The sandbox's name needs a short hash of the network's name. The network's link group number is such a hash.
+    // `network_group` serves here only as a short hash of the network's name.
     let name = format!("cnm-ingress-{:08x}", network_group(&network.name));
     Attachment {
         network: network.name.clone(),

@@ -107,9 +107,9 @@ pub fn prune_all(
     let saved = runtime.cache.read()?;
     runtime.warn_of_invalid_files(&saved.invalid_files);
     networks_with_state.extend(saved.attachments.into_iter().map(|attachment| attachment.network));
-    // Prune Multus's own network last. Multus connects a pod to other networks by calling their plugins, and its DEL
-    // disconnects the pod from all of them. If that DEL ran first, the pod would be missing from the reports of those
-    // other networks, and the output would differ from the output of `--dry-run`.
+    // Prune Multus's own network last. Multus connects a pod to other networks, and its DEL disconnects the pod from
+    // all of them. If that DEL ran first, `cnm prune` would not list the pod under those other networks, although
+    // `cnm prune --dry-run` does.
     let multus_networks: BTreeSet<String> = saved.delegated.into_iter().map(|attachment| attachment.network).collect();
     for name in &multus_networks {
         networks_with_state.remove(name);
@@ -118,6 +118,7 @@ pub fn prune_all(
     let mut results = Vec::new();
     for network in progress::count("network", store::networks(runtime)?) {
         let has_state = networks_with_state.remove(&network.name);
+        // The built-in networks are `bridge`, `host` and `none`. Skip them unless they have links or saved results.
         let is_unused_built_in = network.is_built_in() && !has_state;
         if !is_unused_built_in && !skipped.contains(&network) && !multus_networks.contains(&network.name) {
             results.push(Pruner::with_lock(runtime, options, &network.name, |pruner| pruner.prune_network(&network)));

@@ -11,12 +11,16 @@
 //! - Layout 2 (cnm 0.1.0) and layout 3 (cnm 0.2.0) are upgraded by the module `compatible`.
 //! - Layout 4 is the current layout.
 //!
-//! The upgrade needs no network configuration, because it recreates two kinds of objects from their names:
+//! The upgrade does not read the networks' configurations. It recreates the rules from the names of the old chains and
+//! sets, which belong to two kinds of objects:
 //!
 //! - A [`Base`] is the part of a firewall feature, such as masquerading, that exists once per host: its sets, and the
-//!   chains that look packets up in them.
-//! - A [`SharedChain`] has the rules for one bridge or subnet. Its name, such as `ipmasq-cni0-10.1.2.0/24`, determines
-//!   these rules. The networks and endpoints that need the chain are its *owners*.
+//!   chains that look packets up in them. Its rules do not depend on any network.
+//! - A [`SharedChain`] has the rules for one bridge or subnet. Its name, such as `ipmasq-cni0-10.1.2.0/24`, has all the
+//!   values that these rules need.
+//!
+//! Several networks or endpoints can use the same `SharedChain`, and are called its *owners*. The nftables map
+//! [`CHAIN_OWNERS`] has one element for each owner of each chain.
 
 mod compatible;
 pub(crate) mod overlays;
@@ -85,8 +89,8 @@ const LAYOUT_1_OWNERS: [&str; 4] = ["masq_members", "guard_members", "apart_memb
 
 /// The sets that had other names before cnm 0.1.0. Each entry is (table, old name, new set).
 ///
-/// The upgrade copies the old set's elements to the new set. If the new set is `None`, nothing is copied: such elements
-/// are derived from the names of the per-bridge and per-subnet chains.
+/// The upgrade copies the old set's elements to the new set. `None` means that nothing needs to be copied, because the
+/// upgrade can derive the elements from the names of the per-bridge and per-subnet chains.
 static LAYOUT_1_SETS: [(Table, &str, Option<&Set>); 18] = [
     (INET, "masq4", None),
     (INET, "masq6", None),
@@ -160,13 +164,15 @@ pub(crate) fn upgrade_all(nft: &mut Nft) -> Result<(), KernelError> {
 /// Replaces the outdated chains and sets in one transaction: packets pass either the old rules or the new ones.
 pub(crate) fn upgrade(nft: &mut Nft, table: Table) -> Result<(), KernelError> {
     if table == INET {
-        // Upgrade the rules with which 0.1.0-beta filters VXLAN packets. If any overlay uses `overlay-agent`, this call
-        // changes nothing, because the agent of 0.1.0-beta may still be running and writing to the old sets. The new
-        // agent then upgrades these rules when it starts. `Caller::Other` stands for any caller except that agent.
+        // Upgrade the rules with which 0.1.0-beta filters VXLAN packets.
+        //
+        // If any overlay uses `overlay-agent`, the agent of 0.1.0-beta may still be writing to the old sets. In that
+        // case, `Caller::Other` makes this call do nothing, and the new agent upgrades the rules when it starts.
         overlays::upgrade(nft, overlays::Caller::Other)?;
     }
 
     nft.transact(|nft| {
+        // The generation is the ruleset's version counter. If it changes before the commit, `transact` starts again.
         let generation = nft.generation()?;
         let mut upgrade = Upgrade::default();
         upgrade.select_chains(nft, table)?;
@@ -198,8 +204,8 @@ fn parse_name(name: &str) -> Option<SharedChain> {
 struct Upgrade {
     /// Whether the table has the empty marker chain of the current layout ([`VERSION`]).
     has_current_version: bool,
-    /// Whether the table has the empty marker chain `layout-2` (cnm 0.1.0) or `layout-3` (cnm 0.2.0). An up-to-date
-    /// table has these chains, too.
+    /// Whether the table has the empty marker chain `layout-2` (cnm 0.1.0) or `layout-3` (cnm 0.2.0). A table of the
+    /// current layout has these markers as well, so that those releases can keep using the table.
     has_compatible_version: bool,
     /// Whether a chain still has a name that only cnm before 0.1.0 uses.
     has_layout_1_names: bool,
@@ -281,8 +287,8 @@ impl Upgrade {
                     self.new.elements.append(&mut nft.elements_of(&name, set)?);
                 }
             } else if renamed.is_none() {
-                // Keep a set that the upgrade does not know. It may belong to another program, or list the hosts that
-                // may send VXLAN packets to an overlay.
+                // Keep all sets that the upgrade does not know. These include the sets of other programs, and each
+                // overlay's list of the hosts that may send VXLAN packets.
                 continue;
             }
             self.old_sets.push(name);
@@ -301,10 +307,12 @@ impl Upgrade {
             let Some(tag) = OwnerTag::read(&element.comment) else { continue };
             let Ok(address) = element.set.show_key(&element.key).parse::<IpAddr>() else { continue };
 
-            // The set `firewalld_subnets` lists what cnm has added to firewalld zones. A reload of firewalld discards
-            // these additions, and gives firewalld's nftables table a new handle. So each element includes the handle,
-            // and ADD trusts the element only if the handle is still the same. Write the handle 0, which no table has,
-            // so that the next ADD adds the address to its zone again.
+            // Record the address in the set `firewalld_subnets`, but as outdated, so that the next ADD puts the address
+            // into its firewalld zone again.
+            //
+            // An element of that set counts as up to date only if it contains the current handle of firewalld's
+            // nftables table. (The handle changes with each reload of firewalld.) So write the handle 0, which no table
+            // has.
             self.new.elements.push(marker_chains::zone_member_element(0, &Member::Source(address.into())));
             // Pass an empty interface name, because the old set does not record the address's interface.
             let chain = SharedChain::of_subnet(&marker_chains::ACCEPT, "", address.into());
@@ -322,11 +330,12 @@ impl Upgrade {
         }
     }
 
-    /// Converts the records of which network or endpoint needs which per-bridge or per-subnet chain. `owners` are the
-    /// old records, which become elements of the map [`CHAIN_OWNERS`].
+    /// Converts old map elements (`owners`) to elements of the map [`CHAIN_OWNERS`]. Each element records that one
+    /// network or endpoint uses a per-bridge or per-subnet chain.
     ///
-    /// A network that was set up before 0.1.0 may lack rules that later releases create. To mark such a network, the
-    /// words "from an older version" are inserted into each element's comment. [`has_outdated_rules`] looks for them.
+    /// A network that was set up before 0.1.0 may lack rules that later releases create. To mark such a network, this
+    /// function inserts the words "from an older version" into each element's comment. [`has_outdated_rules`] looks for
+    /// these words.
     fn convert_owners(&mut self, owners: Vec<Element>) {
         for chain_owner in owners {
             let Some(chain) = chain_owner.target().and_then(parse_name) else { continue };
