@@ -1,4 +1,5 @@
-//! The filters of `cnm ls` and `cnm prune`, as in Docker and podman.
+//! Parses the option `--filter KEY=VALUE` of `cnm ls` and `cnm prune`, and tests whether a network matches. The filters
+//! work as in Docker and podman.
 
 use std::mem::discriminant;
 use std::time::SystemTime;
@@ -24,7 +25,8 @@ pub(crate) enum Filter {
     Scope(String),
     /// `type=custom` (true) or `type=builtin` (false).
     Custom(bool),
-    /// `dangling=true` selects the networks without containers, and `dangling=false` selects the other networks.
+    /// `dangling=true` selects the networks that have no containers and are not built in. `dangling=false` selects all
+    /// other networks.
     Dangling(bool),
     /// The network was created before this time. The modification time of its file counts as its creation time.
     Until(SystemTime),
@@ -38,10 +40,7 @@ pub(crate) enum Usage {
 }
 
 impl Filter {
-    /// Parses `KEY=VALUE`.
-    ///
-    /// # Errors
-    /// If there is no such filter, or its value is wrong.
+    /// Parses `KEY=VALUE`. Fails if the key is unknown or the value is invalid.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let (key, value) = text.split_once('=').unwrap_or((text, ""));
         let owned = value.to_owned();
@@ -82,8 +81,8 @@ impl Filter {
                 let is_custom = !network.is_built_in() || is_remote_overlay(network);
                 is_custom == *custom
             }
-            // Built-in networks never count as dangling. The list of dangling networks can then be passed to `cnm rm`,
-            // which refuses to remove a built-in network.
+            // A built-in network never counts as dangling. Users pass the list of dangling networks to `cnm rm`, and
+            // `cnm rm` would fail on a built-in network.
             Self::Dangling(dangling) => {
                 let is_dangling = usage == Usage::Unused && !network.is_built_in();
                 is_dangling == *dangling

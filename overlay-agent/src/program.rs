@@ -150,6 +150,7 @@ async fn print_token(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Runs the agent until it ends. With `--check` or `--token`, performs only that action instead.
 async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let signals = Signals::listen().context("handle signals")?;
     if arguments.check {

@@ -20,7 +20,8 @@ const SAME_DISTANCE: Duration = Duration::from_millis(2);
 pub(crate) struct NetworkIndex {
     /// The network's name, in lower case.
     pub(crate) name: String,
-    /// Whether the network is internal, so that the host does not forward its containers' queries.
+    /// Whether the network is internal, as with Docker's `--internal`. If a container has only internal networks, the
+    /// host does not forward the container's DNS queries to other machines.
     pub(crate) internal: bool,
     /// The network's DNS domain (the key `domainName`), for example `dns.podman`.
     pub(crate) domain: Option<String>,
@@ -104,9 +105,9 @@ impl NetworkIndex {
 
     /// Returns the addresses for `NAME`, `NAME.NETWORK` or `tasks.NAME`, or `None` if no container has the name.
     ///
-    /// The form `tasks.NAME` comes from Docker Swarm. It lets a Docker container find the containers named `NAME` on
-    /// all hosts. A query for the plain `NAME` cannot do that if a local container has this name: Docker's embedded DNS
-    /// server then responds with only the local addresses, and does not ask this resolver.
+    /// The form `tasks.NAME` comes from Docker Swarm, and finds the containers named `NAME` on all hosts. Docker
+    /// containers need this form because their queries first go to Docker's embedded DNS server. If a local container
+    /// is named `NAME`, that server answers a query for `NAME` itself, with only the local addresses.
     pub(crate) fn resolve(&self, name: &str) -> Option<&[Address]> {
         if let Some(addresses) = self.resolve_container(name) {
             return Some(addresses);

@@ -119,10 +119,9 @@ pub struct NetworkFile {
     pub upstream_servers: Vec<IpAddr>,
     /// The lines of containers on this host.
     local: Vec<String>,
-    /// Copies of the lines of containers on other hosts. Normally empty, because each other host has a separate file.
-    ///
-    /// COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, does not read the separate files. So while
-    /// aardvark-dns runs, cnm copies their lines into the network's file.
+    /// COMPAT(0.1.0-beta): the lines of containers on other hosts. Normally this list is empty, because these lines are
+    /// stored in separate files, one per host. But aardvark-dns, the DNS server of 0.1.0-beta, reads only the network's
+    /// main file. So while aardvark-dns runs, cnm copies the lines into the main file.
     pub(crate) remote: Vec<String>,
 }
 
@@ -221,8 +220,8 @@ impl NetworkFile {
     pub(crate) fn retain(&mut self, valid: &[Owner]) {
         let mut hashes: BTreeSet<String> = valid.iter().map(|owner| owner.tag().endpoint).collect();
         if !valid.is_empty() {
-            // Keep the entries that were imported from podman's `dnsname`. They do not say which attachment they belong
-            // to, so any valid attachment may still need them.
+            // Keep the lines that were imported from podman's `dnsname` plugin. Such a line does not say which
+            // attachment it belongs to, so it may belong to one of the `valid` attachments.
             hashes.insert(IMPORTED_ID.to_owned());
         }
         self.local.retain(|line| hashes.contains(endpoint_hash(line)));
@@ -256,7 +255,8 @@ fn endpoint_hash(line: &str) -> &str {
     line.rsplit([',', ' ']).next().unwrap_or_default()
 }
 
-/// Formats the line of a container on this host. The hash that identifies the attachment is appended to its names.
+/// Formats the line of a container on this host: `ID IPV4 IPV6 NAMES,HASH`. `HASH` is a hash of the container id and
+/// the interface name, by which DEL finds the line.
 fn local_line(entry: &DnsEntry) -> String {
     let hash = entry.owner.tag().endpoint;
     let names: Vec<&str> = entry.names.iter().map(String::as_str).chain([hash.as_str()]).collect();
@@ -275,6 +275,7 @@ fn parse_addresses(list: &str) -> impl Iterator<Item = IpAddr> {
     list.split(',').filter_map(|ip| ip.parse().ok())
 }
 
+/// Formats `items` as a comma-separated list.
 fn join<T: fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
     let mut text = String::new();
     for item in items {

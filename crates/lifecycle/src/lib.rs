@@ -1,7 +1,8 @@
-//! ADD, DEL, CHECK, REPAIR, GC and STATUS for every driver and every chained plugin.
+//! Implements the commands ADD, DEL, CHECK, REPAIR, GC and STATUS for every driver and every chained plugin.
 //!
-//! Drivers describe networks and endpoints as values of the crate `model`. This crate creates, compares and deletes the
-//! described objects through [`model::Kernel`]. It knows no driver, and makes no system call.
+//! A plugin only describes the kernel objects that it needs, with the types of the crate `model`. This crate creates,
+//! compares and deletes those objects. It has no code for any particular driver. It makes no system calls itself, but
+//! reaches the kernel through the trait [`model::Kernel`].
 //!
 //! - A *verb* is one of the commands above. REPAIR is cnm's extension of CNI.
 //! - A *driver* is a plugin that creates the container's interface, such as `bridge`.
@@ -14,13 +15,13 @@
 //! | module | contents |
 //! |---|---|
 //! | `verbs` | one module for each verb of a driver, and one for chained plugins |
-//! | `endpoint` | the link between a sandbox and its network |
+//! | `endpoint` | the interface that connects a sandbox to its network, such as a veth pair |
 //! | `network` | deletes a network's shared objects, such as the bridge, after its last endpoint |
 //! | `recorded` | the result of ADD that the runtime passes to later verbs |
 //! | `resources` | creates and compares resources, with one module for each kind |
 //! | `scope` | whether CHECK and REPAIR look into the sandbox |
 //! | `session` | caches links and batches changes during one call |
-//! | `stale_rules` | firewall rules whose endpoints do not exist |
+//! | `stale_rules` | finds and deletes the firewall rules of endpoints that do not exist any more |
 //! | `upgrade` | lets CHECK accept networks that cnm 0.1.0-alpha or 0.1.0-beta has created |
 
 #![forbid(unsafe_code)]

@@ -1,4 +1,5 @@
-//! Describes a network in Docker's terms: its driver, scope and address families.
+//! Derives a network's properties from its CNI configuration, mostly in Docker's terms: the driver, the scope, the IPAM
+//! driver and the address families.
 
 use libcni::configuration::NetworkConfig;
 use libcni::plugin_kind::PluginKind;
@@ -25,7 +26,8 @@ pub(crate) fn has_pod_routes(network: &NetworkConfig) -> bool {
     network.name == pod_routes::NETWORK && network.main_plugin().kind() == PluginKind::Ptp
 }
 
-/// Returns the network's scope: `cluster` if it connects several hosts, otherwise `local`.
+/// Returns the network's scope: `cluster` if its main plugin connects several hosts, like `vxlan-overlay` or flannel,
+/// and otherwise `local`.
 pub fn scope(network: &NetworkConfig) -> &'static str {
     if matches!(network.main_plugin().kind(), PluginKind::Overlay | PluginKind::ForeignMultiHost) {
         "cluster"
@@ -41,8 +43,11 @@ pub fn is_internal(network: &NetworkConfig) -> bool {
 
 /// Whether the network's containers get addresses of this IP family.
 ///
-/// Normally the subnets and static addresses in the configuration show that. If there are none, an IPAM plugin like
-/// `dhcp` is assumed to assign only IPv4 addresses. With `host-local` or without IPAM, the result is then `false`.
+/// The result is based on the subnets and static addresses in the configuration. If the configuration has neither, the
+/// IPAM plugin decides:
+///
+/// - With `host-local` or without an IPAM plugin, the containers get no addresses.
+/// - Any other IPAM plugin, such as `dhcp`, is assumed to assign only IPv4 addresses.
 pub fn has_family(network: &NetworkConfig, family: Family) -> bool {
     let mut subnets = network.ip_subnets();
     subnets.extend(network.static_addresses().iter().map(|entry| entry.address));

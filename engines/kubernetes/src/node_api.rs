@@ -7,11 +7,13 @@ use pod_routes::{Advertisement, Node, Nodes};
 pub enum NodeEvent {
     /// The API has listed all nodes.
     All(Nodes),
-    /// The node with this name was added or changed, or deleted if the value is `None`.
+    /// One node was added, changed or deleted. The fields are the node's name and its new state. The state is `None`
+    /// for a deleted node.
     One(String, Option<Node>),
 }
 
-/// Whether a node's pods reach the rest of the cluster.
+/// Whether a node's pods reach the rest of the cluster. They count as cut off if the node has a *critical* problem,
+/// which is a problem that makes cnm's pod unready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Connectivity {
     /// The node has no critical problem.

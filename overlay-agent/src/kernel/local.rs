@@ -17,8 +17,8 @@ use crate::notifications::Received;
 /// Updates `tables.entries`, the cached FDB and neighbour entries of this host's containers, from the `received`
 /// netlink notifications. `devices` has the VXLAN device and the bridge of each network.
 ///
-/// Returns `false` if a notification concerns a container on another host. The caller must then dump the kernel's
-/// tables.
+/// Returns `false` if a changed entry has the MAC or IP address of a container on another host. The change may have
+/// overwritten the kernel's entries for that container, so the caller must then dump the kernel's tables.
 pub(super) fn apply_notifications(
     tables: &mut Tables,
     received: &Received,
@@ -29,8 +29,9 @@ pub(super) fn apply_notifications(
     for neighbour::Notification { exists, entry: changed } in
         changes.filter_map(|message| neighbour::parse_notification(&message))
     {
-        // Skip the entries that a control plane has written (`extern_learn`), and the entries for the MAC address of
-        // the bridge or port itself.
+        // Skip two kinds of entries that do not belong to a local container:
+        // - Entries with the flag `extern_learn`. This agent or a BGP daemon writes them for remote containers.
+        // - The FDB entries for the bridge's own MAC address and its ports' own MAC addresses.
         if changed.is_external() || changed.is_own_address() {
             continue;
         }
@@ -78,9 +79,11 @@ impl Overlay<'_> {
 
     /// Whether each local container has its FDB and neighbour entries.
     ///
-    /// Entries are missing while an ADD is in progress. They can also be missing after a container has moved to this
-    /// host. If ADD creates the entries while the agent still believes that the container is remote, the agent may
-    /// overwrite them.
+    /// Entries can be missing for two reasons:
+    ///
+    /// - The container's ADD is still in progress.
+    /// - The container has just moved to this host. The agent still took it for a remote container, and overwrote the
+    ///   entries that ADD had created.
     pub(super) fn has_all_entries(&self) -> bool {
         let ports: HashSet<u32> = self.static_ports().map(|(_, port)| port.link.index).collect();
         self.ports.keys().all(|port| ports.contains(port)) && self.plan_local_repairs(&self.entries_by_key()).is_empty()

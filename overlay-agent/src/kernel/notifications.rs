@@ -17,7 +17,8 @@ use crate::notifications::{NotificationSocket, Notifications, subscribe};
 
 /// The flag that the agent sets on the forwarding and neighbour entries for other hosts (`linux/neighbour.h`).
 const NTF_EXT_LEARNED: u32 = 0x10;
-/// The offset of `ndm_state` in `struct ndmsg`, the payload of a message about a forwarding or neighbour entry.
+/// The offset of `ndm_state` in `struct ndmsg`. Every netlink message about an FDB entry or a neighbour entry has this
+/// struct at the start of its payload.
 const NDM_STATE_OFFSET: usize = 8;
 
 /// Subscribes to the changes of links, addresses and neighbours that can affect an overlay.
@@ -68,9 +69,11 @@ fn is_relevant(datagram: &[u8]) -> bool {
     })
 }
 
-/// Whether a netlink datagram announces a new or changed neighbour entry. ADD writes such an entry for each new
-/// container. This notification is urgent, because other hosts cannot reply to the container until they know its
-/// address.
+/// Whether a netlink datagram announces a new or changed neighbour (ARP or NDP) entry. ADD writes such an entry for
+/// each new container.
+///
+/// The agent handles such a datagram at once, without its usual short wait for further notifications. Other hosts
+/// cannot reply to the new container until the agent has advertised the container's address.
 fn has_new_address(datagram: &[u8]) -> bool {
     messages(datagram).any(|Message { kind, payload, .. }| {
         kind == RTM_NEWNEIGH && payload.first().copied().map(i32::from) != Some(AF_BRIDGE)

@@ -88,6 +88,7 @@ Other keys: ipam (required), mtu, dns";
         // Set `accept_ra` to 0 before the link is up, so that a container's router advertisements cannot configure the
         // host.
         let initial_sysctls = vec![(format!("net/ipv6/conf/{host_end}/accept_ra"), "0".to_owned())];
+        // The link group (`ip link show group`) marks the veth as an endpoint of this network.
         let group = network_group(&owner.network);
         let link = LinkSpec { mtu: self.mtu, group, initial_sysctls, ..LinkSpec::veth(&host_end, peer) };
         Endpoint { link: Some(link), resources: vec![Resource::Up { netns: Netns::Host, link: host_end }] }

@@ -26,6 +26,7 @@ pub(super) enum OnConflict {
     Replace,
 }
 
+/// Queues the change that adds `address` to `link`. Does not check for conflicts.
 pub(super) fn add(session: &mut Session<'_>, netns: Netns, link: &str, address: Address) -> Result<(), Error> {
     let index = session.index(netns, link)?;
     session.queue(netns, Change::AddAddress(LinkName::Index(index), address));
@@ -35,9 +36,9 @@ pub(super) fn add(session: &mut Session<'_>, netns: Netns, link: &str, address: 
 /// Adds a network's address, such as its gateway address, to the host link `name`. Fails if the address conflicts with
 /// another address of the host; see [`resolve_conflicts`].
 ///
-/// On an existing link, this function adds the address first, and searches for conflicts afterwards. It skips the
-/// search if the kernel answers EEXIST, which means that the link already has the address. So after a network's first
-/// ADD, the function costs only one netlink request.
+/// The search for conflicts runs only if the link does not have the address yet. To find that out, the function simply
+/// adds the address: EEXIST means that the link already has it. So after a network's first ADD, the function costs only
+/// one netlink request. If the address is new and turns out to conflict, it is deleted again.
 pub(super) fn ensure(
     session: &mut Session<'_>,
     name: &str,
@@ -46,9 +47,9 @@ pub(super) fn ensure(
 ) -> Result<(), Error> {
     let index = session.index(Netns::Host, name)?;
     if session.has_created(name) {
-        // This plugin call has just created the link, so the link cannot have the address yet, and the search for
-        // conflicts is needed in any case. Search before adding the address: the route to a conflicting subnet could
-        // cut the host off from another network.
+        // This plugin call has just created the link, so the address is certainly new. In this case, check for
+        // conflicts before adding the address. That is safer, because the route to a conflicting subnet could cut the
+        // host off from another network.
         refuse_conflict(session.kernel, name, address.net)?;
     }
     let change = Change::AddAddress(LinkName::Index(index), address);
@@ -65,8 +66,13 @@ pub(super) fn ensure(
     outcome
 }
 
-/// Fails if a newly added address conflicts with another address of the host. With [`OnConflict::Replace`], conflicting
-/// addresses on the same link are deleted instead.
+/// Handles the conflicts of an `address` that was just added to the host link `name`:
+///
+/// - A conflict with another link is always an error.
+/// - For a conflict with an older address of the same link, `on_conflict` decides whether to fail or to delete the
+///   older address.
+///
+/// If the link is a bridge, this function also gives it a fixed MAC address.
 fn resolve_conflicts(
     session: &mut Session<'_>,
     name: &str,
@@ -84,9 +90,9 @@ fn resolve_conflicts(
         return Err(different_address(name, net, *old));
     }
 
-    // Check for conflicts with the host's other links before deleting this link's old addresses. Otherwise an ADD that
-    // fails this check would have deleted the gateway address of running containers. For a link that this plugin call
-    // has created, `ensure` has already done the check.
+    // Check for conflicts with the host's other links. (For a new link, `ensure` has already done that.) This check
+    // must come before the old addresses are deleted below, so that a failed ADD does not leave running containers
+    // without their gateway address.
     let is_new_link = session.has_created(name);
     if !is_new_link {
         refuse_conflict(session.kernel, name, net)?;
@@ -103,9 +109,9 @@ fn resolve_conflicts(
         apply_all(session.kernel, Netns::Host, &[Change::AddAddress(LinkName::Index(index), address)], &[EEXIST])?;
     }
 
-    // Pin the bridge's MAC address. A bridge without a fixed MAC address uses the lowest MAC address of its ports, and
-    // changes to 00:00:00:00:00:00 when its last port is deleted. A bridge that this plugin call has created already
-    // has a fixed MAC address.
+    // Give the bridge a fixed MAC address. Otherwise the bridge uses the lowest MAC address of its ports, and changes
+    // to 00:00:00:00:00:00 when its last port is deleted. A new bridge needs no change, because cnm creates bridges
+    // with a fixed MAC address.
     if !is_new_link && matches!(link.kind, LinkKind::Bridge { .. }) {
         let mac = link.mac.filter(|mac| mac.is_assignable()).unwrap_or_else(|| session.kernel.random_mac());
         session.apply(Netns::Host, Change::Mac(LinkName::Index(index), mac))?;
@@ -174,7 +180,7 @@ fn check_prefix_route(session: &mut Session<'_>, name: &str, index: u32, net: Ip
     Err(missing(format!("route {} on {name} on the host", net.trunc())))
 }
 
-/// Whether `net` is an IPv6 link-local address. Several links can have the same address (`fe80::1`).
+/// Whether `net` is an IPv6 link-local address, such as `fe80::1`.
 fn is_link_local(net: IpNet) -> bool {
     matches!(net.addr(), IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
@@ -186,6 +192,7 @@ fn is_link_local(net: IpNet) -> bool {
 /// - The route to the address's subnet would divert the host's traffic. For example, 192.168.1.254/24 on a bridge would
 ///   cut the host off from its LAN if `eth0` has 192.168.1.5/24.
 pub(crate) fn refuse_conflict(kernel: &mut dyn Kernel, name: &str, address: IpNet) -> Result<(), Error> {
+    // A link-local address is valid only on its own link, so several links may have the same one.
     if is_link_local(address) {
         return Ok(());
     }
@@ -198,7 +205,8 @@ pub(crate) fn refuse_conflict(kernel: &mut dyn Kernel, name: &str, address: IpNe
 
 /// Fails if a host link other than `link` already has `address`.
 fn refuse_duplicate(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpNet) -> Result<(), Error> {
-    // The route to one of the host's own addresses is `local`, and names the link that has the address.
+    // Look up the route to the address (`ip route get`). If the host already has the address, the route's type is
+    // `local`, and `route.link` is the link that has the address.
     let Some(route) = kernel.route_to(Netns::Host, address.addr())? else { return Ok(()) };
     if !route.local || route.link == link.index {
         return Ok(());
@@ -222,9 +230,8 @@ fn refuse_duplicate(kernel: &mut dyn Kernel, name: &str, link: &Link, address: I
 
 /// Fails if adding `address` to `link` would divert traffic from another host link.
 ///
-/// The kernel adds a route to the subnet of `address`. That route is a danger if the subnet contains another link's
-/// address, or the host's default gateway. It is harmless if the other link's subnet has a longer prefix, because the
-/// more specific route wins.
+/// Together with the address, the kernel adds a route to the address's subnet. This function looks for two things in
+/// that subnet that the new route could cut off: the addresses of other links, and the host's default gateway.
 fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpNet) -> Result<(), Error> {
     // A /32 or /128 address has no subnet that could divert traffic.
     if address.prefix_len() == address.max_prefix_len() {
@@ -244,18 +251,18 @@ fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpN
         // The new subnet contains the host's default gateway. The host could lose its connection to that gateway in two
         // cases:
         // - The new address is the gateway's own address.
-        // - The new subnet is at least as specific as `longest`, the most specific subnet through which the host
-        //   reaches the gateway.
+        // - The new route could override the subnet route by which the host reaches the gateway, because the new prefix
+        //   is at least as long.
         //
-        // In many clouds, no subnet of the host contains the gateway, so `longest` is `None`. The host then reaches the
-        // gateway by a /32 or /128 route, which the new subnet cannot override.
-        let longest = subnets.map(|(_, net)| net).max_by_key(|net| net.prefix_len());
-        if gateway == address.addr() || longest.is_some_and(may_be_diverted) {
+        // In many clouds, the gateway lies outside the host's subnets, so `gateway_subnet` is `None`. The host then
+        // reaches the gateway by a /32 or /128 route, which the new route cannot override.
+        let gateway_subnet = subnets.map(|(_, net)| net).max_by_key(|net| net.prefix_len());
+        if gateway == address.addr() || gateway_subnet.is_some_and(may_be_diverted) {
             diverted.push((route.link, format!("the host's default gateway {gateway}")));
         }
     }
     for (index, what) in diverted {
-        // Skip a link that is down: it has no routes, so the host has no connection there to lose.
+        // Skip a link that is down, because it carries no traffic that could be diverted.
         let Some(other) = kernel.link(Netns::Host, &LinkName::Index(index))?.filter(|other| other.up) else {
             continue;
         };

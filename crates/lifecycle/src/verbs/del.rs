@@ -48,6 +48,7 @@ impl<D: Driver> Verbs<'_, D> {
         match &endpoint.link {
             // ADD has moved an existing host link into the sandbox, so move the link back.
             Some(spec) if is_moved(spec) => moved::give_back(kernel, owner, &mut failures),
+            // ADD has created the link in the sandbox, as `macvlan` does.
             Some(spec) if spec.netns == Netns::Sandbox => {
                 in_sandbox::delete(kernel, owner, spec, &driver.network(), &mut failures);
             }
@@ -118,8 +119,8 @@ pub(crate) fn undo<D: Driver>(
                 None
             };
 
-            // It is not known which firewall rules the failed ADD has created. Pass `None` for them, so that the
-            // firewall searches all of its rules.
+            // It is not known which firewall rules the failed ADD has created, so pass `None` as the list of intents.
+            // The firewall then searches the whole ruleset for this container's rules.
             on_host::delete(kernel, owner, &network, link.as_ref(), None, &mut failures);
             if let (Some(bridge), Some(_)) = (&network.bridge_entries, &link) {
                 failures.add(bridge::entries::delete(kernel, bridge, link_with_alias.as_ref(), None));
@@ -147,8 +148,9 @@ fn bring_down(kernel: &mut dyn Kernel, resources: &[Resource]) -> Result<(), Err
     failures.into_result()
 }
 
-/// Works out which firewall rules (intents) ADD has requested for a container's interface. The rules depend on the
-/// container's IP addresses, which this function reads from the alias of `link`, the host-side veth.
+/// Reconstructs the firewall requests (intents) that ADD has made for a container's interface, so that DEL knows which
+/// rules to delete. The requests depend on the container's IP addresses. This function reads the addresses from the
+/// alias of `link`, the host-side veth.
 ///
 /// Returns `None` if the alias belongs to another attachment or does not list the addresses.
 fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option<Vec<Intent>> {
@@ -163,11 +165,12 @@ fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option
     intents_of_result(driver, owner, &AddResult { ips, ..AddResult::default() })
 }
 
-/// Works out which firewall rules (intents) ADD has requested for a container's interface. The rules depend on the
-/// container's IP addresses, which this function reads from `result`, the result of ADD.
+/// Reconstructs the firewall requests (intents) that ADD has made for a container's interface, so that DEL knows which
+/// rules to delete. The requests depend on the container's IP addresses. This function reads the addresses from
+/// `result`, the result of ADD.
 ///
-/// Returns `None` if `result` is not sufficient, for example if it lacks the MAC address for the `macspoofchk` rules.
-/// The firewall then has to search all of its rules for the container's rules.
+/// Returns `None` if `result` lacks necessary data, such as the MAC address for the `macspoofchk` rules. DEL must then
+/// search the whole ruleset for the container's rules.
 fn intents_of_result<D: Driver>(driver: &D, owner: &Owner, result: &AddResult) -> Option<Vec<Intent>> {
     let mac = recorded_mac(sandbox_interface(result, owner));
     let endpoint = driver.endpoint(owner, mac.unwrap_or(Mac::PLACEHOLDER));

@@ -3,7 +3,9 @@
 //! A network's *main plugin*, such as `bridge`, is the plugin that connects the container. From the kind of the main
 //! plugin, cnm knows whether to expect a link (a network interface) in each of the network's containers.
 
-/// A known plugin or IPAM plugin, identified by the key `type`. The executable may be cnm's or another project's.
+/// Identifies a CNI plugin, including an IPAM plugin, by its name in the configuration key `type`.
+///
+/// Only the name counts. For example, `Bridge` stands for both cnm's `bridge` and the CNI project's `bridge`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PluginKind {
     /// The plugin `bandwidth`.

@@ -22,7 +22,9 @@ use crate::wire::{be32, nfproto};
 
 /// The number of netfilter's conntrack subsystem (`NFNL_SUBSYS_CTNETLINK`). It is the upper byte of a message type.
 const SUBSYSTEM: u16 = 1;
+/// The type of the message that reads conntrack entries (`IPCTNL_MSG_CT_GET`).
 const GET: u16 = SUBSYSTEM << 8 | 1;
+/// The type of the message that deletes a conntrack entry (`IPCTNL_MSG_CT_DELETE`).
 const DELETE: u16 = SUBSYSTEM << 8 | 2;
 /// The length of `struct nfgenmsg`.
 const HEADER: usize = 4;
@@ -192,6 +194,7 @@ impl Conntrack {
     }
 }
 
+/// Parses one entry of a conntrack dump. Returns `None` for a protocol without ports, such as ICMP.
 fn parse_flow(message: &Message<'_>) -> Option<Flow> {
     let attributes = message.attributes(HEADER);
     let tuple = attributes.find(CTA_TUPLE_ORIG)?;

@@ -1,9 +1,13 @@
-//! Rules that accept forwarded packets in the firewall chains of other programs, and the names that identify them.
+//! Describes the rules that cnm adds to other programs' firewalls, and defines the chain names and comments that
+//! identify these rules.
 //!
 //! A firewall that drops forwarded packets by default would cut off the containers. So cnm adds *accept rules* to it
 //! for each subnet: for outgoing packets, for their responses, and for new inbound connections. `ForwardAccept`
 //! describes these rules for both iptables and nftables. The [parent module](super) shows where these rules are on the
 //! path of a packet.
+//!
+//! To remember that a subnet needs accept rules, cnm creates an empty *marker chain* in its own table `inet cnm`. The
+//! chain's name contains the interface and the subnet, as in `accept-cni0-10.1.2.0/24`.
 
 use ipnet::IpNet;
 use model::{Family, Intent, OwnerTag};
@@ -23,10 +27,10 @@ pub(crate) const CNI_FORWARD_COMMENT: &str = "CNI firewall plugin rules";
 /// Comment of the rule that jumps from [`CNI_FORWARD`] to the administrator's chain.
 pub(crate) const ADMIN_COMMENT: &str = "CNI firewall plugin admin overrides";
 
-/// The prefix of the comment on cnm's accept rules in other programs' chains, as in `cnm accept-cni0-10.1.2.0/24`.
+/// The prefix of the comment on each accept rule that cnm adds to another program's chain.
 ///
-/// The rest of the comment names an empty chain in the table `inet cnm`. cnm creates that chain to remember that the
-/// subnet needs accept rules.
+/// A complete comment looks like `cnm accept-cni0-10.1.2.0/24`. Its second word is the name of the subnet's marker
+/// chain: an empty chain in the table `inet cnm`, which records that the subnet needs accept rules.
 pub(crate) const COMMENT_PREFIX: &str = "cnm ";
 
 /// The rules that let one subnet's packets through another program's firewall. All containers in the subnet share these
@@ -40,11 +44,13 @@ pub(crate) struct ForwardAccept {
     /// Whether the rules accept new connections to the subnet (the field `inbound` says which ones). This is the
     /// `firewall` plugin's option `acceptPublishedPorts`.
     ///
-    /// With `None`, such connections are accepted in every firewall except a `FORWARD` chain that ufw manages.
+    /// `None` means that the option is not set. The rules then accept new connections, with one exception: while ufw is
+    /// active, cnm opens no ports in iptables.
     pub(crate) accepts_published: Option<bool>,
-    /// The possible names of the empty nftables chain that stores the subnet's option `acceptPublishedPorts`. The
-    /// option's value is encoded in the chain's name, so cnm reads the value by asking the kernel which of these chains
-    /// exists.
+    /// The chain names to look up in order to read the subnet's option `acceptPublishedPorts` from the kernel.
+    ///
+    /// cnm stores the option's value in the name of an empty nftables chain, such as
+    /// `accept-cni0-10.1.2.0/24//outbound` for false. So the value follows from which of these chains exists.
     pub(crate) setting_chains: Vec<SettingChain>,
     /// Where cnm puts the iptables rules that accept the subnet's outgoing packets and their responses. If true, they
     /// come before the host's own rules, as with the CNI project's `firewall` plugin. If false, they come after the

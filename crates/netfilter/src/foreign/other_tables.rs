@@ -106,6 +106,7 @@ impl ForwardChain {
         self.table.family != if family.is_v6() { TableFamily::Ipv4 } else { TableFamily::Ipv6 }
     }
 
+    /// Whether this is the chain `FORWARD` that `iptables-nft` or `ip6tables-nft` maintains.
     fn belongs_to_iptables(&self) -> bool {
         self.table.name == "filter" && self.table.family != TableFamily::Inet && self.name == FORWARD
     }
@@ -121,6 +122,7 @@ fn read_chain(
 ) -> Result<(Vec<ListedRule>, ChainDefault), KernelError> {
     let effects = |rules: &[ListedRule]| -> Vec<Effect> { rules.iter().map(|rule| rule.effect.clone()).collect() };
     let rules = nft.rules(table, name)?;
+    // `list` lets `ChainDefault::find` follow jumps into the table's other chains.
     let mut list = |chain: &str| Ok(effects(&nft.rules(table, chain)?));
     let default = ChainDefault::find(family, has_policy_drop, &effects(&rules), &mut list)?;
     Ok((rules, default))
@@ -134,7 +136,8 @@ pub(crate) const RULES_WITHOUT_INBOUND: usize = 2;
 /// rules, with one entry per subnet. Returns a message for each difference, and the nftables changes that correct the
 /// rules.
 ///
-/// The comparison needs a slow dump of all chains. So ADD normally skips it, except for a subnet's first container.
+/// The comparison is slow, because it dumps all chains. So ADD normally compares the rules only when it connects a
+/// subnet's first container.
 fn compare_and_plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<Step>), KernelError> {
     if accepts.is_empty() {
         return Ok(Default::default());
@@ -169,6 +172,8 @@ fn compare_and_plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<Str
             };
 
             differences.push(format!("chain {name} of {table} {difference}"));
+            // Delete all of the subnet's accept rules from this chain. If the chain drops packets by default, insert
+            // the wanted rules afresh, after the chain's explicit rules.
             deletions.extend(
                 accept_indexes.iter().map(|index| Step::DeleteRule(*table, name.clone(), chain_rules[*index].handle)),
             );
@@ -212,10 +217,11 @@ pub(crate) fn plan_deletion(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<
     Ok(steps)
 }
 
-/// Returns the accept rules for a subnet. They always accept the subnet's outgoing packets and their responses.
+/// Returns the nftables rules that let a subnet's packets through another program's chain. The rules accept:
 ///
-/// Unless `acceptPublishedPorts` is false, they also accept the new connections that `accept.inbound` selects: either
-/// all connections to the subnet, or only connections to published ports (`ct status dnat`).
+/// - The subnet's outgoing packets, and the responses to them.
+/// - New connections to the subnet, unless the firewall option `acceptPublishedPorts` is false. `accept.inbound`
+///   selects either all connections, or only connections to published ports (`ct status dnat`).
 fn accept_rules(accept: &ForwardAccept, table: TableFamily) -> Vec<Rule> {
     let family = accept.family();
     let (mut from_subnet, mut to_subnet) = match &accept.device {

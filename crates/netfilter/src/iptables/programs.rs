@@ -14,6 +14,7 @@ use system::programs;
 /// after they were read.
 const ATTEMPTS: usize = 3;
 
+/// Which set of iptables binaries to run: `iptables-nft`, `iptables-legacy`, or plain `iptables`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Variant {
     /// The host's `iptables`, if its variant is unknown, for example because it is a wrapper script.
@@ -34,8 +35,9 @@ impl Program {
     pub(crate) fn default(family: Family) -> Self {
         let host_default = Self { variant: Variant::Default, family };
         let file = host_default.find("restore").ok().and_then(|path| path.canonicalize().ok());
-        // Recognise the variant by the multi-call binary to which `iptables-restore` links. Any other file is
-        // treated as a wrapper script.
+        // `iptables-restore` is normally a symlink to a multi-call binary, whose name shows the variant. Any other file
+        // may be a wrapper script. The variant is then unknown, so cnm runs the plain `iptables-save` and
+        // `iptables-restore`.
         let variant = match file.as_ref().and_then(|file| file.file_name()?.to_str()) {
             Some("xtables-nft-multi") => Variant::Nft,
             Some("xtables-legacy-multi") => Variant::Legacy,
@@ -107,12 +109,11 @@ impl Program {
     }
 }
 
-/// Returns the iptables variants that may hold rules of cnm or the reference plugins. For each address family, the
-/// result includes:
+/// Returns the iptables variants that may hold rules of cnm or the reference plugins:
 ///
-/// - `iptables-nft`, if the family is in `found_in_nft`. The caller must first search nf_tables for the table, chain or
-///   rules that it needs, and pass the families in which it has found them.
-/// - `iptables-legacy`, if the legacy table with the name `table` exists.
+/// - `iptables-legacy`, for each address family in which the legacy table `table` exists.
+/// - `iptables-nft`, for each address family in `found_in_nft`. This function does not search nf_tables itself. The
+///   caller does that, and passes the families in which it has found a relevant table, chain or rule.
 pub(crate) fn candidate_variants(found_in_nft: &[Family], table: &str) -> Vec<Program> {
     let mut programs = Vec::new();
     for family in Family::BOTH {

@@ -27,7 +27,8 @@ pub struct Selector {
     pub ifname: Option<String>,
     /// The keys and values of `CNI_ARGS`.
     pub args: Option<Vec<(String, String)>>,
-    /// The values for the plugins' capabilities.
+    /// CNI's capability arguments, such as `portMappings`. Each argument is passed in `runtimeConfig` to the plugins
+    /// that declare that capability.
     pub capabilities: Option<Object>,
     /// `--id`: overrides the `CNI_CONTAINERID` that the plugins get.
     pub id: Option<String>,
@@ -180,6 +181,7 @@ impl<'a> ResolvedSelector<'a> {
         let mut attachment = saved[index].clone();
         attachment.args = args.clone().unwrap_or(attachment.args);
         attachment.capabilities = capabilities.clone().unwrap_or(attachment.capabilities);
+        // Some runtimes do not save the path of the network namespace.
         if attachment.netns.is_empty() {
             attachment.netns.clone_from(&self.sandbox.path);
         }

@@ -21,8 +21,10 @@ pub struct Daemon {
     pub state: &'static str,
 }
 
-/// Returns the state of each daemon, and reports failed systemd units. A stopped DNS or DHCP daemon does not count as a
-/// problem here, because `cnm status` already reports the failed CHECK of each container that needs the daemon.
+/// Returns the state of each daemon, and adds a problem to `findings` for each failed systemd unit.
+///
+/// This function adds no problem for a stopped DNS or DHCP daemon. If a container needs that daemon, the container's
+/// CHECK fails, and `cnm status` reports that failure instead.
 pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Vec<Daemon> {
     let mut daemons = Vec::new();
     for OnDemandDaemon { name, socket, .. } in on_demand_daemons() {
@@ -36,7 +38,8 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Ve
         daemons.push(Daemon { name, state });
     }
 
-    // Search the processes, because `cnm repair --watch` may also run without its systemd unit.
+    // Find out whether the automatic repair, `cnm repair --watch`, is running. It may run without its systemd unit, so
+    // search the processes instead of asking systemd.
     let is_watching = running::list().is_ok_and(|mut processes| {
         processes.any(|process| {
             let arguments = process.arguments();

@@ -32,10 +32,11 @@ pub(crate) fn check_not_pod_network(directory: &Path, file: &Path) -> Result<(),
     )))
 }
 
-/// Writes the file of a network.
+/// Writes a network's `.conflist` file atomically. The caller must hold the directory's lock, because all commands use
+/// the same temporary file.
 pub(crate) fn write(path: &Path, conflist: &Conflist) -> Result<(), Error> {
-    // Runtimes ignore the temporary file because of its extension. Its name is fixed, so that killed commands leave at
-    // most one stale file. No other command writes it meanwhile, because the caller holds the directory's lock.
+    // Runtimes ignore files with the extension `.new`. The temporary file always has the same name, so that killed
+    // commands leave at most one stale file behind.
     let temporary = path.with_file_name("zz-cnm.new");
     let text = conflist.to_file_text();
     file::replace(path, &temporary, text.as_bytes(), Access::Public, Durability::Synced)

@@ -36,8 +36,8 @@ pub fn find_overlap<'a>(used: &'a [UsedSubnet], subnet: &IpNet) -> Option<&'a Us
 /// - The given `networks`.
 /// - nerdctl's networks in the subdirectories of `directory`.
 /// - podman's netavark networks.
-/// - Docker's overlay networks whose names cnm does not know yet. Docker gives cnm's driver the id of a new network,
-///   but not its name. The network is missing from `networks` until the driver has fetched the name.
+/// - New Docker overlay networks that are not in `networks` yet. Docker passes only a network's id to cnm's driver, and
+///   the network appears in `networks` only after the driver has fetched its name.
 pub fn of_networks(networks: &[NetworkConfig], directory: &Path) -> Vec<UsedSubnet> {
     let mut used = Vec::new();
     for network in networks.iter().chain(&read_subdirectories(directory)) {
@@ -53,8 +53,8 @@ pub fn of_networks(networks: &[NetworkConfig], directory: &Path) -> Vec<UsedSubn
     }
 
     for (_, network) in docker::read_all() {
-        // Docker gives cnm's driver only a network's id, and the driver fetches the name later. A network that already
-        // has its name is in `networks`, and was added above. So add only the nameless ones.
+        // Add only the Docker networks whose name cnm's driver has not fetched yet. All others are in `networks`, so
+        // their subnets were added above.
         let Some(DockerNetwork { id, subnets, .. }) = network.ok().filter(|network| network.name.is_none()) else {
             continue;
         };

@@ -155,9 +155,9 @@ impl RoutedNode {
                 Err(error) => problems.push(critical(&error)),
             }
         } else {
-            // The annotation on this node's Node object is missing or outdated. Other nodes need it to create their
-            // routes to this node, so pings would only time out. Skip them, so that the annotation is written without
-            // delay.
+            // cnm's annotation on this node's Node object is missing or outdated, so the other nodes cannot create
+            // their routes to this node yet. Do not ping them: the pings would only time out, and delay the patch
+            // below, which writes the annotation.
             problems.push(Problem::critical(
                 "the other nodes do not know this node's mode (MODE) yet, so they cannot reach its pods",
                 "wait: cnm keeps trying to publish the mode in an annotation of this Node",
@@ -190,16 +190,16 @@ impl RoutedNode {
 
         let start = Instant::now();
         if self.router.wiring().is_none() || start >= self.route_comparison.due {
-            // COMPAT(0.3.0): that release accepted a podCIDR that lies inside the subnet of the node's LAN.
-            // `synchronize` refuses a new podCIDR of that kind, but only warns about one that is already in use. To
-            // tell the two cases apart, it needs the podCIDRs from the installed CNI configuration.
+            // COMPAT(0.3.0): let the router know which podCIDRs this node already uses. `synchronize` normally refuses
+            // a podCIDR that lies inside the subnet of the node's LAN. But 0.3.0 accepted such a podCIDR. So if the
+            // installed CNI configuration already has that podCIDR, `synchronize` merely warns.
             let installed = files::read_installed_conflist().unwrap_or_default();
             self.router.set_installed_pod_cidrs(valid_subnets(&installed).unwrap_or_default());
             let outcome = self.router.synchronize();
             if outcome.as_ref().is_err_and(anyhow::Error::is::<PodCidrOverlap>) {
-                // The podCIDR overlaps the LAN that connects the nodes. ADD assigns the podCIDR's first address to this
-                // node, as the pods' gateway, but the LAN's router may have the same address. Delete any installed CNI
-                // configuration to prevent ADD.
+                // The podCIDR overlaps the LAN that connects the nodes, so delete the CNI configuration to keep new
+                // pods from starting. A pod's ADD would give this node the podCIDR's first address (the pods' gateway),
+                // and the LAN's router may have the same address.
                 network_file::remove()?;
             }
             let problems = outcome?;
@@ -240,6 +240,7 @@ impl RoutedNode {
     fn check_forwarding(&mut self) -> Vec<Problem> {
         for (check, family) in self.forwarding.iter_mut().zip(Family::BOTH) {
             let pods = Vec::from_iter(self.pods.running.iter().filter(|pod| Family::of(pod.address) == family));
+            // The second argument is an address for the pods to ping: another node that is known to be reachable.
             check.check(&pods, self.probes.reachable.iter().copied().find(|address| Family::of(*address) == family));
         }
         self.forwarding.iter().filter_map(|check| check.problem.clone()).collect()
@@ -291,10 +292,11 @@ impl RoutedNode {
     }
 }
 
-/// Returns whether this node should enforce NetworkPolicies by default. It should if it is new (it has no CNI
-/// configuration from cnm yet), or if it has enforced policies before.
+/// Whether this node is new or has enforced NetworkPolicies before. A node counts as new if it has no CNI configuration
+/// from cnm yet.
 ///
-/// This default applies only if neither the variable `NETWORK_POLICY` nor a Node annotation decides the matter.
+/// The result decides whether the node enforces policies, unless the variable `NETWORK_POLICY` or a Node annotation has
+/// already decided that.
 fn is_new_or_enforcing() -> bool {
     files::read_installed_conflist().is_none() || policies::has_namespace_list()
 }

@@ -41,6 +41,7 @@ pub(crate) fn ensure(
 ///
 /// If the port is also in a VLAN that `vlans` does not list, networks are not separated as configured. The check then
 /// fails, except in two cases:
+///
 /// - `keep_default` is set, so the port is meant to stay in the bridge's default VLAN.
 /// - The port has no link alias, which means that the reference plugin created it, not cnm. Older versions of that
 ///   plugin, such as 1.1.1, always leave the port in the default VLAN.
