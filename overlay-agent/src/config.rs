@@ -156,8 +156,9 @@ impl Config {
         let mut seeds = Vec::new();
         let mut seed_errors = Vec::new();
         let listed_seeds = StringOrList::split(file.seeds);
-        // Detect a join token (`cnm1,…`) that was pasted into `seeds`. A real host may be named `cnm1`, so look for a
-        // token only if some seed is invalid.
+        // Detect a join token (`cnm1,…`) that was pasted into `seeds`. The prefix alone proves nothing, because a real
+        // host may be named `cnm1`. But a token also contains a key, which is not a valid seed. So report a token only
+        // if some seed is invalid.
         let has_invalid_seed = listed_seeds.iter().any(|seed| parse_seed(seed, port).is_err());
         if has_invalid_seed && contains_token(&listed_seeds.join(",")) {
             seed_errors.push(format!("seeds: {MISPLACED_TOKEN}"));

@@ -30,9 +30,9 @@ pub(crate) fn hosts(networks: &[GraphNetwork], status: &Status, length: Length) 
 fn describe_other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Status, length: Length) -> GraphHost {
     let details = vec![host.address.ip().to_string(), round_trip(host)];
     let mut graph_host = GraphHost { name: host.name.clone(), details, ..GraphHost::default() };
-    // Select the problems that the agent reports about this `host`. A problem without a VNI (VXLAN network id) concerns
-    // the whole host, and is added here. A problem with a VNI concerns one overlay, and is added to `broken_paths` in
-    // the loop below.
+    // The local agent reports two kinds of problems about this `host`. A problem without a VNI (VXLAN network
+    // identifier) concerns the whole host. A problem with a VNI concerns only that overlay, and is drawn as a broken
+    // path to the host.
     let problems = || status.problems.iter().filter(|problem| problem.host.as_ref() == Some(&host.name));
     graph_host.problems.extend(problems().filter(|problem| problem.vni.is_none()).map(|problem| problem.msg.clone()));
 
@@ -66,16 +66,18 @@ fn describe_other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Sta
             .extend(reasons.into_iter().map(|problem| BrokenPath { network: name.clone(), problem }));
     }
 
-    // Report a host that sends no heartbeats (`alive` is false), unless `broken_paths` already shows a problem with it.
-    // There are two cases:
-    // - `down` is true: the host also fails the ping check, so the FDB entries for its containers were deleted.
-    // - `down` is false: probably only the host's agent has stopped, and its containers may still be reachable.
+    // `alive` is false if the host's heartbeats have stopped. Report that, unless a broken path already shows a problem
+    // with the host.
+    //
+    // If `down` is false, the host still answers pings: probably only its agent has stopped, and its containers may
+    // still be reachable. If `down` is true, the local agent has deleted the FDB entries for the host's containers.
     if !host.alive && graph_host.broken_paths.is_empty() {
         graph_host.problems.push(if host.down { "down" } else { "its agent is unreachable" }.into());
     }
     graph_host
 }
 
+/// Describes a container of another host for the graph: its name, addresses and published ports.
 fn describe_container(entry: &status::Endpoint) -> Container {
     let endpoint = &entry.endpoint;
     let mut ports = Vec::new();

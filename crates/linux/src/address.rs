@@ -50,14 +50,14 @@ pub(crate) fn delete(batch: &mut Batch, index: u32, address: &Address) {
     message(batch, RTM_DELADDR, 0, index, address.net);
 }
 
-/// Returns the addresses of one link, IPv4 and IPv6.
+/// Returns the IPv4 and IPv6 addresses of one link, except for IPv6 link-local addresses.
 pub(crate) fn list(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec<IpNet>, KernelError> {
     // Kernels before 4.20 ignore the index and send the addresses of all links.
     let parse = |message: &Message<'_>| parse(message).filter(|(index, _)| *index == link).map(|(_, net)| net);
     sockets.dump(netns, "list addresses", |batch| batch.list(RTM_GETADDR, &header(0, 0, link)), parse)
 }
 
-/// Returns the addresses of all links with the index of their link, IPv4 and IPv6.
+/// Returns the IPv4 and IPv6 addresses of all links, each with the index of its link. Omits IPv6 link-local addresses.
 pub(crate) fn list_all(sockets: &mut Sockets, netns: Netns) -> Result<Vec<(u32, IpNet)>, KernelError> {
     sockets.dump(netns, "list addresses", |batch| batch.list(RTM_GETADDR, &header(0, 0, 0)), parse)
 }

@@ -36,9 +36,9 @@ pub mod flags {
     pub const APPEND: u16 = 0x800;
     /// `NLM_F_DUMP_INTR` on replies: the listed objects have changed during the dump, so the list may be inconsistent.
     pub(crate) const DUMP_INTR: u16 = 0x10;
-    /// `NLM_F_CAPPED` on errors: only the header of the request is sent back.
+    /// `NLM_F_CAPPED`, set in an error reply: the reply quotes only the header of the request, not the whole request.
     pub(crate) const CAPPED: u16 = 0x100;
-    /// `NLM_F_ACK_TLVS` on replies: attributes follow, for example the kernel's error text.
+    /// `NLM_F_ACK_TLVS`, set in a reply: the reply ends with extra attributes, such as the kernel's error text.
     pub(crate) const ACK_TLVS: u16 = 0x200;
 }
 

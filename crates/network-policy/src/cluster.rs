@@ -52,9 +52,10 @@ pub struct Cluster {
     pub(crate) namespaces: BTreeMap<String, Namespace>,
     /// The sandboxes by the name of their interface on the node.
     pub(crate) sandboxes: BTreeMap<String, Sandbox>,
-    /// The pod of each address in `sandboxes`.
+    /// For each IP address of a sandbox on this node, the pod to which the sandbox belongs.
     pub(crate) local_addresses: BTreeMap<IpAddr, PodId>,
-    /// Maps each node's gateway address to the node's host addresses, as its kubelet reports them.
+    /// One entry for each node. The key is the node's gateway address: the first address of its `podCIDR`. The value
+    /// lists the node's own IP addresses, as its kubelet reports them.
     pub(crate) gateways: BTreeMap<IpAddr, Vec<IpAddr>>,
     /// For each address, the pods that list it in `status.podIPs`. While an address passes from an old pod to a new
     /// one, both may list it.
@@ -125,12 +126,13 @@ impl Cluster {
         if namespace.labels != labels {
             namespace.labels = labels;
             self.changed_addresses.extend(namespace.pods.values().flat_map(|pod| &pod.addresses));
-            // The API may not have reported the addresses of this node's pods yet, so the line above can miss them.
-            // Mark all local addresses as changed, too.
+            // A pod on this node may already have an address that the API has not reported yet, and that is therefore
+            // missing from `pod.addresses`. So also mark the addresses of all local sandboxes as changed.
             self.changed_addresses.extend(self.local_addresses.keys());
         }
     }
 
+    /// Adds or replaces the pod `name`, or deletes it if `new` is `None`. Records which addresses this affects.
     fn set_pod(&mut self, name: &ObjectName, new: Option<Pod>) {
         let pods = &mut self.namespaces.entry(name.namespace.clone()).or_default().pods;
         if pods.get(&name.name).map(Arc::as_ref) == new.as_ref() {
@@ -146,8 +148,9 @@ impl Cluster {
                 self.changed_addresses.extend(sandboxes.flat_map(|sandbox| &sandbox.addresses));
             }
         }
-        // Note which pod has each address before the change. If that pod does not have the address afterwards, the loop
-        // below adds the address to `released`. Skip the pods of this node, because `set_sandboxes` handles them.
+        // This change may take an address away from a pod. Such an address must be added to `released`, so that its
+        // conntrack entries get deleted. To detect this, compare each address's owner before and after the change. Only
+        // the pods of other nodes are examined here; `set_sandboxes` releases the addresses of local pods.
         let remote_pods = old.as_deref().into_iter().chain(&new).filter(|pod| !pod.is_on_this_node);
         let addresses = remote_pods.flat_map(|pod| &pod.addresses);
         let owners = Vec::from_iter(addresses.filter_map(|address| Some((*address, self.owner(*address)?.id.clone()))));
@@ -165,6 +168,7 @@ impl Cluster {
         }
     }
 
+    /// Removes a pod from `pods_by_address` and `label_sets`. The caller has already removed it from its namespace.
     fn forget_pod(&mut self, pod: &Pod) {
         for address in &pod.addresses {
             let pods = self.pods_by_address.entry(*address).or_default();
@@ -212,15 +216,16 @@ impl Cluster {
         self.sandboxes = sandboxes;
     }
 
-    /// Replaces the map from each node's gateway address to the node's host addresses. The gateway address is the first
-    /// address of the node's `podCIDR`. The host addresses are the ones that its kubelet reports.
+    /// Replaces the addresses of the cluster's nodes. In `gateways`, each key is a node's gateway address: the first
+    /// address of its `podCIDR`. The value lists the node's own IP addresses, as its kubelet reports them.
     pub fn set_gateways(&mut self, gateways: BTreeMap<IpAddr, Vec<IpAddr>>) {
         let all = self.gateways.keys().chain(gateways.keys());
         self.changed_addresses.extend(all.filter(|gateway| self.gateways.get(gateway) != gateways.get(gateway)));
         self.gateways = gateways;
     }
 
-    /// Returns the addresses of each node, by its gateway address (the first address of its `podCIDR`).
+    /// Returns one entry for each node. The key is the node's gateway address: the first address of its `podCIDR`. The
+    /// value lists the node's own IP addresses.
     #[must_use]
     pub const fn gateways(&self) -> &BTreeMap<IpAddr, Vec<IpAddr>> {
         &self.gateways

@@ -29,11 +29,12 @@ pub fn configuration(pod_cidrs: &[IpNet], mtu: u32) -> Value {
     })
 }
 
-/// Adds the key `unreachableSubnetsFile` to the plugin `ptp` in `list`, which is the result of [`configuration`].
+/// Sets the `ptp` plugin's key `unreachableSubnetsFile` to the path `subnets_file`. `list` must come from
+/// [`configuration`].
 ///
-/// After a boot, a pod may start before the daemon `cnm-kubernetes` has added the routes to other nodes. The pod's
-/// packets to other nodes' pods would then take the node's default route. To prevent that, the key names a file with
-/// the cluster's pod subnets, and `ptp` adds an `unreachable` route for each of them.
+/// The file lists the cluster's pod subnets, and `ptp` adds a fallback `unreachable` route for each of them on the
+/// node. This matters after a boot, when a pod may start before the daemon `cnm-kubernetes` has added the routes to
+/// other nodes. Without the fallback routes, packets to other nodes' pods would take the node's default route.
 pub(crate) fn with_unreachable_subnets(mut list: Value, subnets_file: &str) -> Value {
     list["plugins"][0]["unreachableSubnetsFile"] = subnets_file.into();
     list

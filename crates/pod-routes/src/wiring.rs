@@ -1,5 +1,7 @@
 //! Describes how this Kubernetes node is connected to the cluster: the other nodes (its *peers*), its CNI
 //! configuration, and what its firewall rules depend on.
+//!
+//! This node routes each `podCIDR` of a peer either directly or through a tunnel (VXLAN or WireGuard).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +22,8 @@ pub struct Wiring {
     pub pod_cidrs: Vec<IpNet>,
     /// The MTU of this node's pods.
     pub mtu: u32,
-    /// The wanted content of cnm's annotation on this Node, from which other nodes learn how to reach it.
+    /// The information that other nodes need to reach this node. It is to be published in cnm's annotation on this
+    /// node's Node object.
     pub advertisement: Advertisement,
     /// The other nodes with cnm, by name.
     pub peers: BTreeMap<String, Peer>,
@@ -41,12 +44,16 @@ impl Wiring {
 /// What this node's firewall rules need to know about the other nodes. If it changes, the rules must be rewritten.
 #[derive(Debug, PartialEq)]
 pub(crate) struct FirewallInputs {
-    /// The distinct netmasks of the `podCIDRs` that are routed without a tunnel. Each netmask needs its own nftables
-    /// set and rule. A /24 is stored as 255.255.255.0/24.
+    /// The distinct netmasks of the peers' `podCIDRs` that are routed without a tunnel. For example, every /24 subnet
+    /// gives `255.255.255.0/24`.
+    ///
+    /// The firewall recognises packets to these subnets by masking the destination address and looking the result up in
+    /// an nftables set. So it needs one set and one rule for each netmask.
     pub(crate) direct_masks: BTreeSet<IpNet>,
     /// Whether any peer is reached through the tunnel.
     pub(crate) has_tunnel: bool,
-    /// The subnets that cover all pods, for accept rules in other firewalls.
+    /// A few large subnets that together cover the `podCIDRs` of all nodes. cnm adds accept rules for these subnets to
+    /// the host's other firewalls, so that those firewalls let the pods' packets through.
     pub(crate) accepted_subnets: Vec<IpNet>,
 }
 

@@ -10,7 +10,7 @@ use crate::Violation;
 pub(crate) const RELEASES_SCRIPT: &str = "scripts/released";
 /// The page whose table shows the commit of each release.
 const RELEASES_PAGE: &str = "docs/upgrade.md";
-/// The length of the shortest abbreviation that git prints.
+/// The number of hex digits in git's shortest default abbreviation of a commit hash.
 const HASH_DIGITS: usize = 7;
 
 /// Finds `that of` and `those of` in a Markdown page or in the comments of another file, also across a line break.

@@ -43,9 +43,8 @@ use crate::{before_27, endpoint};
 /// If Docker does not answer, or a name or port cannot be added.
 pub(crate) fn update_after_join(runtime: &Runtime, request: &EndpointRequest) -> Result<(), Error> {
     let Some(attachment) = find_attachment(runtime, &request.id)? else { return Ok(()) };
-    // Docker before version 27 creates the container's namespace only after `Join`. The plugins then ran on a temporary
-    // namespace, and cnm's DNS resolver still listens there. Move the resolver's sockets into the container's
-    // namespace. With later Docker versions, this call does nothing.
+    // Make cnm's DNS resolver listen in the container's network namespace. Only Docker before version 27 needs this: it
+    // creates that namespace after `Join`, so the resolver has opened its sockets in a temporary namespace.
     let moved = before_27::move_dns_sockets(runtime, &attachment);
 
     let is_selected = |attachment: &Attachment| attachment.container_id == request.id;
@@ -68,7 +67,7 @@ pub enum Containers {
 pub fn catch_up(runtime: &Runtime, containers: Containers) {
     let is_selected =
         |attachment: &Attachment| containers == Containers::All || attachment.capabilities.contains_key(STARTING_UNTIL);
-    // Read the configurations of all networks, including podman's and cnm's own, and update only Docker's networks.
+    // `descriptions` returns the configurations of all networks, whether Docker, podman or `cnm` has created them.
     let networks = multi_engine::descriptions(runtime).unwrap_or_default();
     for network in networks.iter().filter(|network| network.metadata.origin == Origin::Docker) {
         if let Err(error) = update_attachments(runtime, network, is_selected, api::TIMEOUT) {
@@ -123,14 +122,15 @@ fn update_attachment(
 }
 
 /// Updates an attachment with the container's names and ports, and lets the plugins apply any change.
+///
+/// `listed_attachment` was read without a lock and may be outdated, so this function reads the attachment again.
 fn apply_container_info(
     runtime: &Runtime,
     listed_attachment: &Attachment,
     container: &ContainerInfo,
 ) -> Result<(), Error> {
-    // Docker's request `DeleteEndpoint` must not be handled during this update. Its handler takes the same two locks:
-    // the network's and the namespace's. The namespace's lock alone would not be enough, because the namespace may
-    // already be deleted, and then cannot be locked.
+    // Keep Docker's request `DeleteEndpoint` from disconnecting the container during this update. Lock the network as
+    // well as the network namespace, because the namespace cannot be locked if it has already been deleted.
     let _locks = (lock_network(&listed_attachment.network, LockMode::Shared)?, lock(&listed_attachment.netns)?);
     // The container may have been disconnected while this process waited for the locks.
     let Some(saved_attachment) = runtime.cache.read_again(listed_attachment) else { return Ok(()) };
@@ -150,9 +150,9 @@ fn apply_container_info(
     let repaired = repair(runtime, &Locator::default(), &attachment, RepairMode::Everything)
         .and_then(|report| if report.errors.is_empty() { Ok(()) } else { Err(join_errors(&report.errors)) });
     let repaired = repaired.and(add_link_local_addresses(&attachment, container));
-    // Save the attachment only after the plugins have run. Until then, the saved file still has the key
-    // `STARTING_UNTIL`, from which `cnm check` can tell that this update is unfinished. `cnm check` then waits for the
-    // update, or repeats it if this process has been killed.
+    // Save the attachment only after the plugins have run, because saving removes the key `STARTING_UNTIL` from the
+    // file. That key shows `cnm check` that this update is unfinished. `cnm check` waits for an unfinished update, or
+    // repeats the update if this process has been killed.
     runtime.cache.write(&attachment).and(repaired).and(remembered)
 }
 

@@ -149,11 +149,11 @@ pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: 
 /// Deletes a network's bridge and its other links on the host, unless a container still uses the network. The deletion
 /// cannot wait for `podman network rm`, because netavark does not report that command to drivers.
 ///
-/// An overlay with the option `ingress` is an exception. This host also publishes the ports of other hosts' containers,
-/// so it needs the links even without a local container. Such an overlay keeps its links, provided that cnm has saved a
-/// copy of podman's network configuration. With that copy, `cnm repair` notices when podman has removed the network,
-/// and deletes the links then.
+/// An overlay with the option `ingress` normally keeps its links, because this host needs them to publish the ports of
+/// other hosts' containers.
 fn delete_unused_links(runtime: &Runtime, Attachment { network, config, .. }: &Attachment) -> Result<(), Error> {
+    // Keep the links of an `ingress` overlay only if `cnm repair` can delete them after `podman network rm`. To notice
+    // that podman has removed a network, `cnm repair` needs cnm's saved copy of that network's configuration.
     let keeps_links = has_copy(network) && has_ingress(&NetworkConfig::from_saved(config, &runtime.config_dir)?);
     if keeps_links || runtime.cache.has_attachment_to(network) {
         return Ok(());

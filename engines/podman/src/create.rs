@@ -55,7 +55,8 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Resul
             .with_details("set the name per container: podman run --network NETWORK:interface_name=net0"));
     }
 
-    // Add the default options from `/etc/cni/cnm.toml`. `choices` decides which of them apply to this network.
+    // Add the default options from `/etc/cni/cnm.toml`. Some defaults apply only to certain kinds of networks, so first
+    // describe this network in `choices`.
     let choices = Choices {
         driver: driver.with_mode(&options)?,
         internal: network.internal,
@@ -81,9 +82,10 @@ fn validate_and_complete(
     let networks = store::networks(runtime)?;
     let mut new = network.to_new_network(driver);
     let options_before_inheriting = new.options.clone();
-    // An overlay with this name may already exist, on this host or elsewhere in the cluster. In that case, that overlay
-    // supplies the settings that the user has omitted. `existing` is set if `cnm` or Docker has created the overlay on
-    // this host.
+    // If an overlay with this name already exists on this host or elsewhere in the cluster, take the settings that the
+    // user has omitted from that overlay.
+    //
+    // `existing` is the overlay's configuration if `cnm` or Docker has created it on this host, and otherwise `None`.
     let existing = multi_engine::inherit_options(&mut new, Origin::Podman, &networks)?;
     for (name, value) in new.options.iter().filter(|(name, _)| !options_before_inheriting.contains_key(*name)) {
         document.set_option(name, value);
@@ -111,9 +113,9 @@ fn validate_and_complete(
     new.dns = wants_dns && has_dns(runtime);
     document.set_flags(&new);
     if driver == Driver::Bridge && !definitions::MTU_OPTION_NAMES.iter().any(|name| new.options.contains_key(*name)) {
-        // MTU 0 postpones the choice: the `setup` command for the first container derives the MTU from the uplink (the
-        // interface with the default route). `create` cannot choose the MTU, because rootless podman runs `setup` in
-        // another network namespace, which has a different uplink.
+        // Save the MTU as 0, which means "choose it later". When `setup` connects the first container, it derives the
+        // MTU from the uplink (the interface with the default route). Choosing the MTU here would be wrong for rootless
+        // podman, which runs `setup` in another network namespace with a different uplink.
         document.set_option("mtu", "0");
     }
 
@@ -129,7 +131,8 @@ fn validate_and_complete(
     check_bursts(&config)?;
     let config = NetworkConfig { metadata: Metadata { origin: Origin::Podman, ..config.metadata.clone() }, ..config };
     if let Some(existing) = existing {
-        // podman joins an overlay that this host already has, so it is enough to check that the settings match.
+        // `cnm` or Docker has already created this overlay on this host, and podman will share it. Skip the checks for
+        // a new network, and check only that podman's settings match the overlay's.
         multi_engine::check_same_overlay_settings(&config, existing)?;
         return Ok(document.into_json());
     }

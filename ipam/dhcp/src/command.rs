@@ -60,6 +60,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     }
 }
 
+/// Writes the pid file, opens or inherits the listening socket, and serves the plugin's requests.
 fn serve(arguments: Arguments) -> io::Result<()> {
     let Arguments { settings, pid_file, listener } = arguments;
     if let Some(file) = pid_file {
@@ -122,6 +123,7 @@ fn parse(arguments: &[String]) -> Result<Arguments, String> {
         }
     }
     let settings = &mut parsed.settings;
+    // The socket's path refers to the host's file system, so prepend `-hostprefix`.
     settings.socket = format!("{}{}", settings.host_prefix, settings.socket.display()).into();
     Ok(parsed)
 }

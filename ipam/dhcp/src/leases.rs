@@ -64,6 +64,7 @@ struct LeaseTarget {
     /// The path of the network namespace.
     path: String,
     netns: File,
+    /// The inode number that identifies the network namespace.
     inode: u64,
     /// The DHCP options that the client sends in each message.
     sent: Options,
@@ -74,8 +75,8 @@ struct LeaseTarget {
 /// All leases of the daemon.
 pub(crate) struct Leases {
     pub(crate) settings: DaemonSettings,
-    /// How many file descriptors may be used to keep network namespaces open. Further leases open their namespace on
-    /// demand.
+    /// The limit on file descriptors for keeping the containers' network namespaces open. Once it is reached, the
+    /// daemon opens the namespace of each additional container only when it needs the namespace.
     max_open_netns: rlim_t,
     slots: Mutex<BTreeMap<LeaseOwner, Arc<Slot>>>,
 }
@@ -181,6 +182,8 @@ impl Leases {
         })
     }
 
+    /// Opens the container's network namespace, and collects the request's parameters. Adds a default DHCP client id if
+    /// the request has none.
     fn open_target(&self, request: &LeaseRequest) -> Result<LeaseTarget, Error> {
         let attachment = request.attachment.clone();
         let path = request.netns.clone();
@@ -233,8 +236,8 @@ impl Leases {
     pub(crate) fn check(&self, attachment: &LeaseOwner) -> Result<Ipv4Addr, Error> {
         let Some(renewal) = self.get(attachment) else {
             let msg = format!("dhcp: there is no lease for {} of {}", attachment.ifname, attachment.container);
-            // The daemon skips damaged lease files when it starts. If that is why the lease is missing, reading the
-            // file fails again. Add that error to the message.
+            // The lease may be missing because its file is damaged: the daemon skips such files when it starts. Read
+            // the file again, so that the message can say what is wrong with it.
             let damage = store::read(&store::path(&self.settings.socket, attachment)).err();
             let cause = damage.map(|error| format!(": {error}")).unwrap_or_default();
             return Err(Error::new(DRIFT, msg + &cause)
@@ -316,6 +319,7 @@ impl Leases {
         self.change_slot(attachment, |slot| self.release_slot(attachment, slot));
     }
 
+    /// Deletes an attachment's lease and its file, and sends DHCPRELEASE. The caller must hold the lock `slot.writer`.
     fn release_slot(&self, attachment: &LeaseOwner, slot: &Slot) {
         // Delete the file before sending DHCPRELEASE. Otherwise, after a crash, a new daemon would renew a released
         // address.

@@ -39,7 +39,7 @@ pub(super) struct LinkCache {
     changed: BTreeSet<u32>,
     /// The IDs of the other network namespaces. `None` if they must be listed again.
     netns_ids: Option<Vec<i32>>,
-    /// The links of other network namespaces, by their ids.
+    /// The links of each other network namespace. The key is the namespace's ID (nsid).
     other_netns_links: HashMap<i32, Vec<LinkInOtherNetns>>,
 }
 
@@ -79,8 +79,11 @@ pub(super) fn current() -> MutexGuard<'static, Option<LinkCache>> {
     guard
 }
 
-/// Whether a cached link must be looked up again on each use. While a link is down, the kernel sends no notification
-/// when its alias or group changes. This matters only for cnm's links, which have a group other than 0.
+/// Whether a cached link may be outdated even without a notification, and so must be looked up again on each use.
+///
+/// While a link is down, the kernel sends no notification when the link's alias or group changes. cnm needs these two
+/// attributes only for its own links, which are never in group 0. So this function returns true for a link that is down
+/// and is not in group 0.
 fn may_change_unnoticed(link: &Link) -> bool {
     !link.up && link.group != 0
 }
@@ -130,6 +133,7 @@ impl LinkCache {
         })
     }
 
+    /// Reads all pending notifications, and invalidates the entries that they refer to.
     fn read_notifications(&mut self) {
         loop {
             match self.read_notification() {
@@ -140,7 +144,8 @@ impl LinkCache {
                     self.host = None;
                     self.netns_ids = None;
                     self.other_netns_links.clear();
-                    // After ENOBUFS, keep reading: the kernel sends no new notification until the queue is empty.
+                    // ENOBUFS means that the socket's queue has overflowed. Keep reading in that case, because the
+                    // kernel sends no new notification until the queue is empty.
                     if errno != Errno::ENOBUFS {
                         return;
                     }
@@ -169,8 +174,8 @@ impl LinkCache {
         let payload = &bytes[NLMSG_HEADER..];
         let message_type = read_u16(&bytes[4..]);
         if [RTM_NEWLINK, RTM_DELLINK].contains(&message_type) {
-            // Invalidate the host's link with this index, whichever namespace the notification is from. A netns ID in
-            // the notification does not rule out the host, because the host's own namespace may have an ID, too.
+            // Invalidate the host's link with this index, even if the notification has a netns ID and so seems to come
+            // from another namespace. The host's own namespace may have an ID, too.
             let link_index = read_u32(&payload[4..]);
             self.changed.insert(link_index);
         } else {

@@ -159,10 +159,11 @@ pub trait Kernel {
     /// `from 10.1.2.3 lookup 100`.
     fn source_rules(&mut self) -> Result<Vec<SourceRule>, KernelError>;
 
-    /// Lists the IPv4 and IPv6 addresses of the link with this index.
+    /// Lists the IPv4 and IPv6 addresses of the link with this index. Omits IPv6 link-local addresses.
     fn addresses(&mut self, netns: Netns, link: u32) -> Result<Vec<IpNet>, KernelError>;
 
-    /// Lists the IPv4 and IPv6 addresses of all links, each with the index of its link.
+    /// Lists the IPv4 and IPv6 addresses of all links, each with the index of its link. Omits IPv6 link-local
+    /// addresses.
     fn all_addresses(&mut self, netns: Netns) -> Result<Vec<(u32, IpNet)>, KernelError>;
 
     /// Lists the IPv4 and IPv6 routes through the link with this index, from all tables except `local`. Index 0 lists
@@ -215,11 +216,11 @@ pub trait Kernel {
     /// `ENOENT` (2) if the kernel does not have the sysctl. Another error if the kernel refuses the value.
     fn set_sysctl(&mut self, netns: Netns, key: &str, value: &str) -> Result<(), KernelError>;
 
-    /// Creates the NAT rules that a container needs in its network namespace to serve ingress ports: ports that all
-    /// hosts of an overlay publish (routing mesh).
+    /// Creates the DNAT rules that let a container receive connections from an overlay's routing mesh, in which every
+    /// host publishes the container's ports. The rules are in the container's network namespace.
     ///
-    /// Other hosts do not forward a client's packets to the container's own address, but to an extra address that they
-    /// have assigned to the container. The NAT rules translate that extra address to the container's own address.
+    /// When another host forwards a client's connection to the container, it uses a stand-in address as the
+    /// destination. The rules translate the stand-in address to the container's real address.
     ///
     /// If `target` has no addresses, the rules are deleted.
     fn set_ingress_target(&mut self, target: &IngressTarget) -> Result<(), KernelError>;

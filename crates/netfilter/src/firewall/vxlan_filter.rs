@@ -1,5 +1,8 @@
 //! Lets `overlay-agent` restore an overlay's *VXLAN filter*: the firewall rules that drop VXLAN packets from unknown
 //! senders. Without the filter, any machine that reaches the host's VXLAN port can send frames into the overlay.
+//!
+//! An overlay's *control plane* is the program that discovers the overlay's hosts: either `overlay-agent` or an EVPN
+//! daemon. The filter differs between the two, and this module restores only the filter for `overlay-agent`.
 
 use model::{
     ControlPlane, ENCRYPTED_UNDERLAY, HostLock, Intent, KernelError, Link, LinkKind, LockMode, LockableKernel, Owner,
@@ -13,10 +16,14 @@ impl HostFirewall {
     /// Restores an overlay's VXLAN filter (the rules that drop VXLAN packets from unknown senders), if another program
     /// has deleted it.
     ///
-    /// This function can only write the filter for overlays that `overlay-agent` manages. That filter would be wrong
-    /// for an overlay that uses EVPN. cnm's nftables table records which overlays use EVPN, but this information may
-    /// have been deleted together with the filter. So the filter is restored only if the overlay is known to use the
-    /// agent: either `uses_agent` is true, or an earlier call has found the agent's filter intact.
+    /// Restores the filter only if the overlay is known to use `overlay-agent`, because an EVPN overlay needs a
+    /// different filter. This is known in two cases:
+    ///
+    /// - The caller passes `uses_agent = true`.
+    /// - An earlier call has found that the overlay has an intact filter for `overlay-agent`.
+    ///
+    /// cnm's nftables table also records which overlays use EVPN. But an overlay without that record may still use
+    /// EVPN, because the record may have been deleted together with the filter.
     pub fn restore_vxlan_filter(
         &mut self,
         kernel: &mut dyn LockableKernel,
@@ -43,6 +50,7 @@ impl HostFirewall {
         let mut lock = HostLock::take(kernel, LockMode::Shared)?;
         let is_device =
             |link: &Link| link.kind == LinkKind::Vxlan(vxlan) && Owner::network_of_alias(&link.alias) == Some(network);
+        // Forget the overlay if its VXLAN device is gone, or if the nftables table records that it uses EVPN.
         if lock.kernel().select_links(&is_device)?.is_empty()
             || self.overlays_of_other_control_planes()?.contains(&vxlan.vni)
         {
@@ -60,8 +68,9 @@ impl HostFirewall {
 
 /// Returns the `Intent` from which the firewall builds the VXLAN filter of an overlay that uses `overlay-agent`.
 ///
-/// The filter accepts VXLAN packets from a list of hosts, which the agent supplies later. Until then, the filter
-/// accepts them from any host that is reached through the interfaces in `devices`.
+/// The filter accepts VXLAN packets only from the overlay's hosts, which the agent adds to the filter later. Until
+/// then, the filter trusts only the interfaces in `devices`: it accepts packets from any host that is reached through
+/// one of them.
 const fn filter_intent(vxlan: Vxlan, devices: Vec<String>) -> Intent {
     let from = VxlanSenders::Dynamic { control_plane: ControlPlane::OverlayAgent, devices };
     Intent::Vxlan { port: vxlan.port, vni: vxlan.vni, from }

@@ -24,8 +24,8 @@ pub(crate) fn explain(network: &NetworkConfig, error: Error) -> Error {
         return error;
     }
     let mut used = of_host().unwrap_or_default();
-    // The network's own bridge is no conflict, so ignore its addresses and routes. They are recognised by the field
-    // `user`, a string that says what uses the subnet and ends with the link's name: `address 10.0.0.1/24 of eth0`.
+    // Ignore the addresses and routes of the network's own bridge device, because they are no conflict. `subnet.user`
+    // is a description that ends with the link's name, like `address 10.0.0.1/24 of eth0`.
     used.retain(|subnet| !subnet.user.ends_with(&format!(" {BRIDGE_DEVICE}")));
     match network.ip_subnets().iter().find_map(|subnet| find_overlap(&used, subnet)) {
         Some(other) => error.with_details(format!(

@@ -50,9 +50,10 @@ pub(super) fn enable_ipv4_on_links(network: &NetworkConfig) -> Result<(), Error>
         return Ok(());
     }
 
-    // Do nothing if forwarding is enabled host-wide (`all`). Also do nothing if an earlier call of this function has
-    // completed, because an administrator may since have disabled forwarding for individual links on purpose. The code
-    // below enables `default` first and `lo` last, so these two sysctls show that a call has completed.
+    // Do nothing in two cases:
+    // - Forwarding is already enabled host-wide (`all`).
+    // - An earlier call has completed, which leaves both `default` and `lo` enabled. An administrator may since have
+    //   disabled forwarding on some links, and that must not be undone.
     let host = &mut Linux::open(None)?;
     if is_forwarding(host, "all")? || (is_forwarding(host, "default")? && is_forwarding(host, "lo")?) {
         return Ok(());

@@ -104,9 +104,9 @@ impl NewNetwork {
         plugins.push(json!({"type": "tuning"}));
         if self.dns {
             let mut dnsname = dns_plugin();
-            // For an internal network, `dnsname` forwards no queries to upstream servers. If its key `internal` is not
-            // set, `dnsname` may conclude from a missing default route that the network is internal. So set the key, to
-            // true or false, whenever containers may have no default route.
+            // If containers may have no default route, tell `dnsname` explicitly whether the network is internal.
+            // Without this key, `dnsname` may take the missing route as a sign of an internal network, and then forward
+            // no queries to upstream servers.
             if self.internal || self.dhcp || !options.default_route {
                 dnsname["internal"] = json!(self.internal);
             }
@@ -178,10 +178,11 @@ impl NewNetwork {
             set("hairpinMode", json!(true));
             set("isGateway", json!(!self.subnets.is_empty() || ipam.is_some()));
             set("ipMasq", json!(!self.internal && !self.dhcp));
-            // Unless the user passes `-o isolate=false`, isolate the network as Docker does: from outside of the
-            // network, only published ports are reachable. The gateway mode `nat` does exactly that. The `firewall`
-            // plugin's `ingressPolicy` would be too strict, because it also blocks connections from other networks to
-            // published ports.
+            // Isolate the network as Docker does: the gateway mode `nat` lets connections from outside of the network
+            // reach only published ports. The user can turn this off with `-o isolate=false`.
+            //
+            // The `firewall` plugin's `ingressPolicy` is not used for this, because it would also keep other networks
+            // from reaching the published ports.
             for (key, family) in [("gatewayModeIPv4", Family::V4), ("gatewayModeIPv6", Family::V6)] {
                 if options.isolated && !self.internal && (self.has_family(family) || ipam.is_some()) {
                     set(key, json!("nat"));

@@ -19,6 +19,7 @@ use crate::session::Session;
 /// Index of the first link that a sandbox gets. Index 1 is `lo`.
 const FIRST_LINK: u32 = 2;
 
+/// Queues the creation of `route` on the link named `link`.
 pub(crate) fn add(session: &mut Session<'_>, netns: Netns, link: &str, route: &Route) -> Result<(), Error> {
     let link = session.index(netns, link)?;
     session.queue(netns, Change::AddRoute(Route { link, ..route.clone() }));
@@ -46,19 +47,16 @@ pub(crate) fn set_missing_default_metrics(
     resources: &mut [Resource],
 ) -> Result<(), Error> {
     for (name, route) in default_routes(resources) {
-        // If the check passes, the sandbox still has this route, so REPAIR will not create it.
+        // Skip a route that the sandbox still has.
         if !is_different(check(session, Netns::Sandbox, name, route))? {
             continue;
         }
         route.link = session.index(Netns::Sandbox, name)?;
         route.priority = choose_default_metric(session, request, route)?;
 
-        // Among IPv4 routes with equal metrics, the kernel uses the newest. So a network that was connected later may
-        // have taken over the traffic by adding a default route with this route's metric. If this route were restored
-        // with the same metric, it would be the newest and would take the traffic back. Give it a higher metric
-        // instead.
-        //
-        // The network that was connected later is the one whose link has the higher index.
+        // Restoring this route must not take the traffic away from a network that was connected later (whose link has a
+        // higher index). That would happen if both default routes had the same metric, because the kernel uses the
+        // newest of such IPv4 routes. In that case, raise this route's metric to the next unused value.
         let competing_routes = routes_of_other_links(session, route)?;
         let is_replaced = competing_routes
             .iter()
@@ -81,6 +79,7 @@ pub(crate) fn omit_replaced_defaults(
     request: Option<&Request>,
     resources: &mut Vec<Resource>,
 ) -> Result<(), Error> {
+    // Recognise a Kubernetes pod by `K8S_POD_NAMESPACE` in `CNI_ARGS`.
     if !request.is_some_and(|request| request.args.contains("K8S_POD_NAMESPACE=")) {
         return Ok(());
     }
@@ -148,7 +147,7 @@ fn routes_of_other_links(session: &mut Session<'_>, route: &Route) -> Result<Vec
     Ok(routes)
 }
 
-/// Returns the lowest metric from `first` on that none of the routes has.
+/// Returns the lowest metric that is at least `first` and is not used by any of the `routes`.
 fn free_metric(routes: &[DefaultRoute], first: u32) -> u32 {
     (first..=u32::MAX).find(|metric| routes.iter().all(|route| route.priority != *metric)).unwrap_or(first)
 }
