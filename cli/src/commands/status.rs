@@ -83,8 +83,8 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     // If cnm has not called the plugins with the CNI command STATUS, "ready" only means that the plugins exist. Add a
     // note that says so.
     //
-    // Omit the note if cnm has found no configuration file, and knows the network only from a container's saved ADD
-    // result. In that case, cnm may not have found the plugins either.
+    // Omit the note if cnm knows the network only from a container's saved ADD result (`is_from_cached_result`). The
+    // note claims that the plugins exist, but cnm may not have found such a network's plugins.
     if !has_status && !network.is_from_cached_result {
         text += &format!(
             " (the plugins exist and support CNI {}; a full readiness check needs root and plugins that support CNI \
@@ -95,6 +95,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     text += &format!("\n{}{}", scope_text(&findings, style), findings_text(&findings, style));
     text += &probes_text(&probes, style);
     if is_root() {
+        // If ufw blocks published ports of the network's containers, show the commands that open these ports.
         text += &default_drop::ufw_advice_for(&runtime.attachments_to(&network.name)?).unwrap_or_default();
     }
 

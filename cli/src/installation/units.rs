@@ -82,6 +82,7 @@ fn escape_directory(directory: &Path) -> Result<String, Error> {
     Ok(text.trim_end_matches('/').replace('%', "%%"))
 }
 
+/// Puts a word of a unit file in double quotes if it contains a space.
 fn quote(word: &str) -> String {
     if word.contains(' ') { format!("\"{word}\"") } else { word.to_owned() }
 }

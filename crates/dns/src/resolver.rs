@@ -30,7 +30,8 @@ pub(crate) fn find_program() -> Result<PathBuf, KernelError> {
 
 /// Makes the resolver reread the files in `/run/cnm-dns` if they have changed. Returns whether the resolver is running.
 ///
-/// A plugin normally notifies the resolver after changing a file, but it may have been killed before it could do so.
+/// Normally, the plugin that changes a file also notifies the resolver. This function makes up for a notification that
+/// was never sent, because an earlier plugin process was killed between the two steps.
 pub(crate) fn catch_up(directory: &Directory) -> Result<bool, KernelError> {
     // COMPAT(0.1.0): that version's resolver rejects the request `catch-up`, so `update_outdated` sends it `update`.
     Ok(ask_unless_outdated(directory, "catch-up")?.is_some() || upgrade::update_outdated(directory)?)

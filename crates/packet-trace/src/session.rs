@@ -40,9 +40,9 @@ impl<'a> Session<'a> {
 
     /// Begins to trace a network namespace.
     ///
-    /// The tracer can also drop the packets that it traces: `stop` says for each kind of packet whether and where. For
-    /// example, if a probe has another machine's source address, the reply must be dropped before it goes to that
-    /// machine.
+    /// The tracer can also drop the packets that it traces. `stop` is called for each kind of packet, and returns the
+    /// point at which to drop it, or `Stop::Never`. For example, if a probe has another machine's source address, the
+    /// reply must be dropped before it goes to that machine.
     pub(crate) fn watch(&mut self, namespace: &'a Namespace, stop: &dyn Fn(&Signature) -> Stop) -> Result<(), Error> {
         let patterns =
             self.signatures.iter().map(|signature| Pattern { stop: stop(signature), ..signature.pattern.clone() });

@@ -53,8 +53,8 @@ impl Relaunch {
         let output = |number| process.descriptor(number).map_or_else(|_| Stdio::null(), Stdio::from);
         command.stdin(Stdio::null()).stdout(output(STDOUT_FILENO)).stderr(output(STDERR_FILENO));
 
-        // Before the child executes the new binary, it starts its own session (`detach`). It then takes on the old
-        // daemon's control group, user, namespaces and working directory (`context.enter`).
+        // Make the new daemon run in the same context as the old one. Between fork and exec, the new process starts its
+        // own session, and then takes on the old daemon's control group, user, namespaces and working directory.
         let context = ProcessContext::of(process)?;
         // SAFETY: the closure runs in the forked child before exec. It neither allocates nor takes a lock.
         unsafe { command.pre_exec(move || detach().and_then(|()| context.enter())) };
@@ -92,14 +92,14 @@ impl ProcessContext {
         })
     }
 
-    /// Moves the calling process into the old daemon's control group, namespaces and working directory.
+    /// Moves the calling process into the control group, namespaces and working directory that `self` has recorded.
     ///
-    /// If the old daemon did not run as root, the process switches to the daemon's user and groups before it enters the
+    /// If the recorded user is not root, the process switches to that user and its groups before it enters the
     /// namespaces.
     fn enter(&self) -> io::Result<()> {
         if let Some(cgroup) = &self.cgroup {
-            // Writing 0 moves the calling process into the control group. Ignore errors: systemd deletes the control
-            // group of a scope when its last process has ended.
+            // Writing 0 moves the calling process into the control group. Ignore errors, because the group may be gone:
+            // if the old daemon was the last process of a systemd scope, systemd has deleted the group.
             let _ = nix::unistd::write(cgroup, b"0");
         }
         if !self.user.is_root() {

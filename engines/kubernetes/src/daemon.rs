@@ -40,6 +40,8 @@ impl Daemon {
     }
 
     /// Sends SIGHUP, so that a running daemon reads its configuration again.
+    ///
+    /// If the daemon has only just started, first waits until it has had time to install its handler for SIGHUP.
     pub async fn reload(&self) {
         sleep_until(self.started + START_TIME).await;
         self.signal(Signal::SIGHUP);
@@ -61,9 +63,10 @@ impl Daemon {
         }
     }
 
-    /// Waits until the daemon ends unexpectedly. The caller then exits, so that kubelet restarts the container.
+    /// Waits until the daemon ends unexpectedly, and returns an error that says so. The caller then exits, so that
+    /// kubelet restarts the container. If the daemon is not started, waits forever.
     ///
-    /// The future can be cancelled.
+    /// This method is cancel safe, so it can be a branch of `tokio::select!`.
     pub async fn failure(&mut self) -> anyhow::Error {
         let Some(child) = &mut self.child else { return std::future::pending().await };
         match child.wait().await {

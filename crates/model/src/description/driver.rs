@@ -65,14 +65,15 @@ pub struct Network {
 /// network with [`Network::outlives_endpoints`], which keeps both its links and its rules.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum LinkLifetime {
-    /// Until the runtime calls GC with an empty list of valid attachments. DEL keeps the links, just as the reference
-    /// plugin's DEL keeps its bridge.
+    /// The network's host links, such as its bridge, stay until the runtime calls GC with an empty list of valid
+    /// attachments. DEL keeps the links, just as the reference plugin's DEL keeps its bridge.
     #[default]
     UntilGc,
-    /// Until the last endpoint is removed. Two networks cannot share such links.
+    /// The network's host links, such as a VLAN parent, are deleted with its last endpoint. Two networks therefore
+    /// cannot share such a link.
     ///
-    /// A concurrent DEL must not delete the links before a new endpoint exists. To prevent that, ADD holds a shared
-    /// lock on the host's lock file, `/run/cnm.lock`.
+    /// During ADD, the host links look unused until the new endpoint's link exists. ADD holds a shared lock on
+    /// `/run/cnm.lock` during that time, so that another container's DEL does not delete them.
     UntilLastEndpoint,
 }
 
@@ -150,8 +151,11 @@ pub enum Isolation {
 
 /// Something that ADD needs from the host. STATUS checks it.
 ///
-/// If a need is unmet and ADD would fail, STATUS returns `Code::NotAvailable`. If containers would only have limited
-/// connectivity, STATUS returns `Code::LimitedConnectivity` to `cnm status`, and success to a runtime.
+/// STATUS reports an unmet need with one of two error codes:
+///
+/// - `Code::NotAvailable` if ADD would fail.
+/// - `Code::LimitedConnectivity` if ADD would succeed, but containers would have limited connectivity. Only cnm's own
+///   commands, such as `cnm status`, get this error; a runtime gets success instead.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Need {
     /// The host must be able to use this firewall backend.

@@ -8,9 +8,11 @@
 //! - `ruleset` creates the selected objects, compares them with the kernel's, and deletes them.
 //! - `upgrade` replaces tables that have an outdated layout.
 //!
-//! `ruleset` looks up each set element separately, which would make ADD too slow for large sets. So two modules update
-//! their set elements themselves: `ports` for the published ports, and `vxlan_senders` for the hosts and interfaces
-//! from which an overlay accepts VXLAN packets.
+//! Two kinds of set elements can be very numerous. `ruleset` does not handle them, because it looks up each element
+//! separately, which would make ADD too slow. Each kind has its own module instead:
+//!
+//! - `ports` updates the published ports.
+//! - `vxlan_senders` updates the hosts and interfaces from which an overlay accepts VXLAN packets.
 
 mod conflict;
 pub(crate) mod definition;

@@ -96,7 +96,8 @@ pub(crate) struct RequiredObjects {
 impl RequiredObjects {
     /// Returns the chains, sets and elements that an attachment (`owner`) needs for a plugin's requests (`intents`).
     ///
-    /// Other modules handle published ports and the filter for incoming VXLAN packets, so the result omits both.
+    /// The result omits published ports and the filter for incoming VXLAN packets, which other modules handle. It also
+    /// omits the objects for the backend iptables: see [`Self::filter_beside_iptables`] and [`Self::beside_iptables`].
     pub(crate) fn for_intents(owner: &Owner, intents: &[Intent]) -> Self {
         let mut required = Self::default();
         for intent in intents {
@@ -196,10 +197,10 @@ impl RequiredObjects {
         }
     }
 
-    /// Returns the chains and sets that a subnet needs in `inet cnm` if its masquerading is done by iptables.
+    /// Returns the nftables objects for the subnets that `intents` masquerades with the backend iptables.
     ///
-    /// cnm's chain `firewall-forward` drops invalid packets and clamps the MSS for masqueraded subnets. The returned
-    /// objects make it do so for these subnets, too.
+    /// For such a subnet, iptables does only the NAT. cnm's nftables chain `firewall-forward` still drops the subnet's
+    /// invalid packets and clamps its TCP MSS, and needs the returned objects for that.
     pub(crate) fn filter_beside_iptables(owner: &Owner, intents: &[Intent]) -> Self {
         let mut required = Self::default();
         for intent in intents {
@@ -217,6 +218,8 @@ impl RequiredObjects {
         self.add_chain(chain.network_owner_element(&owner.network), chain);
     }
 
+    /// Adds `chain`, and the base chains and sets that it needs. Also adds `owner_element`, the element of the map
+    /// `chain_users` that lists a network or an endpoint as a user of the chain.
     fn add_chain(&mut self, owner_element: Element, chain: SharedChain) {
         self.add_base(chain.kind.base);
         if !self.elements.iter().any(|element| element.has_same_key(&owner_element)) {
@@ -227,9 +230,12 @@ impl RequiredObjects {
 
     /// Adds the chains that control which connections from outside may reach a subnet (Docker's "gateway mode").
     ///
-    /// There are up to two chains. One filters these connections in cnm's table. The other is an empty marker chain,
-    /// which notes that the subnet needs accept rules in other programs' firewalls. The marker's name begins with
-    /// `acceptall` if these firewalls must accept all new inbound connections, and otherwise with `accept`.
+    /// Up to two chains are added:
+    ///
+    /// - A chain that filters these connections in cnm's table.
+    /// - An empty marker chain, whose name records that the subnet needs accept rules in other programs' firewalls. If
+    ///   clients can reach the containers only through ports of the host (DNAT), the name begins with `accept`.
+    ///   Otherwise it begins with `acceptall`, and those firewalls must accept all new connections to the subnet.
     fn add_inbound(&mut self, owner: &Owner, device: &str, address: IpNet, mode: Inbound, trusted: &[String]) {
         let only_host_ports = mode == Inbound::HostPorts && trusted.is_empty();
         let accept = if only_host_ports { &marker_chains::ACCEPT } else { &marker_chains::ACCEPT_ALL };
@@ -253,20 +259,23 @@ impl RequiredObjects {
         required
     }
 
+    /// Adds the chains of the plugin `firewall`, unless its backend is iptables. [`Self::beside_iptables`] returns the
+    /// chains for that backend.
     fn add_forwarding(&mut self, owner: &Owner, forwarding: &Forwarding) {
         if forwarding.forwarding_backend != ForwardingBackend::Iptables {
             self.add_forwarding_chains(owner, forwarding, marker_chains::firewall_plugin_chains(forwarding));
         }
     }
 
-    /// Adds the `chains` of the plugin `firewall` to the required objects, and lists their user in the map
-    /// `chain_users`.
+    /// Adds the `chains` of the plugin `firewall` to the required objects.
     ///
-    /// If a cnm plugin has created the container's interface (`forwarding.shared`), the user is the whole network. That
-    /// plugin deletes the chains together with the network's last endpoint.
+    /// The map `chain_users` lists who uses each chain, so that a chain can be deleted with its last user. For these
+    /// chains, it lists either the network or the endpoint:
     ///
-    /// Otherwise the user is the endpoint. The endpoint is then also added to the set `firewall_owners`, because DEL
-    /// searches for an endpoint's own chains only if the endpoint is in that set.
+    /// - The network, if a cnm plugin such as `bridge` has created the container's interface (`forwarding.shared`).
+    ///   That plugin deletes the chains when the network's last endpoint is removed.
+    /// - The endpoint, in all other cases. The endpoint is also added to the set `firewall_owners`, which shows DEL
+    ///   that it must search for this endpoint's chains.
     fn add_forwarding_chains(&mut self, owner: &Owner, forwarding: &Forwarding, chains: Vec<SharedChain>) {
         self.add_base(&forward_filter::MINIMAL_BASE);
         for chain in chains {

@@ -106,8 +106,8 @@ pub fn connect(
     if !mappings.is_empty() {
         // Check that the requested host ports are free. `held` lists the host ports that containers already publish.
         let mut held = held_ports::list(runtime, &connector.attachments)?;
-        // Only other containers' ports can conflict with the new ports. Even those do not conflict if this network lets
-        // containers share a host port, for example with the load balancing of the option `ingress`.
+        // A container does not conflict with itself, so ignore its own ports. Ignore all ports if the network lets
+        // several containers publish the same host port, as it does with the option `ingress` (load balancing).
         held.retain(|port| port.holder.container_id != attachment.container_id && !held_ports::shares_ports(&network));
         check_host_ports(&mappings, default_host_ip(&network), &held)?;
     }
@@ -115,9 +115,11 @@ pub fn connect(
     // Call ADD. The last argument is a function that could process ADD's result further. Nothing is needed here, so
     // pass `Ok`.
     let connected = connector.connect(&network, &attachment, Ok);
+    // If ADD has failed because the built-in network `bridge` overlaps a subnet of the host, `explain` adds advice on
+    // how to choose another subnet.
     attachment.result = Some(connected.map_err(|error| default_bridge::explain(&network, error))?);
-    // If the user has named a bare network namespace (`is_sandbox`), write its `resolv.conf` and `nsswitch.conf`. A
-    // container gets these files from its runtime instead.
+    // A container gets `resolv.conf` and `nsswitch.conf` from its runtime, but a bare network namespace has no runtime.
+    // So write these files if the user has named a namespace instead of a container (`is_sandbox`).
     if target.is_sandbox() {
         name_files::update(runtime, &attachment.netns, connector.attachments.iter().chain([&attachment]));
     }
@@ -260,14 +262,15 @@ fn add_settings(
     Ok(())
 }
 
-/// Handles a name conflict: `cnm connect` is about to use the same interface name as the saved attachment `earlier`.
+/// Handles the case that a saved attachment, `earlier`, has the interface name that `cnm connect` is about to use.
 ///
-/// Disconnects `earlier` if it is stale and belongs to the network that is being connected. It is stale if its
-/// interface is gone, as after a reboot, or if its ADD never finished.
+/// `earlier` may be stale: its ADD never finished, or its interface is gone, as after a reboot. This function
+/// disconnects a stale attachment, but only if it belongs to the network that is being connected.
 ///
 /// # Errors
-/// If `earlier` is still connected. A new ADD would fail, and during the rollback some plugins would delete the
-/// existing interface. The error suggests a free name that begins with `prefix`, such as `eth1` for `eth`.
+/// If `earlier` is still connected. ADD must not be called then: it would fail, and some plugins would delete the
+/// existing interface during the rollback. The error suggests a free interface name that begins with `prefix`, such as
+/// `eth1`.
 fn remove_earlier_attachment(
     runtime: &Runtime,
     connector: &mut Connector<'_>,
@@ -329,8 +332,9 @@ pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOpt
         None => (unsaved_attachment(runtime, &target, &attachments, options)?, false),
     };
 
-    // Call DEL. `resolve` corrects the saved namespace path if it is outdated, so that DEL does not enter another
-    // container's namespace.
+    // Call DEL. The saved namespace path may lead to another container by now, for example if it is `/proc/PID/ns/net`
+    // and the PID was reused. `resolve` corrects or clears such a path, so that DEL does not delete that container's
+    // links.
     match detach(runtime, &Locator::default().resolve(&attachment)) {
         Err(error) if options.force => {
             runtime.warn(format!("{error}; --force ignores this, so an address or firewall rules may be left behind"));
@@ -344,6 +348,8 @@ pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOpt
         HostFirewall::new(linux::is_own_address).delete_ports_in_nftables(&attachment.owner())?;
     }
     if target.is_sandbox() {
+        // The user has named a bare network namespace, for which cnm writes `resolv.conf` and `nsswitch.conf`. Update
+        // these files to match the remaining attachments.
         let is_other = |other: &&Attachment| other.owner() != attachment.owner();
         name_files::update(runtime, &attachment.netns, attachments.iter().filter(is_other));
     }
@@ -408,7 +414,8 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     // ADD. This key controls firewall rules that all containers of the network share, so the saved value may be
     // outdated.
     runtime.refresh_accept_published_ports(&mut network);
-    // The saved namespace path may not work in this process, so look for a path that does.
+    // Look for a working path to the container's network namespace. The saved path may not work: Apptainer, for
+    // example, saves a path that exists only in the container's own mount namespace.
     let located = attachment.with_netns(&Locator::default().path(&attachment));
     let is_checked = PluginChain::new(&runtime.for_network(&network), &network, &located)?.check()?;
     // Check that the container's default routes are ordered by their networks' `--gw-priority`.

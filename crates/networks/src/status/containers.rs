@@ -77,8 +77,8 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
         let containers = if count == 1 { "container was" } else { "containers were" };
         findings.not_examined.push(format!("network {network}: {count} {containers} not checked: {reason}"));
     }
-    // Report containers that should be isolated but are not, because another project's plugin has connected them and
-    // has ignored a key like `internal`.
+    // Another project's plugin ignores cnm's keys that restrict traffic, such as `internal`. Report the containers that
+    // are not isolated for that reason.
     ignored_keys::examine_containers(findings, runtime, &running);
     // Check how the kernel routes the containers' packets: another program's routes may take precedence over cnm's.
     routes::examine(findings, network, &not_broken);
@@ -156,9 +156,9 @@ fn examine_ports_of_exited_containers(
         if held.iter().any(|held_port| held_port.port.target.ip() == target) {
             continue;
         }
-        // If several containers publish the same port, the one that was connected first gets all connections, and the
-        // others must wait for its DEL. So look for a running container that was connected after the exited one.
-        // `saved_at`, the time at which a container's result was saved, gives the order.
+        // If several containers publish the same port, the container that was connected first gets all connections
+        // until its DEL. So the exited container blocks a running container only if the exited one was connected
+        // earlier. `saved_at` returns the time at which a container's ADD result was saved.
         let is_waiting = |held_port: &&HeldPort<'_>| {
             (held_port.port.port, held_port.port.protocol) == (port, protocol)
                 && held_port.collides_at(exited.port.host)
@@ -183,8 +183,11 @@ fn examine_ports_of_exited_containers(
     Ok(())
 }
 
-/// Lists as "not examined" the containers that cnm's plugins have connected, but that have no saved result.
-/// `only_network` limits the list to one network.
+/// Counts the containers that `cnm status` cannot check because they have no saved ADD result, and adds the count of
+/// each network to `findings.not_examined`.
+///
+/// These containers are found by the links that cnm's plugins have created for them. `only_network` limits the search
+/// to one network.
 pub(super) fn record_unsaved_as_not_examined(
     findings: &mut Findings,
     attachments: &[Attachment],

@@ -84,8 +84,8 @@ impl Containers {
             for address in container.addresses {
                 if !known.addresses.contains(&address) {
                     known.addresses.push(address);
-                    // No saved CNI result lists this address, so its network is unknown and may have outside access.
-                    // Clear `internal_network`, which is set only if all of the container's networks are internal.
+                    // `internal_network` may be set only if all of the container's networks are known to be internal.
+                    // This address is in no saved CNI result, so it belongs to an unknown network.
                     known.internal_network = None;
                 }
             }
@@ -100,8 +100,7 @@ impl Containers {
     /// Finds a container, pod or sandbox by its name, id or path, and returns it as the source of a trace. For a
     /// container that uses the host's network namespace, returns the host.
     ///
-    /// A `Source` can also specify which of its IP addresses to use. That field is `None` here, because `argument` is
-    /// not an address.
+    /// The returned `Source` does not select a source IP address: its `Option<IpAddr>` is `None`.
     pub(super) fn find(&mut self, argument: &str) -> Result<Option<Source>, Error> {
         let Some(netns) = self.find_netns(argument)? else { return Ok(None) };
         if inode(&netns) == inode("/proc/self/ns/net") {

@@ -64,8 +64,8 @@ impl Round<'_> {
         selected.extend(unchecked.extract_if(.., |attachment| samples.contains(&attachment.owner())));
         let (mut repaired, damaged_networks) = self.repair(&selected);
 
-        // If only one container per network was checked as a sample, also check the remaining containers of each
-        // damaged network: they may have the same damage.
+        // A round that takes samples has so far skipped most containers. Check the skipped containers of each network
+        // in which damage was found, because they may have the same damage.
         let has_sampled = !samples.is_empty();
         unchecked.retain(|attachment| has_sampled && damaged_networks.contains(&attachment.network));
         let (also_repaired, _) = self.repair(&unchecked);
@@ -90,6 +90,7 @@ impl Round<'_> {
         // report their old layout as damage. So upgrade cnm's tables first.
         let upgraded = HostFirewall::new(linux::is_own_address).upgrade().map_err(Error::from);
         match upgraded.and_then(|()| {
+            // Keep the rules that another project's plugin may be responsible for deleting.
             host::delete_stale_rules(&|rule_owner| !may_belong_to_other_plugin(&self.runtime, rule_owner))
         }) {
             Ok(deleted) => deleted.into_iter().for_each(log::warn),
@@ -121,9 +122,8 @@ impl Round<'_> {
         let EventSummary { scope, links, sandboxes, has_new_results, .. } = &self.summary;
         for attachment in attachments.into_iter().filter(|attachment| self.is_watched(&attachment.network)) {
             let endpoint = locator.locate(&attachment);
-            // Watch only containers that cnm may have connected, and skip the containers of other projects' plugins.
-            // `Marked` and `Moved` both mean that cnm has created the container's link. If the link is `Missing`, its
-            // creator is unknown, so it may be cnm.
+            // Skip the containers that other projects' plugins have connected. A link in the state `Marked` or `Moved`
+            // was created by cnm. A `Missing` link may have been created by cnm, so its container is watched, too.
             let may_belong_to_cnm =
                 matches!(endpoint.link_state, LinkState::Marked | LinkState::Moved | LinkState::Missing);
             if !may_belong_to_cnm || endpoint.netns_state != NetnsState::Exists {
@@ -146,8 +146,9 @@ impl Round<'_> {
         Ok((selected, unchecked))
     }
 
-    /// Chooses one attachment of each network as the sample to check. If a network's attachments were created with
-    /// different versions of its configuration, chooses one sample for each version.
+    /// Chooses the *samples*: one attachment of each network, which is checked on behalf of the network's other
+    /// attachments. If a network's attachments were created with different versions of its configuration, each version
+    /// gets its own sample.
     ///
     /// Attachments without a failed repair are preferred. Among them, attachments with published ports are preferred,
     /// because they need the most firewall rules.
@@ -158,8 +159,8 @@ impl Round<'_> {
             let has_no_failed_repair = !self.failures.contains(&RepairTarget::Endpoint(attachment.owner()));
             (has_no_failed_repair, has_ports, attachment.capabilities.len())
         });
-        // The map keeps only the last candidate of each network configuration. The list is sorted from worst to best,
-        // so that candidate is the best one.
+        // Keep the best attachment for each pair of network and configuration. `candidates` is sorted from worst to
+        // best, and a later entry overwrites an earlier entry with the same key.
         let samples: HashMap<_, _> =
             candidates.into_iter().map(|attachment| ((&attachment.network, &attachment.config), attachment)).collect();
         samples.into_values().map(Attachment::owner).collect()
@@ -167,9 +168,11 @@ impl Round<'_> {
 
     /// Checks and repairs the attachments, and records the failures.
     ///
-    /// Returns the repaired attachments, and the names of the networks whose other containers may be damaged, too. A
-    /// network is listed if one of its attachments was not found intact. The exception is an attachment whose repair
-    /// has already failed in an earlier round and fails again, because that is no sign of new damage.
+    /// Returns the repaired attachments, and the names of the networks that may have new damage. An attachment's
+    /// network is listed after every outcome except these two:
+    ///
+    /// - The attachment is intact.
+    /// - The attachment's repair has failed again, so its damage was already known.
     fn repair(&mut self, attachments: &[Attachment]) -> (Vec<RepairedAttachment>, BTreeSet<String>) {
         // Pass `&[]` instead of the list of all attachments on the host. That list is needed only to order the default
         // routes inside a container, and `HostOnly` checks only the host's network namespace.
@@ -241,16 +244,16 @@ impl Round<'_> {
         new_overlays
     }
 
-    /// Restores the links and rules of the overlays that have the option `ingress` (routing mesh) or `podNetwork`
-    /// (Kubernetes pods). This host needs these overlays even without a local container, to reach the containers of
-    /// other hosts.
+    /// Restores the links and rules of the overlays that this host needs even without a local container, to reach the
+    /// containers of other hosts. These are the overlays with the option `ingress` (routing mesh) or `podNetwork`
+    /// (Kubernetes pods).
     ///
-    /// Restoring ("joining") an overlay is costly: cnm creates a temporary network namespace and connects it to the
-    /// overlay. So the periodic checks skip this step, and an overlay is restored only in these cases:
+    /// `ingress::join` restores an overlay by connecting a temporary network namespace to it. That is too costly for
+    /// the periodic checks, so it is done only in these cases:
     ///
-    /// - An event may have damaged it.
-    /// - The retry of a failed attempt is due.
-    /// - podman has just created it (`new_overlays`).
+    /// - An event may have damaged the overlay.
+    /// - An earlier attempt has failed, and its retry is due.
+    /// - podman has just created the overlay, so it is listed in `new_overlays`.
     fn join_ingress_networks(&mut self, new_overlays: &[String]) -> Result<(), Error> {
         let networks = ingress::networks(&self.runtime)?;
         self.failures.retain(|target| match target {
@@ -262,8 +265,9 @@ impl Round<'_> {
         for network in networks {
             let name = &network.name;
             let target = RepairTarget::Ingress { network: network.name.clone() };
-            // Both events and periodic checks can widen `scope` beyond `OnlyAffected`, but only an event justifies the
-            // costly join. `causes` tells them apart: a periodic check leaves it empty.
+            // A `scope` other than `OnlyAffected` comes either from an event that may have damaged any network, or from
+            // a periodic check. Only the event is a reason to restore the overlay. An event adds its description to
+            // `causes`, while a periodic check leaves `causes` empty.
             let may_need_join = (*scope != CheckScope::OnlyAffected && !causes.is_empty())
                 || new_overlays.contains(name)
                 || links.iter().any(|link| is_link_of_network(name, &network.bytes, link));

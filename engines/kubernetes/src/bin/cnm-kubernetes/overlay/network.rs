@@ -54,6 +54,7 @@ pub(crate) async fn run(configurator: Option<Daemon>) -> anyhow::Result<()> {
             // node's CNI configuration file.
             failure.ok_or_log(network_file::install(serde_json::from_str(text)?));
         }
+        // Report to kubelet's readiness probe why the node is not ready, or `None` if it is ready.
         let waiting_reason = (!has_overlay_agent || applied_conflist.is_none())
             .then_some("overlay-agent does not run; see the log of cnm's pod");
         files::report_readiness(failure.message().or(waiting_reason))?;
@@ -75,7 +76,8 @@ async fn apply(conflist: &str) -> anyhow::Result<()> {
     if let Some(installed) = files::read_installed_conflist()
         && !is_compatible(&installed, &serde_json::from_str(conflist)?)
     {
-        // The old network must be removed first. That fails while pods are still connected to it.
+        // The new configuration is incompatible with the installed one, so remove the old network first. That fails
+        // while pods are still connected to it.
         let advice = "the podCIDR, POD_SUBNETS, MTU or ENCRYPTED has changed: delete the pods of this node, \
                       so that cnm can recreate the pod network";
         run_command("cnm", &["network", "rm", NETWORK]).await.context(advice)?;
