@@ -107,17 +107,18 @@ fn ip_range(lowest: &AddressRange<'_>, highest: &AddressRange<'_>) -> Option<Str
     }
 }
 
-/// Returns the entries of `IPAM.Config`, one for each subnet. Several address ranges in one subnet are merged into one
-/// entry.
+/// Returns the entries of `IPAM.Config`: one for each subnet, even if the subnet has several address ranges.
 fn ipam_configs(network: &NetworkConfig) -> Vec<Value> {
     let ranges = network.ranges();
     let mut configs = Vec::new();
     for (index, range) in ranges.iter().enumerate() {
+        // Create a subnet's entry at its first range, and skip its later ranges.
         if !ranges[..index].iter().any(|earlier| earlier.subnet == range.subnet) {
             let last = ranges.iter().rev().find(|other| other.subnet == range.subnet);
             configs.push(ipam_config(network, range, last.unwrap_or(range)));
         }
     }
+    // The IPAM plugin `static` has addresses instead of ranges. Show the subnet of each address.
     for StaticAddress { address, gateway } in network.static_addresses() {
         let mut config = json!({"Subnet": address.trunc()});
         if let Some(gateway) = gateway {
@@ -170,12 +171,13 @@ fn containers(endpoints: &[&Attachment]) -> Value {
     Value::Object(containers)
 }
 
-/// Returns an endpoint's id: the id that Docker assigned, or else a hash of network, container id and interface name.
+/// Returns the value for `EndpointID`. With Docker and Kubernetes, it is the attachment's `CNI_CONTAINERID`. With other
+/// runtimes, it is a hash of the network name, container id and interface name.
 fn endpoint_id(attachment: &Attachment) -> String {
     let Attachment { network, container_id, ifname, .. } = attachment;
-    // For a Docker container, `container_id` already holds Docker's endpoint id, because cnm's Docker driver passes
-    // that id as `CNI_CONTAINERID`. To recognise this case, look for the real container id (`engine_id`), which the
-    // driver adds to `CNI_ARGS`.
+    // cnm's driver for Docker passes Docker's endpoint id as `CNI_CONTAINERID`, so return that id unchanged. To
+    // recognise a Docker container, look for its container id in `CNI_ARGS` (`engine_id`). Kubernetes runtimes set the
+    // same argument, so their pods are treated alike.
     if container::engine_id(attachment).is_some() {
         return container_id.clone();
     }

@@ -64,12 +64,13 @@ impl From<&Neighbour> for Entry {
     }
 }
 
-/// The program that has written a forwarding or neighbour entry.
+/// Whether a new forwarding or neighbour entry is marked as a control plane's entry, with the flag `extern_learn`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// A CNI plugin has written the entry, for a container on this host.
+    /// An ordinary static entry, without `extern_learn`. The CNI plugins write only such entries. `overlay-agent`
+    /// writes them for the containers on this host.
     Local,
-    /// A control plane such as `overlay-agent` has written the entry, for a container on another host (`extern_learn`).
+    /// An entry with `extern_learn`. A control plane such as `overlay-agent` writes it for a container on another host.
     ControlPlane,
 }
 
@@ -117,8 +118,10 @@ fn header(family: u8, index: u32, state: u16, flags: u8) -> [u8; HEADER] {
     bytes
 }
 
-/// Creates or replaces a static forwarding or neighbour entry on the link with the ifindex `index`. The entry does not
-/// expire. But a bridge moves a forwarding entry to another port if frames from its MAC address arrive there.
+/// Creates or replaces a static forwarding or neighbour entry on the link with the ifindex `index`.
+///
+/// The entry never expires, but it can still change: if frames from the entry's MAC address arrive at another bridge
+/// port, the bridge moves its forwarding entry to that port.
 pub fn set(batch: &mut Batch, index: u32, entry: Entry, origin: Origin) {
     // A VXLAN device has one broadcast entry per remote host, all with the same MAC address. The kernel cannot replace
     // such an entry, so append it. Appending an existing entry is no error.
@@ -128,10 +131,12 @@ pub fn set(batch: &mut Batch, index: u32, entry: Entry, origin: Origin) {
 
 /// Deletes an entry of the link `index`.
 pub fn delete(batch: &mut Batch, index: u32, entry: Entry) {
-    // The kernel finds the entry by its addresses, so `Origin::Local` also deletes a control plane's entry.
+    // `write` needs an origin, but any value will do: the kernel finds the entry to delete by its addresses.
     write(batch, RTM_DELNEIGH, 0, index, entry, Origin::Local);
 }
 
+/// Appends a message about `entry` on the link `index` to `batch`. `kind` is `RTM_NEWNEIGH` or `RTM_DELNEIGH`, and
+/// `flags` are additional netlink message flags.
 fn write(batch: &mut Batch, kind: u16, flags: u16, index: u32, entry: Entry, origin: Origin) {
     let (learnt, neighbour_state) = match origin {
         Origin::Local => (0, NUD_PERMANENT),

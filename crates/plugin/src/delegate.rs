@@ -1,7 +1,7 @@
 //! Finds other plugins in `CNI_PATH` and calls them, usually for IPAM.
 //!
-//! The called plugin, the *delegate*, gets this plugin's environment and configuration. Only `vxlan-overlay` changes
-//! the configuration's `ipam` object first.
+//! The called plugin, the *delegate*, gets the calling plugin's environment and configuration. The configuration is
+//! passed on unchanged, except that `vxlan-overlay` edits the `ipam` object.
 //!
 //! One executable can contain several of cnm's plugins. If the delegate's file is a link to the running executable, or
 //! a copy of it, the delegate is called as a function, without a child process.
@@ -131,8 +131,8 @@ pub(crate) struct Delegate<'a> {
     program: PathBuf,
     /// The IPAM plugin's implementation, if it is built into this executable and needs no child process.
     built_in: Option<&'a (dyn Plugin + Sync)>,
-    /// Whether cnm has an IPAM plugin with the configured name, such as `host-local`. This does not prove that
-    /// `program` is cnm's, because the reference plugins use the same names.
+    /// Whether the configured plugin has the same name as one of cnm's IPAM plugins, such as `host-local`. If so,
+    /// `program` may be cnm's plugin or a reference plugin, and [`Self::is_cnm_plugin`] finds out which.
     has_cnm_name: bool,
     request: Cow<'a, Request>,
 }
@@ -159,20 +159,23 @@ impl<'a> Delegate<'a> {
         Ok(Self { program, built_in, has_cnm_name, request })
     }
 
-    /// Returns whether the delegate is one of cnm's plugins. A reference plugin may have the same name, but does not
-    /// support `--keys`.
+    /// Returns whether the delegate is one of cnm's plugins.
+    ///
+    /// The name alone does not show this, because cnm and the reference plugins use the same names. So a delegate that
+    /// is not built in is run with `--keys`, an option that only cnm's plugins support.
     pub(crate) fn is_cnm_plugin(&self) -> bool {
         self.built_in.is_some() || (self.has_cnm_name && ask_for_keys(&self.program).is_some())
     }
 
-    /// Runs a CNI command that has no result: through `call` if the plugin is built in, otherwise as a child process.
+    /// Runs a CNI command that has no result, such as DEL. A built-in plugin is passed to the closure `call_built_in`.
+    /// Any other plugin runs as a child process.
     fn call(
         &self,
         command: Command,
-        call: impl FnOnce(&dyn Plugin, &Request) -> Result<(), Error>,
+        call_built_in: impl FnOnce(&dyn Plugin, &Request) -> Result<(), Error>,
     ) -> Result<(), Error> {
         match self.built_in {
-            Some(plugin) => call(plugin, &self.request_with(command)),
+            Some(plugin) => call_built_in(plugin, &self.request_with(command)),
             None => self.execute(command.as_str()).map(drop),
         }
     }
@@ -187,6 +190,7 @@ impl<'a> Delegate<'a> {
         }
     }
 
+    /// Runs the IPAM plugin as a child process, and returns its stdout.
     fn execute(&self, command: &str) -> Result<Vec<u8>, Error> {
         let request = &self.request;
         let variables = [
@@ -248,8 +252,8 @@ impl Ipam for Delegate<'_> {
         self.call(Command::Check, |plugin, request| plugin.check(request))
     }
 
-    /// Calls the IPAM plugin's GC. Only a built-in plugin uses `valid`; a child process reads the same list from the
-    /// configuration.
+    /// Calls the IPAM plugin's GC. `valid` lists the attachments that are still in use. It is passed only to a built-in
+    /// plugin, because a child process reads the same list from the configuration on its stdin.
     fn gc(&self, valid: &[Attachment]) -> Result<(), Error> {
         self.call(Command::Gc, |plugin, request| plugin.gc(request, valid))
     }

@@ -75,8 +75,8 @@ impl Underlay {
         for (_, address) in assigned {
             // Skip /32 and /128 addresses, as on tunnels, the pods' interfaces and kube-proxy's IPVS device.
             let has_subnet = address.prefix_len() < address.max_prefix_len();
-            // Skip the pods' gateway address (the first address of a podCIDR), or the podCIDR itself would count as a
-            // LAN. The bridge of an earlier pod network, such as flannel's cni0, may still have that address.
+            // Skip the pods' gateway address, which is the first address of a podCIDR. The bridge of an earlier pod
+            // network, such as flannel's cni0, may still have it. The podCIDR would then be mistaken for a LAN.
             let is_pod_gateway = local.pod_cidrs.iter().any(|subnet| first_address(*subnet) == Some(address.addr()));
             if has_subnet && !is_pod_gateway {
                 networks.push(address.trunc());
@@ -106,10 +106,13 @@ impl Underlay {
 /// because the node takes the `podCIDR`'s first address as the pods' gateway, and a router may already have that
 /// address.
 ///
-/// Fails for an overlapping `podCIDR` that the node does not use yet. If the node already uses it, the overlap is only
-/// returned as a `Problem`, so that the caller continues and running pods stay connected.
+/// Returns a `Problem` for each overlapping `podCIDR` that the node already uses. The caller can then continue, so that
+/// running pods stay connected.
 ///
-/// `installed` has the `podCIDRs` in the node's installed CNI configuration.
+/// `installed` lists the `podCIDRs` in the node's existing CNI configuration file.
+///
+/// # Errors
+/// [`PodCidrOverlap`] for an overlapping `podCIDR` that the node does not use yet.
 pub(crate) fn check_pod_cidrs(
     kernel: &mut Linux,
     local: &Node,
@@ -121,15 +124,16 @@ pub(crate) fn check_pod_cidrs(
         let Some(network) = underlay.find_overlap(pod_cidr) else { continue };
         let overlap = PodCidrOverlap { pod_cidr, network };
         // COMPAT(0.3.0): cnm 0.3.0 accepted a `podCIDR` inside a larger LAN subnet, such as 10.244.1.0/24 in
-        // 10.0.0.0/8. Such clusters work, and an upgrade must not break them. So only warn if both of these hold:
+        // 10.0.0.0/8. Such clusters work, and an upgrade must not break them. So accept the `podCIDR` with a warning if
+        // both of these hold:
         // - The node's CNI configuration already has this `podCIDR`.
         // - The `podCIDR` contains no address or subnet of the underlay.
         if installed.contains(&pod_cidr) && underlay.find_within(pod_cidr).is_none() {
             problems.push(overlap.to_warning());
             continue;
         }
-        // Refuse the `podCIDR` unless it is already in use. It is in use if cnm's VXLAN or WireGuard device has its
-        // first address, the pods' gateway.
+        // Refuse the `podCIDR` unless the node already uses it. The node does so if cnm's VXLAN or WireGuard device has
+        // the pods' gateway address, which is the first address of the `podCIDR`.
         if !device::has_gateway(kernel, pod_cidr)? {
             return Err(overlap.into());
         }

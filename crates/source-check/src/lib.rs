@@ -6,10 +6,10 @@
 //! | `cycles` | import cycles between the files of a crate |
 //! | `directories` | directories with too many modules |
 //! | `statements` | a `let` that sets several values at once |
-//! | `statements` | a condition that should be an `if`, as in `list.extend(condition.then(…))` |
+//! | `statements` | a condition hidden in a call like `list.extend(condition.then(…))`, instead of an `if` |
 //! | `statements` | `true` or `false` as an argument, where an enum would be clearer |
 //! | `comments` | comment lines that are too long |
-//! | `words` | the phrase `that of` in comments and documents, where the noun should be repeated |
+//! | `words` | the pronouns `that of` and `those of` in comments and documents, instead of a repeated noun |
 //! | `words` | a release that is named by its commit hash instead of its version |
 
 #![forbid(unsafe_code)]
@@ -65,7 +65,8 @@ pub fn check(root: &Path) -> io::Result<Vec<String>> {
 
 /// Runs the checks of the modules `words` and `comments`, and returns a message for each problem.
 fn check_prose(files: &[SourceFile]) -> Vec<String> {
-    // This script lists the commit hash of each release. `find_commits` reports these hashes in comments and documents.
+    // Comments and documents must name a release by its version, not by its commit hash. Read the releases' hashes from
+    // the script that lists them, so that `find_commits` can search for them.
     let script = files.iter().find(|file| file.path == Path::new(words::RELEASES_SCRIPT));
     let commits = script.map(|script| words::released_commits(&script.text)).unwrap_or_default();
 

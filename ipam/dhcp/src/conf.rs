@@ -1,4 +1,7 @@
-//! Parses and validates the configuration of the plugin `dhcp`.
+//! Parses and validates the configuration of the plugin `dhcp`, which is the network's `ipam` object.
+//!
+//! Two lists in that object name DHCP options. `provide` has the options that the client sends to the server, with
+//! their values. `request` has the options that the client wants from the server.
 
 use std::path::PathBuf;
 
@@ -39,7 +42,7 @@ pub(crate) struct DhcpConf {
     pub(crate) priority: u32,
 }
 
-/// Returns the daemon's socket from the key `daemonSocketPath`. DEL and GC read no other key.
+/// Returns the path of the Unix socket of `dhcp daemon`, from the key `daemonSocketPath`. DEL and GC read no other key.
 pub(crate) fn socket(request: &Request) -> Result<PathBuf, Error> {
     let ipam = request.ipam()?;
     let path = ipam.as_ref().map(|ipam| ipam.text("daemonSocketPath")).transpose()?.flatten();
@@ -95,7 +98,8 @@ impl DhcpConf {
     }
 }
 
-/// Returns the DHCP option that an entry's key `option` gives by name or number, or `None` if the key is missing.
+/// Parses the key `option` in an entry of `ipam.provide` or `ipam.request`. The key holds a DHCP option's name or
+/// number. Returns the number, or `None` if the key is missing.
 fn option_number(entry: &Node<'_>) -> Result<Option<u8>, Error> {
     let Some(text) = entry.text("option")? else { return Ok(None) };
     let named = NAMES.iter().find(|(name, _)| *name == text).map(|(_, number)| *number);

@@ -6,7 +6,10 @@
 //! - `last_reserved_ip.<N>` for each range set (an entry of the configuration's `ranges`).
 //! - The file `lock`.
 //!
-//! The files are not synced to the disk: after a power failure no container is running, so no reservation is needed.
+//! cnm keeps two more files beside that directory: an index of the reservations, and a list of the containers that last
+//! had each address.
+//!
+//! Reservations are not synced to the disk: after a power failure no container is running, so none of them is needed.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -23,8 +26,8 @@ use crate::owner::Reservation;
 /// The errno of open(2) on a Unix socket.
 const ENXIO: i32 = 6;
 
-/// The text that stands in for the content of a reservation file that is unreadable, a directory or a socket. It parses
-/// as `Reservation::Other`, so the address stays reserved.
+/// The substitute content for a reservation file that cannot be read, for example because it is a directory or a
+/// socket. It parses as `Reservation::Other` (a file that names no container), so the address stays reserved.
 const UNREADABLE: &str = "not a readable file";
 
 /// Where the files of a network are.
@@ -46,6 +49,7 @@ pub(crate) struct Paths {
 impl Paths {
     /// Returns the paths for a network, or `None` if its name is not a valid directory name.
     pub(crate) fn new(data_dir: &Path, network: &str) -> Option<Self> {
+        // The name must be exactly one path component: no `/`, and neither `.` nor `..`.
         let mut components = Path::new(network).components();
         let is_name =
             matches!((components.next(), components.next()), (Some(Component::Normal(name)), None) if name == network);
@@ -129,7 +133,8 @@ impl<F: FileSystem> Store<F> {
     ) -> Result<(Index<'_, F>, Vec<Error>), Error> {
         let mut reservations = Vec::new();
         let mut errors = Vec::new();
-        // The earliest modification time among the containers' reservations that are kept.
+        // The modification time of the oldest container reservation that is kept. The index stores this time, so that
+        // later calls can tell whether a reservation may be from before the last boot.
         let mut oldest = i64::MAX;
 
         // `visit` returns the file's content if the address stays reserved, and `None` if the address is free.

@@ -40,7 +40,7 @@ const MAX_NAMES: usize = 8;
 pub enum Admission {
     /// The decision depends on other hosts: ask again when something has changed.
     Pending,
-    /// The network, or a requested address, conflicts with another host.
+    /// The network or a requested address conflicts with another host, or this host could not get a range of addresses.
     Refused(Problem),
     /// This host may use the network. The value holds the address ranges reserved for this host's containers, if any.
     Accepted(Option<HostSubnets>),
@@ -78,8 +78,8 @@ impl Cluster {
 
         let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
         let admission = decide(request, &self.members, &self.claims, &usage, waited);
-        // IPAM is about to assign one of the free addresses. Until the container appears in the kernel, count one more
-        // address as used.
+        // The IPAM plugin is about to give the container a free address. The agent learns that address only when it
+        // sees the container in the kernel. Until then, count one more address as used.
         if request.claim && request.requested.is_empty() && matches!(admission, Admission::Accepted(Some(_))) {
             self.subscriptions.note_admission(request.vni);
         }
@@ -133,14 +133,15 @@ impl Cluster {
 
 /// Checks the network in `request` for conflicts with other hosts. Fails in these cases:
 ///
-/// - The network's settings differ from the settings that the cluster has stored for it. This is not checked if the
-///   container is already connected.
+/// - The network's settings differ from the settings that the cluster has stored for it. This check is skipped if the
+///   request is for a container that is already connected, as during CHECK.
 /// - The network is new on this host, and its subnet contains another host's underlay address.
 /// - The network is new to the cluster, and another host uses its VNI under a different name.
 /// - Another host has the same tunnel address.
 /// - Another host assigns addresses from a range that this host's configuration sets explicitly (`--ip-range`).
 fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> Result<(), Problem> {
     let AdmitRequest { vni, definition, local, .. } = request;
+    // Look up the settings that the cluster has for a network of this name, if any.
     let decision = members.decide(&definition.name);
     if !request.connected {
         decision.check(request)?;
@@ -153,9 +154,9 @@ fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> 
         return Err(problem);
     }
 
-    // The configuration may set this host's address ranges explicitly. `configured` lists all such ranges, and
-    // `unclaimed` lists the ones that this host has not reserved yet.
+    // `configured` has the address ranges that the network's configuration sets explicitly for this host.
     let configured = request.fixed_subnets();
+    // `unclaimed` has the configured ranges that this host has not reserved yet.
     let unclaimed = configured.iter().filter(|net| claims.get(*vni).is_none_or(|own| !own.subnets.contains_key(net)));
     for (host, network) in
         members.other_machines().filter_map(|host| Some((&host.record.name, host.networks.get(vni)?)))
@@ -225,9 +226,9 @@ fn find_address_conflict(request: &AdmitRequest, members: &Members, waited: Dura
 
 /// Makes the final decision on a `request` that has no conflict with other hosts.
 ///
-/// An ADD is accepted once this host has an address range (host subnet) with a free address. After reserving a new
-/// range, this host waits a second to see whether another host wants the same range. The ADD may be pending during that
-/// time.
+/// A request for ADD is accepted once this host can use an address range (host subnet) with a free address. A newly
+/// reserved range becomes usable only after a second, in which other hosts can compete for it. Until then the result is
+/// `Pending`. The request is refused if no range is usable after `ADMISSION_TIMEOUT`.
 fn decide(
     request: &AdmitRequest,
     members: &Members,

@@ -65,10 +65,11 @@ impl<const SIZE: usize> Arena<SIZE> {
     }
 }
 
-// SAFETY: threads never get overlapping allocations, because the offset `used` changes only by compare-and-swap. It is
-// raised before memory is handed out, and is lowered only when the most recent allocation is freed or shrunk.
-// `alloc_zeroed` assumes that no byte from the offset `highest` on was ever used. That holds across threads, because
-// `highest` is also raised before memory is handed out, and is never lowered.
+// SAFETY: threads can share the allocator for two reasons:
+// - They never get overlapping allocations. The offset `used` changes only by compare-and-swap. It is raised before
+//   memory is handed out, and is lowered only when the most recent allocation is freed or shrunk.
+// - `alloc_zeroed` assumes that the bytes at and after the offset `highest` are zero. That holds in every thread,
+//   because `highest` is raised before memory is handed out, and is never lowered.
 unsafe impl<const SIZE: usize> Sync for Arena<SIZE> {}
 
 // SAFETY: `alloc` returns either memory from the system allocator, or a range of the block that is aligned, large
@@ -127,6 +128,7 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
         if resized_in_place {
             self.highest.fetch_max(new_end, Ordering::AcqRel);
         }
+        // An allocation that shrinks can always stay where it is, even if the freed bytes cannot be reclaimed.
         if resized_in_place || size <= layout.size() {
             return pointer;
         }

@@ -31,10 +31,12 @@ pub(crate) enum Peers {
 }
 
 impl Peers {
-    /// Parses how the hosts find each other. The configuration may set one of `controlPlane`, `peers`, `group`, or
-    /// `fdb` with `neighbours`. The default is the control plane `overlay-agent`.
+    /// Parses how the hosts find each other. The configuration may use only one of four methods:
     ///
-    /// An empty `peers` list does not conflict with the other keys.
+    /// - `controlPlane`. If no method is given, the default is the control plane `overlay-agent`.
+    /// - `peers`. An empty list is ignored if another method is given.
+    /// - `group`.
+    /// - `fdb`, together with `neighbours`.
     pub(crate) fn parse(request: &Request) -> Result<Self, Error> {
         let conf = request.conf();
         let control_plane = parse_control_plane(&conf)?;
@@ -71,8 +73,8 @@ impl Peers {
         }
     }
 
-    /// Returns the addresses of the hosts that the configuration lists, or the multicast group. Empty with a control
-    /// plane.
+    /// Returns the configured destinations of VXLAN packets: the other hosts' addresses, or the multicast group. If a
+    /// control plane finds the hosts, the configuration has no such addresses, and the list is empty.
     pub(crate) fn hosts(&self) -> Vec<IpAddr> {
         match self {
             Self::Flood(hosts) => hosts.clone(),
@@ -180,6 +182,7 @@ fn parse_control_plane(conf: &Node<'_>) -> Result<Option<ControlPlane>, Error> {
     }
 }
 
+/// Parses the key `fdb`: each container's MAC address, with the VXLAN address (VTEP) of its host.
 fn parse_fdb(conf: &Node<'_>) -> Result<Vec<(Mac, IpAddr)>, Error> {
     let mut fdb: Vec<(Mac, IpAddr)> = Vec::new();
     for entry in conf.list("fdb")? {
@@ -194,6 +197,7 @@ fn parse_fdb(conf: &Node<'_>) -> Result<Vec<(Mac, IpAddr)>, Error> {
     Ok(fdb)
 }
 
+/// Parses the key `neighbours`: the containers' IP and MAC addresses. Each MAC address must also be in `fdb`.
 fn parse_neighbours(conf: &Node<'_>, fdb: &[(Mac, IpAddr)]) -> Result<Vec<Neighbour>, Error> {
     let macs: HashSet<Mac> = fdb.iter().map(|(mac, _)| *mac).collect();
     let mut neighbours = Vec::new();

@@ -32,11 +32,11 @@ impl NetnsSnapshot {
         Ok(Self { path: path.to_owned(), id: kernel.sandbox_id()?, links, addresses })
     }
 
-    /// Returns the [`Endpoint`] of a container that has this network namespace. `link` is the container's interface, or
-    /// `None` if the interface was not found.
+    /// Builds the [`Endpoint`] for the container that this network namespace belongs to. `link` is the container's
+    /// interface, or `None` if the interface was not found.
     ///
-    /// The container may still be running as long as its namespace exists. So the endpoint is marked as in use even
-    /// without an interface, which keeps `cnm prune` from releasing its IP addresses.
+    /// The endpoint is marked as in use even without an interface: the namespace exists, so the container may still be
+    /// running. This keeps `cnm prune` from releasing the container's IP addresses.
     pub(super) fn endpoint(&self, link_state: LinkState, link: Option<&Link>) -> Endpoint {
         Endpoint {
             netns_state: NetnsState::Exists,

@@ -18,7 +18,9 @@ const CREATE: u16 = flags::ACK | flags::CREATE | flags::EXCL;
 /// The value for the field `linklayer` of `struct tc_ratespec`. If the link layer is given, the kernel computes the
 /// packets' transmission times itself. Otherwise, the message would have to include a table of these times.
 const TC_LINKLAYER_ETHERNET: u8 = 1;
+/// The flag of a u32 selector that makes a match final: the filter's class and actions then apply to the packet.
 const TC_U32_TERMINAL: u8 = 1;
+/// The verdict of an action that has taken the packet, so that the original link stops processing it.
 const TC_ACT_STOLEN: u32 = 4;
 /// The priority of the filter that redirects packets to an ifb device.
 const REDIRECT_PRIORITY: u16 = 1;
@@ -58,8 +60,8 @@ fn delete_qdisc(batch: &mut Batch, link: u32, handle: u32, parent: u32, kind: &s
     batch.text(TCA_KIND, kind);
 }
 
-/// Encodes `struct tc_ratespec`. A rate that exceeds 32 bits is stored as `u32::MAX`, and [`rate64`] adds the real
-/// rate.
+/// Encodes `struct tc_ratespec`. If `rate` does not fit into 32 bits, the structure gets `u32::MAX`, and the caller
+/// must send the real rate in a separate attribute ([`rate64`]).
 fn ratespec(rate: u64) -> [u32; 3] {
     [u32::from_ne_bytes([0, TC_LINKLAYER_ETHERNET, 0, 0]), 0, u32::try_from(rate).unwrap_or(u32::MAX)]
 }

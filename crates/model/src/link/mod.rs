@@ -34,8 +34,10 @@ pub struct LinkSpec {
     pub parent: Option<Parent>,
     /// The other end of a veth pair. The kernel creates it together with this link.
     pub peer: Option<Peer>,
-    /// A name under which the link is created before it is renamed. Kernels before 6.15 refuse to create a macvlan
-    /// `eth0` in a container, for example, if the parent's namespace also has an `eth0`.
+    /// A fallback name. If the kernel refuses `name`, the link is created under this name and then renamed.
+    ///
+    /// Kernels before 6.15 need this if the parent's namespace already has a link called `name`. For example, they
+    /// refuse to create a macvlan `eth0` in a container if the host also has an `eth0`.
     pub temporary_name: Option<String>,
     /// MTU in bytes; `None` is the kernel's default.
     pub mtu: Option<u32>,
@@ -145,7 +147,8 @@ pub struct Link {
     pub master: u32,
     /// `IFLA_LINK`: index of a veth's other end, or of the parent; 0 for none.
     pub parent: u32,
-    /// `IFLA_LINK_NETNSID`: the id of the parent's namespace; `None` if it is the link's own.
+    /// `IFLA_LINK_NETNSID`: the id of the network namespace that contains the link `parent`. `None` if both links are
+    /// in the same namespace.
     pub parent_netns: Option<i32>,
     /// The link's group (`IFLA_GROUP`).
     pub group: u32,

@@ -62,10 +62,11 @@ fn list_in_nftables(nft: &mut Nft) -> Result<Vec<DefaultDropChain>, KernelError>
         for family in Family::BOTH.into_iter().filter(|family| chain.handles_family(*family)) {
             let (rules, default) = chain.read(nft, family)?;
             if default.refuses && !chain.is_table_excluded(nft, family)? {
-                // cnm's accept rules come before the chain's catch-all rule or policy (`default.start`), and all rules
-                // for one subnet have the same comment. Every subnet has two rules: for outgoing packets and for the
-                // responses. A subnet has a third rule only if its published ports are open. So the number of rules
-                // shows which subnets are open.
+                // Find the subnets with open published ports by counting cnm's accept rules. Every subnet has two
+                // rules, for outgoing packets and their responses. A subnet with open ports has a third rule.
+                //
+                // A subnet's rules are adjacent and have the same comment, which names the subnet. cnm inserts them
+                // before the chain's final rules, which begin at the index `default.start`.
                 let by_subnet = rules[..default.start].chunk_by(|rule, next| rule.comment == next.comment);
                 let with_open_ports = by_subnet.filter(|rules| rules.len() > RULES_WITHOUT_INBOUND);
                 let accepts = with_open_ports.filter_map(|rules| parse_comment(&rules[0].comment));

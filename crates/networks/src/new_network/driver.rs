@@ -5,6 +5,7 @@
 
 use libcni::runtime::Runtime;
 
+/// The known IPAM plugins. `--driver` refuses these names.
 const IPAM_PLUGINS: [&str; 5] = ["host-local", "host-local-ipam", "static", "dhcp", "whereabouts"];
 /// Binaries in the plugin directory that cannot be a driver, because they create no interface for a container.
 const WITHOUT_INTERFACE: [&str; 12] = [
@@ -48,7 +49,8 @@ pub enum Driver {
 }
 
 impl Driver {
-    /// The drivers that Docker also has, under the same names.
+    /// All drivers that have a fixed name for `--driver`, which is the same name as in Docker. `UnmanagedBridge` is not
+    /// listed, because it shares the name `bridge`.
     pub const ALL: [Self; 4] = [Self::Bridge, Self::Macvlan, Self::Ipvlan, Self::Overlay];
 
     /// Returns Docker's name for the driver, or the plugin's name if Docker has no such driver.

@@ -38,8 +38,10 @@ impl Conflist {
     }
 }
 
-/// Sets `mtu` in the configuration of the plugin `bridge`. If containers are already connected to the bridge, the value
-/// is their MTU. Otherwise it is the uplink's MTU. If the value is the default of 1500, the key is omitted.
+/// Sets the key `mtu` in the configuration of the plugin `bridge`. Does nothing for other plugins.
+///
+/// If containers are already connected to the bridge, uses their MTU. Otherwise uses the uplink's MTU. Removes the key
+/// if that MTU is the default of 1500, or cannot be determined.
 fn choose_bridge_mtu(plugin: &mut Value) {
     if kind_of(plugin) != PluginKind::Bridge {
         return;

@@ -1,7 +1,8 @@
-//! Explains the loss of a packet between two network namespaces, or after it has left the host.
+//! Finds out why a traced packet was lost on a link: between two network namespaces, or after leaving the host.
 //!
-//! The trace sees a packet only in netfilter hooks; each sighting is a `Hop`. A link drops packets without any trace
-//! event, so the cause is inferred from the links, bridge ports and neighbour entries after the last sighting.
+//! `cnm trace` sees a packet only in the netfilter hooks of the *traced namespaces*: the host's and some containers'.
+//! It records each sighting as a `Hop`. If a link drops the packet, the hops simply end. This module then infers the
+//! cause from the state of the links, bridge ports and neighbour entries that the packet needed next.
 
 use std::net::IpAddr;
 
@@ -23,6 +24,7 @@ type Interface<'a> = (&'a Namespace, &'a Link);
 pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace]) -> Result<Cause, Error> {
     let host = namespaces[0];
     let headers = last.checkpoint.headers;
+    // `sender` is the interface to which the packet was last routed.
     let routed = routing::last_routed(path);
     let sender = routed.and_then(|hop| Some((hop.namespace, hop.namespace.links.get(&hop.checkpoint.output)?)));
     // Find the IP address to which the packet is sent next: the route's gateway, or else the destination. `receiver` is
@@ -40,8 +42,9 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
         return Ok(cause);
     }
 
-    // Find the bridge port by which the frame has left. Only the bridge's postrouting hook reports that port. With
-    // `br_netfilter`, the frame is seen twice more after that hook, so search the last three entries of `path`.
+    // Find the link at which the packet was last seen, to name it in the messages below. If the packet has left a
+    // bridge, that link is a bridge port, which only the hop at the bridge's postrouting hook reports. That hop is
+    // among the last three, because `br_netfilter` can add two hops after it.
     let at_port =
         path.iter().rev().take(3).find(|hop| hop.is_at(Layer::Bridge, HookPoint::Postrouting, Position::Last));
     let checkpoint = at_port.unwrap_or(last).checkpoint;
@@ -49,9 +52,8 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     let place = format!("{} {}", last.namespace.link_name(index), last.namespace.place());
     let is_tunnel = last.namespace.links.get(&index).is_some_and(|link| matches!(link.kind, LinkKind::Vxlan(_)));
 
-    // No faulty link was found. In two cases, the packet should then have appeared in another netfilter hook: if its
-    // receiver is in a traced namespace, or if it was still on its way through the last namespace. As it has not
-    // appeared, suspect a filter that the trace cannot see.
+    // No faulty link was found. The trace should have seen the packet again if the receiver is in a traced namespace,
+    // or if the packet was not yet leaving its last namespace. In both cases, suspect a filter outside netfilter.
     if receiver.is_some() || !last.is_leaving() {
         let text =
             format!("the packet vanishes after {place}; a `tc` or XDP filter may drop it, but cnm cannot trace those");
@@ -105,8 +107,8 @@ fn examine_segment(
             interfaces.push((host, bridge));
             ports.extend(veth.port);
         } else if model::is_endpoint_group(veth.group) && !has_gateway_address(host, veth) {
-            // The veth's link group shows that cnm has created it. Such a veth must be a bridge port or, with the
-            // plugin `ptp`, have the gateway address. This veth has no bridge and no gateway address, so it is broken.
+            // cnm has created this veth, as its link group (`IFLA_GROUP`) shows. cnm either attaches a veth to a
+            // bridge, or gives it the gateway address (plugin `ptp`). This veth has neither, so it is broken.
             let text = format!(
                 "the host's link to {} (veth {}) is attached to no bridge, and has no address",
                 container.name, veth.name
@@ -143,12 +145,15 @@ fn has_gateway_address(host: &Namespace, link: &Link) -> bool {
     host.addresses.iter().any(|(index, address)| *index == link.index && global.contains(&address.addr()))
 }
 
-/// Checks that the sender knows the MAC address of `next_hop`. `receiver` is the interface with that IP address.
+/// Looks for a fault in the sender's neighbour entry for `next_hop`: the entry is missing, or has a wrong MAC address.
+///
+/// The first argument is the sending interface. `receiver` is the interface that has the address `next_hop`.
 fn examine_neighbour(
     (namespace, link): Interface<'_>,
     next_hop: IpAddr,
     receiver: Option<Interface<'_>>,
 ) -> Result<Option<Cause>, Error> {
+    // Loopback and links without a MAC address, such as WireGuard devices, need no neighbour entries.
     if link.mac.is_none() || link.name == "lo" {
         return Ok(None);
     }

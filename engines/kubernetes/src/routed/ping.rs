@@ -12,6 +12,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 /// How long to wait for the replies after all echo requests have been sent.
 const TIMEOUT: Duration = Duration::from_millis(700);
+/// The size of the socket's send buffer, and of its receive buffer.
 const BUFFER_BYTES: usize = 4 << 20;
 /// Pass this as `size` to [`ping_all`] to send the smallest possible echo requests.
 pub(super) const NO_PADDING: u32 = 0;
@@ -61,8 +62,8 @@ fn open_icmp_socket(source: IpAddr) -> io::Result<UdpSocket> {
         IpAddr::V4(_) => Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4))?,
         IpAddr::V6(_) => Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?,
     };
-    // Enlarge the socket's buffers, so that many pings with jumbo frames fit. Ignore errors, because the default size
-    // is enough in all other cases.
+    // Enlarge the socket's buffers, so that they can hold many pings with jumbo frames. Ignore errors: for fewer or
+    // smaller pings, the default size is enough.
     let _ = setsockopt(&socket, sockopt::RcvBufForce, &BUFFER_BYTES);
     let _ = setsockopt(&socket, sockopt::SndBufForce, &BUFFER_BYTES);
     socket.bind(&SocketAddr::new(source, 0).into())?;

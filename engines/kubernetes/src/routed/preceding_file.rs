@@ -30,9 +30,9 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
     let Some(file) = first_file(&own_file.with_file_name(""))?.filter(|file| file != own_file) else { return Ok(None) };
     let content: Value = serde_json::from_slice(&fs::read(&file).unwrap_or_default()).unwrap_or_default();
 
-    // Find out whether the other file delegates to cnm's network. Preferably, look at the running pods that the runtime
-    // has set up with that file, and see which network they are in. If there is no such pod, search the file for the
-    // name of cnm's network or of cnm's file: Multus may refer to either.
+    // Find out whether the other file delegates to cnm's network. The best evidence is a running pod that was set up
+    // with that file: either the pod is in cnm's network or it is not. Without such a pod, guess from the file's text.
+    // A delegating file, such as Multus's, contains the name of cnm's network or the path of cnm's file.
     let text = content.to_string();
     let mentions_cnm = text.contains(&format!("\"{NETWORK}\"")) || text.contains("/10-cnm.conflist\"");
     let delegates_to_cnm = match examine_recent_pods(&file, conflist::network_name(&content).unwrap_or_default())? {
@@ -89,6 +89,7 @@ fn examine_recent_pods(file: &Path, network: &str) -> anyhow::Result<RecentPods>
     let delegated = cache.read_network(NETWORK).unwrap_or_default().attachments;
     let mut recent_pods = RecentPods::NoneRunning;
     for pod in cache.read_network(network).unwrap_or_default().attachments {
+        // Skip a pod that was set up before the file last changed, or whose network namespace is gone.
         if cache.saved_at(&pod) < changed_at || !Path::new(&pod.netns).exists() {
             continue;
         }

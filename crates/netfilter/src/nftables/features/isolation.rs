@@ -58,7 +58,7 @@ fn within_bridge(chain: &SharedChain) -> Rule {
     Rule::default().iifname(&chain.device).oifname(&chain.device)
 }
 
-/// Returns the template for a bridge's isolation chain. The chain's name is `prefix` followed by the bridge's name.
+/// Returns the template for a bridge's isolation chain. The chain's name is `<prefix>-<bridge name>`.
 const fn kind(prefix: &'static str, rules: fn(&SharedChain) -> Vec<Rule>) -> ChainKind {
     ChainKind {
         prefix,
