@@ -30,8 +30,8 @@ pub(crate) fn drop_unneeded() -> io::Result<()> {
 }
 
 fn drop_capabilities() -> Result<(), caps::errors::CapsError> {
-    // Reducing the bounding set needs `CAP_SETPCAP`. That capability is missing after an upgrade, in which the running
-    // resolver executes the new binary. But in that case the old resolver has already reduced the bounding set.
+    // Reduce the bounding set, which needs `CAP_SETPCAP`. A resolver that was executed by its predecessor during an
+    // upgrade lacks that capability. It can skip this step, because it inherits a bounding set that is already reduced.
     if caps::has_cap(None, CapSet::Effective, Capability::CAP_SETPCAP)? {
         for capability in caps::runtime::thread_all_supported().into_iter().filter(|cap| !NEEDED.contains(cap)) {
             caps::drop(None, CapSet::Bounding, capability)?;

@@ -7,8 +7,8 @@
 //! A burst size is passed to the kernel as a duration, called `buffer`: the time needed to send the burst at the
 //! configured rate, in packet scheduler ticks of 64 ns.
 //!
-//! Handles and parameters are the same as in the reference plugin `bandwidth`. So CHECK accepts what the reference
-//! plugin has created, and vice versa.
+//! Handles and parameters are the same as in the reference plugin `bandwidth`, so that either plugin's CHECK accepts
+//! what the other has created. The exception is a very large burst (see [`RateLimit::bucket`]).
 
 use std::fmt;
 
@@ -51,14 +51,13 @@ pub struct RateLimit {
 }
 
 impl RateLimit {
-    /// Computes the parameters of the token bucket for the kernel. They are the same as in the reference plugin, with
-    /// two exceptions:
+    /// Computes the parameters of the token bucket for the kernel. They differ from the reference plugin's only for two
+    /// kinds of very large burst:
     ///
-    /// - If the user has set no burst, the runtime passes a placeholder of up to 4 GiB. The reference plugin uses it as
-    ///   the burst, and so lets traffic exceed the rate for minutes. cnm uses one second of traffic instead.
-    /// - The kernel takes the burst as a duration in ticks. If this duration overflows 32 bits, the reference plugin's
-    ///   value wraps around and may be almost 0. If the wrapped value is too small for a 64 KiB packet, cnm uses the
-    ///   largest possible value instead.
+    /// - The placeholder of up to 4 GiB that a runtime passes if the user has set no burst. cnm replaces it with one
+    ///   second of traffic. The reference plugin takes it literally, which lets traffic exceed the rate for minutes.
+    /// - A burst whose duration in ticks overflows 32 bits, and wraps around to a value too small for a 64 KiB packet.
+    ///   cnm uses the longest possible duration. The reference plugin uses the wrapped value.
     #[must_use]
     pub fn bucket(self) -> TokenBucket {
         let one_second = u32::try_from(self.rate).unwrap_or(UNSET_BURST).min(UNSET_BURST);
@@ -189,8 +188,8 @@ impl LimitedTraffic {
 pub struct Shaping {
     /// Identifies the container interface whose traffic is limited. It must be one end of a veth pair.
     pub owner: Owner,
-    /// The names of the host-side interfaces that `prevResult` lists. The host's end of the veth pair must be one of
-    /// them.
+    /// The names of the host-side interfaces in `prevResult`. The plugin fails if the host's end of the container's
+    /// veth pair is not among them.
     pub ports: Vec<String>,
     /// The limit for packets to the sandbox.
     pub ingress: Option<RateLimit>,

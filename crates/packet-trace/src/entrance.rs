@@ -68,13 +68,16 @@ impl<'a> Entrance<'a> {
         Ok(())
     }
 
-    /// Returns an entrance at which the test packet bypasses rate limits. If the bridge port has a rate limit, the
-    /// returned entrance is the bridge itself. Returns `None` if `device` has a rate limit, which cannot be bypassed.
+    /// Moves the entrance so that no rate limit can delay the test packet:
     ///
-    /// A rate limit uses an ingress qdisc to queue incoming packets on an ifb device. A test packet could wait in that
-    /// queue until the trace has ended. It could then reach a real server, because the firewall rules that drop it
-    /// exist only during the trace.
+    /// - If the bridge port has a rate limit, returns the bridge itself as the entrance.
+    /// - If `device` has a rate limit, returns `None`, because the packet cannot bypass `device`.
+    ///
+    /// A delayed test packet could reach a real server, because the firewall rules that drop it exist only during the
+    /// trace.
     pub(crate) fn avoid_queues(mut self, host: &Namespace) -> Result<Option<Self>, Error> {
+        // A rate limit uses an ingress qdisc to queue a link's incoming packets on an ifb device. So a host without ifb
+        // devices has no such limit.
         if host.links.values().all(|link| link.kind != LinkKind::Ifb) {
             return Ok(Some(self));
         }

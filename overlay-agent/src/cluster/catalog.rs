@@ -14,10 +14,15 @@
 //! - `Join`, by which a host confirms that it has the network, adds 2.
 //! - `Replace`, by which a host recreates the network, adds at least 10,000.
 //!
-//! `network rm` deletes one host's copy, and the definition should disappear with the last copy. But a host cannot know
-//! whether its copy was the last. So every `network rm` records a removal, and the hosts that still have the network
-//! undo the removal with a `Join`. The removal lists the hosts that are allowed to do so, the *exempt* hosts. This
-//! keeps a former member's stale copy from reviving the network.
+//! A definition should disappear when `network rm` deletes the last copy. But a host cannot know whether its copy was
+//! the last, so removal works like this:
+//!
+//! 1. Every `network rm` records a removal in the catalog. The removal lists the *exempt* hosts: the hosts that may
+//!    still need the network.
+//! 2. If an exempt host does have the network, it undoes the removal with a `Join`.
+//!
+//! Other hosts must not undo the removal. Otherwise a host that had left the cluster could return with an old copy, and
+//! bring the network back.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,13 +42,16 @@ const DETECTION_TIME: u64 = 2;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog(pub(super) BTreeMap<String, Entry>);
 
-/// One network's settings or its removal. The derived `Ord` picks the winner of two entries, so field order matters.
+/// The catalog's entry for one network. It holds either the network's definition, or the record of its removal.
+///
+/// When two hosts have different entries for a network, the greater entry wins. The derived `Ord` compares the fields
+/// from top to bottom, so do not reorder them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Entry {
     /// The entry's version number. Of two entries for the same network, the one with the higher revision wins.
     ///
-    /// Each change normally raises the revision. But a host that knows no other host writes revision 0, so that it
-    /// cannot overwrite the entries of a cluster that it joins later.
+    /// Each edit raises the revision, except on a host that knows no other host. Such a host keeps its entries at
+    /// revision 0. If it later joins a cluster, the cluster's entries therefore win.
     #[serde(rename = "changed")]
     pub(super) revision: u64,
     /// When the entry was written (Unix time). Of two entries with the same revision, the older one wins.
@@ -60,8 +68,8 @@ pub(super) struct Entry {
 pub(super) struct Removal {
     /// The definition that the cluster had until the removal.
     pub(super) network: OverlayDefinition,
-    /// The hosts that may undo the removal within 30 days, by writing the definition back to the catalog. These are the
-    /// hosts that still had the network at the time of the removal, or were unreachable then.
+    /// The hosts that may still need the network: they either had the network at the time of the removal, or were
+    /// unreachable then. For 30 days, each of them may undo the removal by writing the definition back to the catalog.
     pub(super) exempt: BTreeSet<HostId>,
 }
 
@@ -69,8 +77,8 @@ pub(super) struct Removal {
 pub(super) enum Edit {
     /// A host has removed the network.
     Remove(Removal),
-    /// A host confirms that it has the network. This edit is used if the host's settings match the cluster's
-    /// definition, or if the network's name is new to the cluster.
+    /// A host has the network, and its settings do not contradict the cluster's definition. Either the settings match
+    /// that definition, or the network's name is new to the cluster.
     Join(OverlayDefinition),
     /// A host has recreated the network: either with different settings, or after the cluster had removed the network.
     Replace(OverlayDefinition),
@@ -82,6 +90,7 @@ impl Entry {
     /// - It comes from a hand-written configuration file, which can change without the agent's knowledge.
     /// - cnm 0.3.0 wrote the entry (`written` is `None`).
     pub(super) fn authoritative(&self) -> Option<&OverlayDefinition> {
+        // COMPAT(0.3.0): only entries from that release lack `written`.
         self.network.as_ref().filter(|network| network.is_from_command() && self.written.is_some())
     }
 
@@ -95,15 +104,14 @@ impl Entry {
     /// - It may still undo the removal (see [`Removal::exempt`]).
     pub(super) fn removes(&self, network: &OverlayDefinition, host: Option<HostId>) -> bool {
         let Self { written: Some(Reverse(removed_at)), removal: Some(removal), .. } = self else { return false };
-        // The hosts in `removal.exempt` may keep the network, and undo the removal by writing the definition back to
-        // the catalog. They must do so within 30 days.
-        // COMPAT(0.3.0): a host that runs cnm 0.3.0 (`created` is `None`) never undoes a removal. The time limit does
-        // not apply to such a host, or the host would lose a network that it still uses.
+        // A host's right to undo the removal (`removal.exempt`) ends after 30 days.
+        // COMPAT(0.3.0): the right never ends for a host that runs 0.3.0 (`created` is `None`). That release does not
+        // undo removals, so after 30 days the host would lose a network that it still uses.
         let is_in_time = network.created.is_none() || unix_time() < removed_at + CLAIM_LIFETIME_SECONDS;
         let created = network.created.unwrap_or_default();
-        // `removal.exempt` can miss a host that became unreachable just before the removal, and then created the
-        // network. The removing host knew of neither event yet. So also treat a host as exempt if it created the
-        // network at most `DETECTION_TIME` before the removal.
+        // A host that created the network at most `DETECTION_TIME` before the removal counts as exempt, too. It may
+        // have lost contact with the cluster just before. The removing host would then have seen neither the outage nor
+        // the new network, and would have left the host out of `removal.exempt`.
         let is_concurrent = removed_at.saturating_sub(created) <= DETECTION_TIME;
         let is_exempt = is_in_time && (is_concurrent || host.is_some_and(|id| removal.exempt.contains(&id)));
         network.is_from_command() && created < *removed_at && !is_exempt
@@ -115,8 +123,8 @@ impl Entry {
         self.revision = match edit {
             Edit::Remove(_) => self.revision.saturating_add(1),
             Edit::Join(_) => self.revision.saturating_add(2),
-            // A replacement must win over concurrent `Edit::Join`s. Those add 2 each, so 10,000 is more than all other
-            // hosts add together. The revision is also at least the Unix time, so that the later of two concurrent
+            // Add far more than the other hosts' concurrent `Edit::Join`s can add (2 each), so that the replacement
+            // wins over them. Also raise the revision to at least the Unix time, so that the later of two concurrent
             // replacements wins.
             Edit::Replace(_) => self.revision.saturating_add(10_000).max(unix_time()),
         };
@@ -128,8 +136,8 @@ impl Entry {
 }
 
 impl Catalog {
-    /// Deletes `host` from the `exempt` list of every removed network, so that the host cannot bring those networks
-    /// back. Called when the host is taken out of the cluster.
+    /// Revokes the right of `host` to undo the removal of any network (see [`Removal::exempt`]). Called when the host
+    /// is taken out of the cluster.
     pub(super) fn end_exemptions(&mut self, host: HostId) {
         for entry in self.0.values_mut() {
             if entry.removal.as_mut().is_some_and(|removal| removal.exempt.remove(&host)) {
@@ -142,10 +150,12 @@ impl Catalog {
     pub(super) fn merge<'a>(&mut self, catalogs: impl Iterator<Item = &'a Self>) {
         for (name, entry) in catalogs.flat_map(|other| &other.0) {
             let own_entry = self.0.entry(name.clone()).or_default();
-            // COMPAT(0.3.0): when a host with cnm 0.3.0 joins the cluster, it gives the highest revision to the
-            // networks that it already had. These definitions have no `version`, and must not overwrite the cluster's
-            // definitions. So keep `own_entry`, and copy only the higher revision into it. At equal revisions,
-            // `own_entry` wins, because it has a `written` time and the entry from 0.3.0 has none.
+            // COMPAT(0.3.0): a host with that release must not overwrite the cluster's definitions when it joins. But
+            // it gives the highest revision to the networks that it already had, so its entries would win. Such an
+            // entry has neither `written` nor a `version`.
+            //
+            // To make `own_entry` win, raise it to the same revision. The tie is then decided by `written`, which only
+            // `own_entry` has.
             let is_unversioned = entry.network.as_ref().is_some_and(|network| network.version.is_none());
             if entry.written.is_none()
                 && is_unversioned

@@ -10,6 +10,10 @@
 //! - *Claims*. Each host assigns container addresses from its own ranges of an overlay's subnet, its *host subnets*. A
 //!   claim announces that a host has reserved such ranges.
 //! - The *catalog*, which lists the settings of all networks in the cluster.
+//!
+//! A local change reaches the other hosts in two steps. A method such as [`Cluster::publish`] stores the change, and
+//! schedules a *write*. When the write is due, `Cluster::update` puts the change into the gossip instances, which
+//! *advertise* it to the other hosts.
 
 mod admission;
 mod catalog;
@@ -85,8 +89,8 @@ pub struct Cluster {
     view: View,
     /// When to read the other hosts' states next, and when to send this host's changes.
     schedule: Schedule,
-    /// If this host is removed from the cluster while it is down, other hosts keep advertising the removal. This field
-    /// has the timestamp of the removal that the agent has handled last, so that it handles each removal only once.
+    /// The time at which this host was last removed from the cluster (`cnm cluster rm`) while it was down. The other
+    /// hosts keep advertising such a removal, so the agent stores its time in order to react only once.
     handled_removal_time: Option<u64>,
 }
 
@@ -109,9 +113,8 @@ impl Cluster {
         state: PersistentState,
     ) -> anyhow::Result<Self> {
         let mut claims = Claims::new(state.claims);
-        // Free the host subnets whose reservation expired while the agent was stopped. The closure says whether a
-        // network has local containers, which would renew the reservation. No containers are known yet, so it returns
-        // `false`.
+        // Free the host subnets whose reservation expired while the agent was stopped. `renew` would also extend the
+        // reservations of networks with local containers, but no containers are known yet (hence `|_| false`).
         claims.renew(|_| false, unix_time());
         let known_hosts = KnownHosts::restore(&state.hosts);
 
@@ -121,10 +124,9 @@ impl Cluster {
         members.this.claims = claims.advertised();
         members.catalog = state.catalog;
         if state.hosts.is_empty() {
-            // COMPAT(0.3.0): when two hosts have different catalog entries for a network, the higher revision wins.
-            // This host has not met any other host yet, so its revisions must be 0. Otherwise it would overwrite the
-            // networks of a cluster that it joins. But 0.3.0 saved the Unix time as the revision. So reset the revision
-            // in the entries from 0.3.0, which lack the field `written`.
+            // COMPAT(0.3.0): this host knows no other host yet, so its catalog entries must have revision 0, the
+            // lowest. Otherwise they could overwrite the entries of a cluster that it joins. 0.3.0 saved the Unix time
+            // as the revision, so reset that release's entries, which lack the field `written`.
             members.catalog.0.values_mut().filter(|entry| entry.written.is_none()).for_each(|entry| entry.revision = 0);
         }
         members.proven_seeds = state.proven_seeds;
@@ -163,8 +165,8 @@ impl Cluster {
         // it, and only the last line of this function sets it again. So if this future is cancelled midway, the next
         // call reads all states.
         let last_full_read = self.schedule.last_full_read.take().filter(|time| time.elapsed() < CHECK_INTERVAL);
-        // Decide whether to read the gossip states of all hosts. Most calls can skip that: if only endpoints have
-        // changed, it is enough to read these endpoints.
+        // Reading the states of all hosts is usually unnecessary. If nothing but endpoints has changed, read only the
+        // endpoints of the hosts that have advertised a change.
         let reads_all = self.subscriptions.is_joining()
             || last_full_read.is_none()
             || !self.members.gossip.take_changed_hosts().is_empty()
@@ -201,9 +203,9 @@ impl Cluster {
 
         if self.schedule.is_write_due() && !self.needs_wireguard_address() {
             self.schedule.begin_write_interval();
-            // When this process first advertises its state, the other hosts discard the state that the previous agent
-            // process advertised. So wait until this host's networks and the other hosts' states are known, or until
-            // `JOIN_TIMEOUT` has passed.
+            // The first write of this process makes the other hosts discard what the previous agent process advertised.
+            // So postpone that write until the agent knows this host's networks and the other hosts' states, but at
+            // most for `JOIN_TIMEOUT`.
             let is_ready = self.subscriptions.is_published && self.members.replicas.has_all_states;
             if is_ready || self.members.gossip.age() >= JOIN_TIMEOUT {
                 self.write().await;
@@ -236,7 +238,8 @@ impl Cluster {
         members.note_proven_seeds();
         view.is_outdated |= members.forget_previous_addresses(|host| subscriptions.has_all_endpoints_of(host));
 
-        // A receive-only network still waits for its first local container. `retain` drops it only after a timeout.
+        // Unsubscribe from the networks that have waited too long for their first local container. A waiting network
+        // has `is_receive_only` set, and `retain` itself checks whether `FIRST_CONTAINER_TIMEOUT` has passed.
         subscriptions.retain(members, |_, network| !network.is_receive_only);
         if claims.renew(|vni| subscriptions.local().any(|(local, _)| *local == vni), unix_time()) {
             self.advertise_claims();
@@ -253,8 +256,9 @@ impl Cluster {
 
     /// Resolves conflicts over the address ranges (host subnets) that this host has claimed.
     ///
-    /// If another host has a better claim to the same range, this host claims a replacement. A newly claimed range
-    /// comes into use if no better claim has arrived after a short wait.
+    /// If two hosts claim the same range, the host that began to use it first normally wins. If this host loses, it
+    /// claims another range. It starts to use a newly claimed range after a short wait, unless it loses the range in
+    /// that time.
     fn settle_claims(&mut self) {
         for settled in self.claims.settle(&self.members.competition(), Instant::now()) {
             if let Settled::Lost { network, subnet, replacement } = settled {
@@ -285,7 +289,7 @@ impl Cluster {
         self.schedule.needs_write = self.subscriptions.local().any(|(_, network)| !network.has_joined);
     }
 
-    /// Advertises the networks and endpoints of this host.
+    /// Stores this host's current networks and endpoints, and schedules sending them to the other hosts.
     ///
     /// # Errors
     /// If the UDP port is closed.
@@ -312,7 +316,8 @@ impl Cluster {
     /// host.
     pub fn release(&mut self, vni: Vni) {
         if let Some(own) = self.claims.networks.remove(&vni) {
-            // Keep the network's settings for the next step of `cnm network rm`, the request `Forget`.
+            // `cnm network rm` next sends `Request::Forget`. The agent needs the network's settings to handle that
+            // request, so keep them until then.
             self.members.being_removed.insert(own.claim.network.name.clone(), own.claim.network);
         }
         self.advertise_claims();
@@ -349,8 +354,8 @@ impl Cluster {
     /// Returns the endpoints of the other hosts, from which the agent writes the kernel's FDB and neighbour entries.
     /// The endpoints of unreachable hosts are included.
     ///
-    /// A container on this host and a container on another host may have the same address. If the other host's
-    /// container is newer, its endpoint is included. [`Cluster::problems`] reports the conflict.
+    /// If a local and a remote container have the same address, the address belongs to the newer container. So the
+    /// result has the address only if the remote container is newer. [`Cluster::problems`] reports the conflict.
     pub const fn remote(&self) -> &RemoteNetworks {
         &self.view.remote
     }
@@ -385,19 +390,21 @@ impl Cluster {
     /// is the case if it has detected that it is behind NAT, and has an encrypted network. The agent switches by
     /// restarting its main loop, and advertises nothing until then.
     ///
-    /// A host without an encrypted network does not switch, even behind NAT, for two reasons:
+    /// Without an encrypted network, NAT alone is no reason to switch:
     ///
-    /// - The administrator had no reason to open WireGuard's port in the firewall.
-    /// - A cloud host detects NAT when it contacts a public address, although the other hosts can reach it directly at
-    ///   its private address.
+    /// - WireGuard's port may be closed in the firewall, because the administrator had no reason to open it.
+    /// - The underlay address may work in spite of NAT. For example, a cloud host passes through NAT when it contacts a
+    ///   public address, but the other hosts can still reach it directly at its private address.
     pub fn needs_wireguard_address(&self) -> bool {
         let has_encrypted_network = self.claims.iter().any(|(_, claim)| claim.network.encrypted)
             || self.subscriptions.networks.values().any(|network| network.local.definition.encrypted);
         has_encrypted_network && self.members.has_discovered_nat()
     }
 
-    /// Returns the VXLAN tunnel addresses (VTEPs) of the hosts from which this host has received all endpoints. If a
-    /// kernel entry points to such a host, but its endpoint is not in [`Cluster::remote`], the entry is stale.
+    /// Returns the VXLAN tunnel addresses (VTEPs) of the hosts from which this host has received all endpoints.
+    ///
+    /// For these hosts, [`Cluster::remote`] is complete. So the caller may delete their FDB and neighbour entries that
+    /// match no endpoint in [`Cluster::remote`].
     ///
     /// The set is empty until this host's networks have been passed to [`Cluster::publish`], and whenever
     /// [`Cluster::remote`] is out of date.
@@ -408,9 +415,8 @@ impl Cluster {
         }
 
         let complete = self.members.others().filter(|host| self.subscriptions.has_all_endpoints_of(host));
-        // The caller deletes the stale kernel entries that point to the returned addresses. A host that has left its
-        // last network advertises no VTEP, but entries may still point to its former VTEP. A host's VTEP is usually the
-        // same as its agent's IP address, so return that address, too.
+        // A host that has left its last network advertises no VTEP, although stale kernel entries may still point to
+        // its former VTEP. So also return the IP address of each host's agent, which is usually the same as the VTEP.
         complete
             .flat_map(|host| host.networks.values().map(|network| network.vtep).chain([host.address.ip()]))
             .collect()

@@ -50,7 +50,8 @@ fn add_default_routes(lease: &mut AddResult) {
     }
 }
 
-/// Returns the gateway address with the prefix length of the subnet, for the bridge.
+/// Returns the address that the host needs in order to be the gateway for `ip`. For example, if `ip` is 10.1.2.5/24
+/// with the gateway 10.1.2.1, the result is 10.1.2.1/24.
 pub(crate) fn gateway_address(ip: &Ip) -> Option<IpNet> {
     IpNet::new(ip.gateway?, ip.address.prefix_len()).ok()
 }

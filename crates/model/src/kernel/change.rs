@@ -1,5 +1,5 @@
 //! The type [`Change`], which describes one netlink operation: changing or deleting a link, or adding or deleting an
-//! address, a route, a routing rule, or an FDB or neighbour entry.
+//! address, a route, a routing rule, a qdisc, or an FDB or neighbour entry.
 
 use std::fmt;
 
@@ -57,7 +57,7 @@ pub enum Change {
     SetFdb(LinkName, FdbEntry),
     /// Deletes an FDB entry (`bridge fdb del`).
     DeleteFdb(LinkName, FdbEntry),
-    /// Sets a permanent neighbour. It replaces another entry for the same IP address.
+    /// Adds a permanent neighbour entry, replacing any existing entry for the same IP address.
     SetNeighbour(LinkName, Neighbour),
     /// Deletes a neighbour.
     DeleteNeighbour(LinkName, Neighbour),
@@ -75,8 +75,8 @@ pub enum Change {
     DeleteSourceRule(SourceRule),
     /// Deletes a link.
     DeleteLink(LinkName),
-    /// Deletes all links of a group (`IFLA_GROUP`). The kernel takes about 20 ms for each request that deletes links,
-    /// no matter how many.
+    /// Deletes all links of a group (`IFLA_GROUP`) in one request. This is faster than deleting them one by one,
+    /// because the kernel takes about 20 ms per request, whether the request deletes one link or many.
     DeleteGroup(u32),
     /// Deletes a link in another network namespace. The values are the namespace's id on the host (nsid), and the
     /// link's index in that namespace.

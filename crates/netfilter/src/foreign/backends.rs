@@ -13,6 +13,10 @@
 //! - A *marker chain* says which subnet needs accept rules. It is an empty chain in cnm's nftables table `inet cnm`,
 //!   and all its information is in its name. For example, `accept-cni0-10.1.2.0/24` stands for the subnet 10.1.2.0/24
 //!   on the bridge `cni0`. The module `marker_chains` handles these chains.
+//!
+//! cnm registers the *users* of each marker chain. When the last user is removed, the chain and its accept rules are
+//! deleted. A user is usually a whole network. An endpoint is registered individually only if another project's plugin
+//! has created its interface. The nftables set `firewall_owners` lists these endpoints.
 
 use std::collections::HashSet;
 
@@ -74,6 +78,7 @@ impl HostFirewall {
         }
     }
 
+    /// Checks that the `firewall` plugin can use `backend` on this host.
     pub(crate) fn check_forwarding_backend(&mut self, backend: ForwardingBackend) -> Result<(), KernelError> {
         match self.forwarding_backend(backend) {
             ForwardingBackend::Auto | ForwardingBackend::Nftables => self.usable(Backend::Nftables),
@@ -113,12 +118,13 @@ impl HostFirewall {
         let mut in_iptables = Vec::new();
         nft.transact(|nft| {
             let generation = nft.generation()?;
-            // List the empty chains in `inet cnm` whose names say which of the network's subnets need accept rules.
+            // Find the network's subnets that need accept rules. Each has a marker chain: an empty chain in the table
+            // `inet cnm`, with a name like `accept-cni0-10.1.2.0/24`.
             let mut marker_chains = marker_chains_of(nft, forwarding.device.as_deref())?;
             let mut steps = other_tables::plan_correction(nft, &accepts(&marker_chains))?;
-            // The remaining steps update iptables. Leave out the chains `nftaccept-…`, which stand for containers with
-            // `backend: iptables`. Those containers already have iptables rules for each of their addresses, and
-            // `iptables_accept::create` would add rules for their whole subnets.
+            // Next, create iptables rules for whole subnets. Containers with `backend: iptables` must not get such
+            // rules, because they already have rules for their single addresses. So skip their marker chains, which are
+            // named `nftaccept-…`.
             marker_chains.retain(|chain| chain.kind.prefix != ACCEPT_BESIDE_IPTABLES.prefix);
             in_iptables = accepts(&marker_chains);
             let replies = nft.ask(&iptables_accept::requests(&in_iptables))?.replies;
@@ -139,17 +145,16 @@ impl HostFirewall {
         for forwarding in forwardings_by_iptables(intents) {
             cni_forward::install(self.nft()?, owner, forwarding)?;
             if let Some(nft) = self.nft()? {
-                // A packet that iptables accepts can still be dropped by firewalld or by another program's nftables
-                // table. So cnm must open those firewalls, too. Before it does, it creates an empty chain in `inet cnm`
-                // with a name like `nftaccept-cni0-10.1.2.0/24`. This name later tells DEL and GC which rules to
-                // delete.
+                // firewalld or another program's nftables table can still drop a packet that iptables accepts, so the
+                // container needs accept rules there, too. First record these rules for DEL and GC, by creating a
+                // marker chain: an empty chain in `inet cnm` with a name like `nftaccept-cni0-10.1.2.0/24`.
                 let required = RequiredObjects::beside_iptables(owner, forwarding);
                 let findings = ruleset::install(nft, &required)?;
                 let accepts = required.accepts();
                 let replies = nft.ask(&[setting_requests(&accepts), vec![FIREWALLD_REQUEST]].concat())?.replies;
-                // `inet cnm` may still have chains from an earlier configuration of the network, for example if
-                // `acceptPublishedPorts` has changed. The next two statements set flags in `self` if there is a sign of
-                // such chains. `Firewall::install` later reads the flags, and deletes the outdated chains.
+                // Remember any sign that the network's configuration has changed, such as a different value of
+                // `acceptPublishedPorts`. `Firewall::install` then searches `inet cnm` for the chains of the earlier
+                // configuration, and deletes them.
                 self.has_changed_accept_setting |= has_other_accept_setting(&accepts, &replies);
                 self.remember_findings(findings);
                 self.restore_in_other_tables(&accepts)?;
@@ -212,9 +217,9 @@ impl HostFirewall {
     /// Deletes an endpoint's accept rules from every backend. Rules that the whole network shares stay until the
     /// network's last endpoint is deleted.
     ///
-    /// `known` lists what ADD has requested for this endpoint, or is empty if DEL cannot reconstruct that. These
-    /// requests contain the container's IP addresses, which are needed to find rules that the reference plugin has
-    /// created.
+    /// `known` are the intents (the descriptions of the wanted rules) that ADD had for this endpoint. They supply the
+    /// container's IP addresses, by which the reference plugin's rules are found. `known` is empty if DEL cannot
+    /// reconstruct the intents.
     pub(crate) fn remove_forwarding(&mut self, owner: &Owner, known: &[Intent]) -> Result<(), KernelError> {
         let tag = owner.tag();
         let known = self.resolve_auto_backends(known);
@@ -225,9 +230,9 @@ impl HostFirewall {
             Some(nft) => nft.ask(&[&[Request::Element(&element)], &cni_forward::REQUESTS[..]].concat())?.replies,
             None => vec![Reply::Absent],
         };
-        let has_own_chains = replies.remove(0).exists();
+        let is_chain_user = replies.remove(0).exists();
         let programs = cni_forward::find_programs_with_rules(self.nft()?, &replies, &known)?;
-        self.delete_forwarding(&owner.network, has_own_chains, &programs, &known, &|candidate| *candidate == tag)
+        self.delete_forwarding(&owner.network, is_chain_user, &programs, &known, &|candidate| *candidate == tag)
     }
 
     /// Deletes, from every backend, the accept rules of `network`'s endpoints that are not in `valid`.
@@ -240,50 +245,52 @@ impl HostFirewall {
         let shared = OwnerTag::shared(network);
         let select = |tag: &OwnerTag| tag.network == shared.network && *tag != shared && !valid.contains(tag);
 
-        let (has_own_chains, replies) = match self.nft()? {
+        let (is_chain_user, replies) = match self.nft()? {
             Some(nft) => {
-                let has_own_chains = nft
+                let is_chain_user = nft
                     .elements(&[&FIREWALL_OWNERS])?
                     .iter()
                     .any(|element| ruleset::has_selected_owner(element, &select));
-                (has_own_chains, nft.ask(&cni_forward::REQUESTS)?.replies)
+                (is_chain_user, nft.ask(&cni_forward::REQUESTS)?.replies)
             }
             None => (false, Vec::new()),
         };
         let programs = cni_forward::find_programs_with_rules(self.nft()?, &replies, &[])?;
-        self.delete_forwarding(network, has_own_chains, &programs, &[], &select)
+        self.delete_forwarding(network, is_chain_user, &programs, &[], &select)
     }
 
     /// Deletes the accept rules of the endpoints that `select` matches.
     ///
-    /// - `has_own_chains` says whether any of these endpoints has chains of its own in the table `inet cnm`. Usually,
-    ///   all endpoints of a network share the same chains. The nftables set `firewall_owners` lists the exceptions.
+    /// - `is_chain_user` says whether any of these endpoints is in the nftables set `firewall_owners`. Such an endpoint
+    ///   is registered as a user of chains in the table `inet cnm`, and must release them. Most endpoints are not in
+    ///   the set, because their network is registered instead.
     /// - `programs` lists the iptables variants (nft, legacy) to search for rules.
-    /// - `known` has the container's addresses, if they are known. They identify the reference plugin's rules.
+    /// - `known` supplies the container's IP addresses, by which the reference plugin's rules are found. It is empty if
+    ///   the addresses are unknown.
     fn delete_forwarding(
         &mut self,
         network: &str,
-        has_own_chains: bool,
+        is_chain_user: bool,
         programs: &[Program],
         known: &[&Forwarding],
         select: OwnerFilter<'_>,
     ) -> Result<(), KernelError> {
         let mut errors = Errors::default();
-        if has_own_chains || !programs.is_empty() {
+        if is_chain_user || !programs.is_empty() {
             let _lock = lock_host(LockMode::Exclusive)?;
             errors.add(cni_forward::remove(self.nft()?, programs, known, select));
             if let Some(nft) = self.nft()?
-                && has_own_chains
+                && is_chain_user
             {
                 errors.add(ruleset::delete_owners(nft, select, &delete_accepts(network)));
             }
         }
 
         if let Some(nft) = self.nft()?
-            && has_own_chains
+            && is_chain_user
         {
-            // Remove the unused subnets from their firewalld zone. `delete_owners` above has only marked them for
-            // removal, because firewalld is too slow to be called under the host-wide lock.
+            // If a subnet has lost its last accept rules, remove it from its firewalld zone. firewalld is too slow to
+            // be called under the host-wide lock, so `delete_owners` above has only recorded which subnets to remove.
             errors.add(zones::remove_leaving(nft, network));
             if errors.is_empty() {
                 // Remove the endpoints from the set `firewall_owners` only after all other steps have succeeded. DEL
@@ -302,12 +309,13 @@ impl HostFirewall {
 
 /// Returns the callback with which DEL and GC delete the accept rules of subnets that have become unused.
 ///
-/// The callback deletes the rules from iptables-legacy at once. All other changes belong in the caller's nf_tables
-/// transaction, so the callback only returns them as steps:
+/// The accept rules can be in three places:
 ///
-/// - Steps that delete the rules from iptables-nft.
-/// - Steps that mark the subnets for removal from their firewalld zone. [`zones::remove_leaving`] removes the marked
-///   subnets later.
+/// - iptables-legacy: the callback deletes these rules at once.
+/// - iptables-nft: the callback returns the steps that delete these rules. The caller commits the steps in its own
+///   nf_tables transaction.
+/// - A firewalld zone: the callback returns further steps, which only record the subnets that must leave the zone.
+///   [`zones::remove_leaving`] removes these subnets later.
 pub(crate) fn delete_accepts(network: &str) -> impl Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     move |nft, accepts| {
         let mut steps = iptables_accept::delete(nft, accepts)?;

@@ -55,7 +55,8 @@ fn delete_empty_table(nft: &mut Nft, family: Family) -> Result<(), KernelError> 
             && nft.rules(table, FORWARD)?.is_empty()
             && nft.sets(table)?.is_empty();
         let steps = if is_empty { vec![Step::DeleteTable(table)] } else { Vec::new() };
-        // Passing the ruleset's generation makes `transact` start again if another program has added a rule meanwhile.
+        // Another program may add a rule before the table is deleted. `generation`, the ruleset's version counter, lets
+        // `transact` notice that and run this check again.
         Ok((Some(generation), steps))
     })
 }

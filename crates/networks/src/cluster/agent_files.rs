@@ -39,9 +39,9 @@ pub(super) fn write_configuration(token: &Token) -> Result<(), Error> {
 
 /// Writes the agent's configuration for `cnm cluster init`.
 ///
-/// The file begins with a "Written by" comment, to distinguish it from a file that `cnm cluster join` has written. That
-/// matters because `join` overwrites the file of an earlier `join` that no host has answered (see
-/// [`seeds_if_unedited`]). It must not overwrite the file of `init`.
+/// The file begins with a "Written by" comment, which keeps `cnm cluster join` from overwriting it. Without the
+/// comment, the file would look like the remains of a failed `join`, which the next `join` replaces (see
+/// [`seeds_if_unedited`]).
 pub(super) fn write_first_configuration(token: &Token) -> Result<(), Error> {
     write_config_file(&format!("# Written by `cnm cluster init`.\n\n{}", format_configuration(token)))
 }

@@ -46,6 +46,7 @@ const VERSIONS_BEFORE_0_4: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 /// kept to tell the user afterwards which published ports the upgrade has opened or closed.
 #[derive(Debug, Default)]
 pub struct FirewallUpgrade {
+    /// The open and closed published ports of each firewall chain that drops forwarded packets by default.
     chains_before: Vec<ChainPorts>,
     decision: Decision,
 }
@@ -132,9 +133,9 @@ impl FirewallUpgrade {
             }
             Decision::LeaveToUfw { rules, networks } => {
                 text += &describe_allow_list(rules, networks, ports_left_to_ufw(&chains));
-                // The advice for ufw is complete, so leave ufw's chain out of the rest of the report. Otherwise
-                // `default_drop::describe` would advise `ufw route allow to any`, which also opens the ports that the
-                // administrator has limited to certain clients.
+                // Hide ufw's chain from `default_drop::describe` below, which would advise `ufw route allow to any`.
+                // That command would also open the ports that the administrator has limited to certain clients.
+                // `describe_allow_list` has already given the advice for ufw.
                 chains.retain(|chain| !chain.has_ufw);
             }
         }
@@ -185,21 +186,19 @@ fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
     match FirewallSettings::read()?.accepts_published {
         Some(true) if has_allow_list => return Ok(Decision::SettingOverridesAllowList),
         None if has_allow_list => {
-            // The host's setting stays unset, but a network can have `"acceptPublishedPorts": true` in its own
-            // configuration. Keep the rest of the upgrade from opening such a network's restricted ports to all
-            // clients.
+            // Repair each network that has `"acceptPublishedPorts": true` in its own configuration. Otherwise the
+            // upgrade would open the network's restricted ports to all clients.
             //
-            // These ports are protected by RETURN rules from cnm 0.3.0, which skip cnm's accept rules and so let ufw
-            // decide. A later step of the upgrade keeps the RETURN rules, but only if it sees the network's setting in
-            // the nftables ruleset, as a chain whose name ends in `//published`. Repairing the network creates that
-            // chain.
+            // cnm 0.3.0 protects such ports with iptables RETURN rules, which skip cnm's accept rules and let ufw
+            // decide. A later step of the upgrade keeps these rules only if the network has an nftables chain whose
+            // name ends in `//published`. The repair creates that chain.
             for network in networks.iter().filter(|network| accepts_published_ports(network)) {
                 repair(runtime, Some(&network.name), RepairMode::Differences)?;
             }
             return Ok(Decision::LeaveToUfw { rules, networks });
         }
-        // `acceptPublishedPorts` is not set, and no earlier upgrade has migrated the settings. Continue below, and set
-        // the key to `true`.
+        // This is the only case in which the setting is written: `acceptPublishedPorts` has no value, ufw has no
+        // allow-list, and no earlier upgrade has migrated the settings.
         None if !Path::new(UPGRADE_STAMP).exists() => {}
         _ => return Ok(Decision::NotNeeded),
     }
@@ -213,8 +212,8 @@ fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
 
 /// Returns the advice for a host on which ufw admits only certain clients to containers (an allow-list).
 ///
-/// `ports` are the published ports that cnm leaves to ufw. For the ports that ufw's `rules` do not open yet, the advice
-/// includes the ufw commands that open them.
+/// `ports` are the published ports that need a `ufw route allow` rule to be reachable. The advice has a ufw command for
+/// each of them, unless one of ufw's `rules` already opens the port.
 ///
 /// The advice also has a warning for each network with `"acceptPublishedPorts": true` in its own configuration, because
 /// that setting overrides the allow-list.
@@ -231,12 +230,11 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     if !ports.is_empty() {
         text += &format!("these ports are closed now: {}. To open them:\n", format_ports(&ports));
     }
-    // The usual advice, `ufw route allow to any port 80`, opens port 80 of every container. That would defeat an
-    // allow-list for port 80 of another container. So if an allow-list covers the port number, advise a rule that names
-    // the container's address instead of `any`.
-    //
-    // Skip SCTP ports, and ports whose container port is unknown: a ufw command cannot express them.
+    // Some ports need a ufw command that names the container's address. Suppose that an allow-list restricts port 80 of
+    // one container, and another container publishes its port 80, too. The usual command,
+    // `ufw route allow to any port 80`, would open port 80 of both containers to all clients.
     let needs_address = |port: &mut Redirection| {
+        // ufw has no command for an SCTP port, or for a port whose number in the container is unknown.
         port.protocol != model::Protocol::Sctp
             && port.target.port() != default_drop::UNKNOWN_PORT
             && rules
@@ -246,9 +244,9 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     for Redirection { protocol, target, .. } in ports.extract_if(.., needs_address) {
         let address = target.ip();
         let port = target.port();
-        // If the container is on another host, the routing mesh DNATs the connection to a virtual address that
-        // represents the container (from 240.0.0.0/4 for IPv4). ufw sees that virtual address instead of the
-        // container's own, so the rule allows the whole range of virtual addresses.
+        // If the container is on another host, `address` is an ingress address: a stand-in to which the routing mesh
+        // DNATs the connection. ufw never sees the container's own address then. So advise a rule for the whole range
+        // of ingress addresses (240.0.0.0/4 for IPv4).
         let range = ingress_addresses(Family::of(address));
         let to = if range.contains(&address) { range.to_string() } else { address.to_string() };
         text += &format!("  ufw route allow to {to} port {port} proto {protocol}\n");

@@ -22,23 +22,26 @@ use crate::wire::{
     register,
 };
 
-/// The map that sends a container's response back to the host that has forwarded the client's connection.
+/// The map that finds the host to which a container's response must return. In the routing mesh, that is the
+/// *forwarding host*: the host that has received the client's connection and forwarded it to the container.
 ///
-/// Each host has its own range of *ingress addresses*, such as 240.16.0.0/12, which stand in for containers on other
-/// hosts. The host forwards a connection by DNAT to one of these addresses. The container's response has that address
-/// as its source. So the source address shows which host has forwarded the connection.
+/// The forwarding host DNATs the connection to an *ingress address*, a stand-in for the container's real address. The
+/// container responds from that same address. Each host has its own range of ingress addresses, such as 240.16.0.0/12,
+/// so the response's source address identifies the forwarding host.
 ///
-/// - Key: the link group (`IFLA_GROUP`) of the overlay's veths, and the host's address range.
-/// - Value: the MAC address of the host's gateway interface in the overlay.
+/// - Key: the link group (`IFLA_GROUP`) of the overlay's veths, and the forwarding host's range of ingress addresses.
+/// - Value: the MAC address of the forwarding host's gateway interface in the overlay.
 static HOSTS4: Set = hosts("ingress_hosts4", &[DataType::Group, DataType::Ipv4]);
+/// Like [`HOSTS4`], for IPv6.
 static HOSTS6: Set = hosts("ingress_hosts6", &[DataType::Group, DataType::Ipv6]);
 
 const fn hosts(name: &'static str, key: &'static [DataType]) -> Set {
     Set { table: BRIDGE, name, key, value: Value::Data(&[DataType::Ether]), intervals: true, anonymous_id: 0 }
 }
 
-/// The maps `ingress_hosts4` and `ingress_hosts6`, and the chain that uses them. The chain sees each packet that enters
-/// a bridge.
+/// The nftables objects that send a container's response back to the host that has forwarded the connection. They are
+/// the maps `ingress_hosts4` and `ingress_hosts6`, and a chain that looks up each packet in these maps when the packet
+/// enters a bridge.
 pub(crate) static BASE: Base = Base {
     table: BRIDGE,
     sets: &[&HOSTS4, &HOSTS6],
@@ -56,14 +59,15 @@ fn rule(family: Family) -> Rule {
     const ETH_P_IPV6: u16 = 0x86dd;
     let protocol = if family.is_v6() { ETH_P_IPV6 } else { ETH_P_IP };
     let hosts = if family.is_v6() { &HOSTS6 } else { &HOSTS4 };
-    // The lookup key is the link group (4 bytes), followed by the source address in the next register.
-    // The map's elements are ranges, and the kernel compares a key with a range's bounds byte by byte. So the rule
-    // converts the link group from host byte order to network byte order.
+    // The lookup key consists of the link group and the source address, so the address must be loaded into the register
+    // that directly follows the link group.
     let address_register = register(DataType::Group.length());
     Rule::default()
         .is(Selector::PROTOCOL, protocol.to_be_bytes())
         .then([
             Expression::Load(Selector::IIFGROUP, FIRST_REGISTER),
+            // The map's elements are ranges, and the kernel compares a key with their bounds byte by byte. So convert
+            // the link group (4 bytes) to network byte order.
             Expression::ToNetworkOrder(4),
             Expression::Load(Selector::saddr(family), address_register),
             Expression::Lookup(hosts),
@@ -94,8 +98,8 @@ impl IngressHost {
     }
 }
 
-/// Writes `hosts` to the maps `ingress_hosts4` and `ingress_hosts6`, which send a container's response back to the host
-/// that has forwarded the connection.
+/// Writes `hosts` to the maps `ingress_hosts4` and `ingress_hosts6`. When another host has forwarded a connection to a
+/// local container, these maps direct the container's responses back to that host.
 ///
 /// All other elements are deleted, so `hosts` must cover all overlays. Does nothing if no ADD has created the chain
 /// that uses these maps.
