@@ -15,15 +15,19 @@ pub struct CniArgs {
 impl CniArgs {
     /// Parses `CNI_ARGS` for a plugin that supports the keys `known`. Keys are case-sensitive.
     ///
-    /// containerd and CRI-O always send `K8S_*` keys, together with `IgnoreUnknown=1`. Empty pairs (a trailing `;`) are
-    /// skipped; libcni reports them as errors.
+    /// Other keys are allowed only together with `IgnoreUnknown=1`. containerd and CRI-O always send that pair along
+    /// with their `K8S_*` keys.
+    ///
+    /// Empty pairs, as after a trailing `;`, are skipped. In contrast, libcni reports them as errors.
     ///
     /// # Errors
-    /// `Code::InvalidEnvironment` (the reference plugins use `Code::Internal` with the same text) in these cases:
+    /// `Code::InvalidEnvironment` in these cases:
     ///
     /// - A pair does not have exactly one `=`.
     /// - The value of `IgnoreUnknown` is not a boolean.
     /// - There are unknown keys, and `IgnoreUnknown` is not true. The message lists all unknown keys.
+    ///
+    /// The reference plugins report these errors with the same messages, but with `Code::Internal`.
     pub fn parse(text: &str, known: &[&str]) -> Result<Self, Error> {
         let mut args = Self::default();
         let mut ignore_unknown = false;

@@ -62,7 +62,8 @@ impl Directory {
     /// Removes the remote containers `old` from a network, and adds the remote containers `new`.
     pub fn change_remote(&self, network: &str, old: &[RemoteEntry], new: &[RemoteEntry]) -> Result<(), KernelError> {
         let hosts: BTreeSet<IpAddr> = old.iter().chain(new).map(|entry| entry.host).collect();
-        // Write the hosts with new entries first, so that a container that moves between hosts resolves at all times.
+        // Each host's entries are in a separate file. First write the files that gain entries, then the files that only
+        // lose entries. If a container has moved to another host, its name then resolves at all times.
         let (with_new_entries, with_removals_only): (Vec<_>, Vec<_>) =
             hosts.into_iter().partition(|host| new.iter().any(|entry| entry.host == *host));
         for host in with_new_entries.into_iter().chain(with_removals_only) {
@@ -79,10 +80,12 @@ impl Directory {
             text.push_str(&format_entries(&new));
             self.write_host(network, host, &text)?;
         }
-        // COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, reads only the network file. While it runs, the
-        // call below copies the remote entries into that file. After aardvark-dns has exited, the same call deletes the
-        // copies. That is necessary whenever an entry is removed: a leftover copy would keep the removed container's
-        // name resolving.
+        // COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, does not read the per-host files. So while it
+        // runs, `copy_remote_for_aardvark` copies their entries into the network file, which it does read.
+        //
+        // If aardvark-dns has exited, `copy_remote_for_aardvark` deletes those copies instead. So call it whenever an
+        // entry is removed, even without aardvark-dns. Otherwise, a leftover copy would keep the removed name
+        // resolvable.
         if !old.is_empty() || upgrade::is_aardvark_running(self)? {
             upgrade::copy_remote_for_aardvark(self, network)?;
         }

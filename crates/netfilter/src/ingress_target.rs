@@ -26,8 +26,11 @@ fn table(link: &str) -> Table {
 pub(crate) const TABLE_PREFIX: &str = "cnm-ingress-";
 const CHAIN: &str = "redirect-ingress";
 
-/// Creates or replaces the DNAT rules that translate the routing mesh's ingress addresses to the container's addresses
-/// in `target`. Deletes the rules if `target` has no addresses. Call it in the container's network namespace.
+/// Creates or replaces the DNAT rules that let a container receive connections from the routing mesh. Call it in the
+/// container's network namespace.
+///
+/// Other hosts forward these connections to stand-in addresses for the container (*ingress addresses*). The rules
+/// translate the stand-ins to the real addresses in `target`. If `target` has no addresses, the rules are deleted.
 pub fn set(target: &IngressTarget) -> Result<(), KernelError> {
     let table = table(&target.link);
     let (mut nft, view) = Nft::open(&[Request::Table(table)])?;
@@ -50,7 +53,9 @@ fn rules(target: &IngressTarget) -> impl Iterator<Item = Rule> {
     target.addresses.iter().map(|address| {
         let family = Family::of(*address);
         let address = crate::wire::octets(*address);
-        // Translate every ingress address to the container's real address, for packets that arrive on `target.link`.
+        // Other hosts send the routing mesh's packets to a stand-in address for this container, and each host uses a
+        // different one. So match the whole range of stand-ins (240.0.0.0/4 for IPv4), and DNAT to the container's real
+        // address.
         Rule::default()
             .iifname(&target.link)
             .daddr(ingress_addresses(family))

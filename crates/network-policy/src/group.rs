@@ -54,8 +54,9 @@ pub(crate) struct PodSelector {
 impl PodSelector {
     /// Whether this selector covers the Kubernetes namespace `name`.
     ///
-    /// `labels` is `None` if the API has not reported the namespace yet. Such a namespace must not count as having no
-    /// labels, because `NotIn` would then match it.
+    /// `labels` is `None` if the API server has not reported the namespace yet. Such a namespace matches only if this
+    /// selector has no condition on namespace labels. Treating the unknown labels as empty would be wrong: a condition
+    /// like `env NotIn (prod)` would then match a namespace that may have the label `env=prod`.
     pub(crate) fn matches_namespace(&self, name: &str, labels: Option<&Labels>) -> bool {
         self.namespace.as_ref().is_none_or(|namespace| namespace == name)
             && labels.map_or(self.namespace_labels.selects_all(), |labels| self.namespace_labels.matches(labels))

@@ -61,7 +61,8 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
         let previous = required_prev_result::<C>(request)?;
-        // The sandbox is the namespace at `CNI_NETNS`. `Isolation::Private` refuses the host's namespace.
+        // Open the container's network namespace, `CNI_NETNS`. Because of `Isolation::Private`, this fails if
+        // `CNI_NETNS` names the host's namespace.
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
         add_chained(&plugin, &mut linux, &call::owner(request), previous)
@@ -90,9 +91,11 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
         let owner = call::owner(request);
-        // The container may be deleted during this repair. If this plugin's DEL has already run, nothing would delete
-        // the objects that the repair restores. So first list these objects in a file. The DEL of the main plugin, such
-        // as `bridge`, runs last, and deletes whatever the file lists.
+        // Before restoring any objects, list them in a file. The main plugin, such as `bridge`, deletes the listed
+        // objects in its DEL, which runs after the chained plugins' DEL.
+        //
+        // This matters if the container is being deleted during the repair. This chained plugin's DEL may already have
+        // run, so without the file, the restored objects would never be deleted.
         repaired::record(&owner, &plugin.cleanups(&owner))?;
         repair_chained(&plugin, &mut linux, &owner, previous, call::scope(request))
     }

@@ -190,8 +190,8 @@ impl Entries {
         Ok(entries)
     }
 
-    /// Applies the difference between `self`, the kernel's current entries, and `new`. The nftables sets are not
-    /// changed here. Returns the number of changes.
+    /// Replaces the kernel's current entries (`self`) with `new`, and returns the number of changes. Only the entries
+    /// that differ are changed. Does not update the nftables sets.
     pub(crate) fn replace(&self, kernel: &mut Linux, tunnel: u32, new: &Self) -> anyhow::Result<usize> {
         let peer_changes = self.plan_wireguard_changes(new);
         if !peer_changes.is_empty() {

@@ -25,10 +25,13 @@ use nix::time::ClockId;
 
 use crate::user_namespace::run_path;
 
-/// The file of the host lock, which protects the links and firewall rules that several endpoints share. Each endpoint
-/// also has a byte-range lock in this file, which is independent of the flock(2) on the whole file.
+/// The lock file for two independent kinds of lock:
 ///
-/// Only root can open the file, like `/run/xtables.lock`. Otherwise any user could take the lock and block all plugins.
+/// - An flock(2) on the whole file is the *host lock*. It protects the links and firewall rules that containers share.
+/// - A byte-range lock protects a single endpoint (one container's interface in one network).
+///
+/// As with `/run/xtables.lock`, only root can open the file. Otherwise any user could take a lock and block all
+/// plugins.
 pub const HOST_LOCK: &str = "/run/cnm.lock";
 /// The lock file that keeps two `cnm` commands from changing the same sandbox (a container's network namespace) at
 /// once. Each sandbox has a byte-range lock in this file.
@@ -44,10 +47,10 @@ const DNS_LOCK: &str = "/run/cnm-dns.lock";
 pub const LOCK_FILES: [&str; 4] = [HOST_LOCK, SANDBOX_LOCKS, NETWORK_LOCKS, DNS_LOCK];
 /// The directory of the lock files if `/run` is read-only.
 const FALLBACK_DIRECTORY: &str = "/var/lib/cni/";
-/// How long to wait for a lock. Runtimes kill a plugin after a minute or more; this is shorter, so the user sees an
-/// error that names the process that holds the lock.
+/// How long to wait for a lock. Runtimes kill a plugin after a minute or more. The plugin must give up earlier, so that
+/// it can still report which process holds the lock.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The timeout that replaces [`TIMEOUT`] in this process.
+/// The timeout that this process uses instead of [`TIMEOUT`], if it has called [`set_timeout`].
 static PROCESS_TIMEOUT: OnceLock<Duration> = OnceLock::new();
 /// How often a thread that waits for a lock is woken up to check whether its timeout has expired.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -189,7 +192,7 @@ pub fn lock_endpoint(owner: &Owner) -> Result<File, KernelError> {
 /// Takes an exclusive flock(2) on a file. It is released when the file is closed.
 ///
 /// # Errors
-/// `TimedOut` if another process holds the lock for more than 30 seconds. The text names the process.
+/// `TimedOut` if another process holds the lock for more than 30 seconds. The error message names that process.
 pub fn lock_file(file: &File) -> io::Result<()> {
     acquire(file, Lock::File(LockMode::Exclusive), timeout())
 }
@@ -283,7 +286,7 @@ impl Alarm {
     }
 }
 
-/// The process that holds an flock(2) on the file, as `process 1234 (bridge)`.
+/// Describes the process that holds an flock(2) on the file, for example `process 1234 (bridge)`.
 fn describe_lock_holder(file: &File) -> Option<String> {
     let data = file.metadata().ok()?;
     let id = format!("{:02x}:{:02x}:{}", libc::major(data.dev()), libc::minor(data.dev()), data.ino());

@@ -32,15 +32,15 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     let resolv_conf = conflist::resolv_conf(&installed);
     let has_foreign_resolv_conf = resolv_conf.is_some_and(|path| !path.starts_with(STAMP_DIRECTORY));
 
-    // Make the configuration unusable after a `kubeadm reset`, because its podCIDR may then be outdated. To do so, set
-    // `host-local`'s `resolvConf` to an empty file (the stamp) that `kubeadm reset` deletes. `host-local` fails when
+    // Make this configuration stop working after a `kubeadm reset`, because its podCIDR may then be outdated. To do so,
+    // point `host-local`'s `resolvConf` at the *stamp*, an empty file that the reset deletes. `host-local` fails if
     // that file is missing.
     //
-    // No stamp is used in three cases:
-    // - Somebody else has set `resolvConf`.
-    // - COMPAT(0.3.0): the stamp's directory is missing, because the manifests of earlier releases do not mount it.
-    // - COMPAT(0.3.0): the network is an overlay. After a rollback, 0.3.0 would mistake the added `resolvConf` for a
-    //   changed podCIDR.
+    // Skip this step in any of these cases:
+    // - Somebody else has already set `resolvConf`.
+    // - COMPAT(0.3.0): `STAMP_DIRECTORY` is missing. The manifests of 0.3.0 and earlier do not mount it.
+    // - COMPAT(0.3.0): the network is an overlay. After a rollback to 0.3.0, that release would mistake the added
+    //   `resolvConf` for a change of the podCIDR.
     if Path::new(STAMP_DIRECTORY).is_dir() && !has_foreign_resolv_conf && parse_overlay_settings(&wanted).is_none() {
         let name = stamp_name(&conflist::subnets(&wanted).unwrap_or_default());
         let stamp = format!("{STAMP_DIRECTORY}/{name}");
@@ -78,10 +78,10 @@ pub fn check_stamp_directory() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the file name of the stamp for the `podCIDRs` in `subnets`. The stamp is the empty file that must exist
-/// before `host-local` assigns addresses from them.
+/// Returns the file name of the *stamp*, the empty file that must exist before `host-local` assigns addresses from
+/// `subnets` (the node's `podCIDRs`).
 ///
-/// While the file is missing, pods fail with an error that quotes its name. So the name tells users what to wait for.
+/// The name is a message to the user: while the file is missing, pods fail to start with an error that quotes the name.
 fn stamp_name(subnets: &[&str]) -> String {
     let mut name = String::from("written-when-the-cnm-pod-confirms-the-podCIDR");
     for subnet in subnets {

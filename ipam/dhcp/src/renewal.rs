@@ -34,9 +34,10 @@ const MIN_RENEWAL_PAUSE: i64 = 60;
 #[derive(Debug, Clone)]
 pub(crate) struct Renewal {
     pub(crate) lease: Lease,
-    /// The open network namespace. It keeps the interface alive, so that DHCPRELEASE can be sent after the container
-    /// has ended. `None` if the daemon has not kept it open, for example to save file descriptors; it is then opened
-    /// for each use.
+    /// The container's network namespace. Holding it open preserves the interface after the container has exited, so
+    /// that the daemon can still send DHCPRELEASE.
+    ///
+    /// If this is `None`, for example because the daemon has too many open files, the namespace is opened for each use.
     netns: Option<Arc<File>>,
     /// When to contact a DHCP server next, in seconds since the boot.
     request_at: i64,
@@ -52,12 +53,12 @@ pub(crate) struct Renewal {
 impl Renewal {
     pub(crate) fn new(lease: Lease, netns: Option<File>) -> Self {
         let request_at = if lease.state == State::Bound { lease.renews_at() } else { now() };
-        // Schedule an immediate update of the interface and the lease file in any of these cases:
-        // - The lease has ended.
-        // - The lease is `Unconfirmed`: the daemon has lost the lease file, and is waiting for a server to confirm the
-        //   address.
-        // - A change of the interface is unfinished: `former` still holds the old address and routes.
-        // - COMPAT(0.1.0): the lease file lacks `link`, the interface's index and MAC address. The update adds it.
+        // Schedule an immediate update of the interface and the lease file, unless both are up to date. They are up to
+        // date if all of these hold:
+        // - The lease is `Bound`: a server has confirmed it, and it has not ended.
+        // - `former` is `None`. It holds the interface's old address and routes only while a change is pending.
+        // - COMPAT(0.1.0): the lease has `link`, the interface's index and MAC address. Version 0.1.0 did not save
+        //   `link`, so the update adds it to the lease file.
         let is_applied = lease.state == State::Bound && lease.former.is_none() && lease.link.is_some();
         let apply_at = if is_applied { None } else { Some(now()) };
         Self {
@@ -118,6 +119,7 @@ impl Renewal {
                 // `fail` records the failure, and returns the time of the next attempt.
                 self.request_at = self.request_backoff.fail(&self.subject(), error.msg, max_pause);
             }
+            // Wake up no later than the lease's expiry, so that an expired address is removed on time.
             if self.lease.state == State::Bound {
                 self.request_at = self.request_at.min(self.lease.expires_at());
             }
@@ -213,8 +215,8 @@ impl Renewal {
         let Ack { mut binding, server, since } = ack;
         let old = self.lease.binding.clone();
         if !binding.has_subnet_mask() {
-            // Some servers omit unchanged options in a renewal. A missing subnet mask is the sign of that, so keep the
-            // old options.
+            // When they renew a lease, some servers omit the options that have not changed. Assume that this has
+            // happened if the DHCPACK has no subnet mask, and take the missing options from the old lease.
             binding.options = old.options.clone().into_iter().chain(binding.options).collect();
         }
 

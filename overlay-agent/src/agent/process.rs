@@ -38,10 +38,9 @@ pub(super) struct Process {
     pub(super) waiting_requests: Vec<(PendingRequest, Instant)>,
     /// The overlay plugin's latest `Admit` request for each network with the option `ingress` (the routing mesh).
     ///
-    /// The routing mesh works only if this host has reserved its containers' address range in the cluster. ADD normally
-    /// asks the agent to reserve the range. If containers were connected before the agent's first start, the agent
-    /// reserves their range later, once it has read the containers from the kernel. The kernel does not show which
-    /// networks have `ingress`, so the agent learns that from the requests in this map.
+    /// The routing mesh needs this host's range of container addresses to be reserved in the cluster. If containers
+    /// were connected before the agent's first start, the agent must reserve their range afterwards. It finds the
+    /// affected networks through this map, because the kernel does not show which networks have `ingress`.
     pub(super) ingress_requests: BTreeMap<Vni, AdmitRequest>,
     /// The status requests whose pings and port tests are still running.
     pub(super) examinations: JoinSet<(PendingRequest, examine::Results)>,
@@ -49,6 +48,7 @@ pub(super) struct Process {
     pub(super) names_changed: Arc<Notify>,
     /// The host's previous IP address, and the time of the change. `cnm overlay` warns about a recent change.
     pub(super) previous_address: Option<(IpAddr, Instant)>,
+    /// The original source address of each VXLAN device whose source address the agent has changed.
     pub(super) tunnel_addresses: TunnelAddresses,
 }
 

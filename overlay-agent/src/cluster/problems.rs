@@ -40,9 +40,12 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
     problems.extend(nat_problems(members, &statistics));
 
     for host in members.others().filter(|host| host.record.id == Some(members.id)) {
-        // `host` has this host's id, so it may be a clone of this host. But it may also be this host under a previous
-        // address, whose last heartbeats other hosts still relay. That relaying ends after a fixed time, so report a
-        // clone only if the heartbeats have been arriving for longer.
+        // A cluster member with this machine's id is one of two things:
+        // - A clone of this machine, which must be reported.
+        // - This machine's own stale entry, from before its IP address changed.
+        //
+        // Other hosts relay the last heartbeats of a stale entry for a few seconds. So the member is a clone only if
+        // its heartbeats keep arriving after that time.
         if members.replicas.outlives_relay_delay(host.address) {
             let msg = format!("{} has the same id as this host: one machine is a copy of the other", host.record.name);
             let advice = "on one of them, run: systemctl stop overlay-agent; rm -r /var/lib/cni/overlay-agent; \
@@ -74,17 +77,20 @@ fn has_found_cluster(members: &Members, seeds: &[(String, Option<SocketAddr>)]) 
         || seed_addresses.any(|address| members.is_own_address(address) || members.proven_seeds.contains(&address))
 }
 
-/// Returns a problem for each host whose containers are unreachable because it is behind NAT.
+/// Returns a problem for each host that is behind NAT, if the NAT makes the host's containers unreachable.
 fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
     let mut problems = Vec::new();
     for host in members.others() {
         // `translated` lists the hosts whose datagrams arrive from another address than they advertise.
         let Some(source) = statistics.translated.get(&host.address).map(|source| source.ip()) else { continue };
-        // A host behind NAT is still useful as a seed, because other hosts can contact it at the address of its NAT
-        // gateway. `public_address` returns that address only if the setting `seeds` lists it.
+        // `public_address` returns `Some` if the host is a seed behind NAT: the setting `seeds` lists the address of
+        // the host's NAT gateway, and other hosts contact the host there.
         let is_seed_without_networks = host.networks.is_empty() && members.public_address(host).is_some();
-        // NAT is harmless for a host that is reached through WireGuard, and for a seed without networks. It is also
-        // harmless if some datagrams do arrive from the host's advertised address (`authenticated`).
+        // NAT is harmless in these cases:
+        // - The host is reached through WireGuard.
+        // - Some datagrams do arrive from the host's advertised address (`authenticated`), so a path without NAT
+        //   exists.
+        // - The host serves only as a seed. It has no networks, so it has no containers to reach.
         if is_wireguard_address(host.address.ip())
             || statistics.authenticated.contains(&host.address)
             || is_seed_without_networks
@@ -118,6 +124,7 @@ fn seed_problems(members: &Members, seeds: Vec<(String, Option<SocketAddr>)>) ->
         let is_dispensable = members.other_machines().any(|host| !members.is_unreachable(host.address))
             && members.proven_seeds.contains(&address);
         let is_removed = members.known.removed().any(|host| host.address == address);
+        // If the agent has just started, or the seed was just configured, the seed has had no time to answer yet.
         let is_new = members.is_starting() || members.seeds.was_added_within(&seed, ANSWER_TIMEOUT);
         let is_missing = !(members.is_own_address(address) || members.answers_at(address) || is_new);
         if is_missing && !is_dispensable && !is_removed {
@@ -143,8 +150,10 @@ pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
         }
 
         // No other host has this network, perhaps because its name is spelled differently there. So look for a remote
-        // network with another name and the same subnet. Ignore remote networks that also exist on this host: two local
-        // networks share a subnet only on purpose.
+        // network with another name and the same subnet.
+        //
+        // If this host has that remote network too, the name is no typo: the user has given two local networks the same
+        // subnet on purpose. Such a network is not reported.
         let mut remote_networks =
             members.others().flat_map(|host| host.networks.iter().map(move |network| (host, network)));
         let with_same_subnet = remote_networks.find(|(_, (other_vni, other))| {

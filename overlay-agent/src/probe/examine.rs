@@ -44,7 +44,8 @@ pub(crate) struct Plan {
 pub(crate) struct Results {
     round_trips: BTreeMap<IpAddr, Duration>,
     targets: Targets,
-    /// The result of each port test, in the order of `targets`.
+    /// The result of each port test, in the order of `targets`. `None` if the test gave no result, because this process
+    /// lacks `CAP_NET_RAW` or got too little CPU time.
     ports: Vec<Option<TestedPort>>,
 }
 

@@ -1,12 +1,15 @@
-//! Rate limits for the traffic between a sandbox and the host, for the plugin `bandwidth`.
+//! Sets and deletes the rate limits of the plugin `bandwidth`. They apply to the traffic between a container and the
+//! host.
 //!
-//! A queueing discipline (qdisc) can only delay outgoing packets. Traffic to the sandbox leaves through the host-side
-//! veth, so a qdisc on that veth limits it. Traffic from the sandbox is incoming on that veth, so it is redirected to
-//! an ifb device and limited by the ifb device's qdisc.
+//! A queueing discipline (qdisc) can delay only a link's outgoing packets, so the two directions are handled
+//! differently:
 //!
-//! The sandbox is the container's network namespace. The limits `Shaping::ingress` and `Shaping::egress` are named from
-//! the container's point of view. In contrast, the *ingress qdisc* is on the host-side veth: it redirects the
-//! container's egress traffic to the ifb device.
+//! - Traffic to the container (`Shaping::ingress`) leaves through the host-side veth. A qdisc on that veth limits it.
+//! - Traffic from the container (`Shaping::egress`) arrives at the host-side veth. It is redirected to an ifb
+//!   (intermediate functional block) device, whose qdisc limits it.
+//!
+//! The qdisc that does the redirecting is called the *ingress qdisc*, because it sees the host-side veth's incoming
+//! packets. Despite its name, it serves `Shaping::egress`.
 
 mod compare;
 mod ifb;

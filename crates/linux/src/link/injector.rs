@@ -91,8 +91,8 @@ impl Injector {
 
 impl Drop for Injector {
     fn drop(&mut self) {
-        // Delete the temporary link explicitly, so that it disappears at once. Closing `self.file` also deletes it, but
-        // a veth would then linger for a while. Ignore errors, because the file is closed afterwards anyway.
+        // Closing `self.file` deletes the temporary link, but if that link is a veth, it disappears only after a delay.
+        // So delete the link explicitly. Ignore errors, because the file is closed afterwards anyway.
         let _ = send(&mut self.sockets, |batch| {
             super::message::delete(batch, self.index);
         });
@@ -105,8 +105,11 @@ pub(crate) fn is_injector(message: &Message<'_>) -> bool {
     parse(&Message { kind: RTM_NEWLINK, ..*message }).is_some_and(|link| link.name.starts_with(NAME_PREFIX))
 }
 
-/// Creates a veth in a new network namespace, with its peer in `netns`. Returns a packet socket whose frames arrive at
-/// the peer. Only this socket keeps the new namespace, and so the pair, alive.
+/// Creates a veth pair with one end in `netns` and the other end in a new network namespace. Returns a packet socket on
+/// the end in the new namespace. Frames that are written to the socket arrive at the end in `netns`.
+///
+/// When the socket is closed, the kernel deletes the new namespace and the veth pair, because nothing else refers to
+/// that namespace.
 fn create_veth(netns: File, name: String) -> Result<File, KernelError> {
     const MAX_MTU: u32 = 65535;
     // unshare(2) moves the calling thread to the new namespace, so it is called in a new thread.
@@ -182,6 +185,7 @@ fn bring_up(sockets: &mut Sockets, name: &str) -> Result<u32, KernelError> {
     Ok(index)
 }
 
+/// Sends a batch of netlink requests. Fails if the kernel refuses the last request, and ignores the other replies.
 fn send(sockets: &mut Sockets, requests: impl FnOnce(&mut Batch)) -> Result<(), KernelError> {
     sockets.send(Netns::Host, OPERATION, requests)?.map_err(|refusal| refused(OPERATION.into(), refusal))
 }

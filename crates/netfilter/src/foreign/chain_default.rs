@@ -35,8 +35,8 @@ impl Effect {
         *self == Self::RefuseAll || (*self == Self::RejectIpv4 && family == Family::V4)
     }
 
-    /// Whether this kind of rule typically leads up to a chain's final `drop` or its policy: the rule only logs, or
-    /// rejects all packets of one protocol.
+    /// Whether the rule only logs, or rejects all packets of one protocol. If such rules come right before a chain's
+    /// final `drop` or its policy, they count as part of the chain's default handling of unmatched packets.
     const fn may_be_default(&self) -> bool {
         matches!(self, Self::RejectIpv4 | Self::RejectSome | Self::Log)
     }
@@ -59,8 +59,8 @@ pub(crate) struct ChainDefault {
     /// Whether the chain drops or rejects the packets that no explicit rule matches, by a catch-all rule or by its
     /// policy.
     pub(crate) refuses: bool,
-    /// The index of the last rule that could drop or change a packet, among the rules with an index below `self.start`.
-    /// A ban is such a rule. cnm's accept rules must come after it, or packets would bypass it.
+    /// The index of the last rule before `start` that could drop or change a packet, such as `ip saddr 192.0.2.1 drop`.
+    /// cnm's accept rules must come after this rule, or the accepted packets would bypass it.
     last_explicit: Option<usize>,
 }
 
@@ -89,7 +89,8 @@ impl ChainDefault {
             reachable.push(effect);
         }
 
-        // The `log` and `reject` rules at the end of `reachable` belong to the default, so `start` is before them.
+        // cnm's accept rules go before the trailing rules of `reachable` that only log, or that reject a whole
+        // protocol. Like a final `drop`, these rules handle the packets that no earlier rule has decided on.
         let start = reachable.iter().rposition(|effect| !effect.may_be_default()).map_or(0, |last| last + 1);
         let last_explicit =
             reachable[..start].iter().rposition(|effect| !matches!(effect, Effect::Accept | Effect::Log));
@@ -105,15 +106,14 @@ impl ChainDefault {
     }
 }
 
-/// Returns the overall effect of a rule that jumps to `chain` unconditionally. `effects` describes the rules in
-/// `chain`. The result tells on which side of the jump cnm's accept rules belong:
+/// Classifies a rule that jumps to `chain` unconditionally, as if the whole target chain were a single rule. `effects`
+/// describes the rules in `chain`. The result is one of:
 ///
-/// - `RefuseAll`: the jump acts like a final `drop`, so the accept rules go before it.
-/// - `Log`: the jump acts like the logging before a final `drop`, so the accept rules may go before it.
-/// - `Other`: the chain may ban certain packets, so the accept rules go after the jump.
-///
-/// An empty chain counts as `Other`, because a tool like fail2ban may add bans to it later. The chains in `UFW_DEFAULT`
-/// count as `Log` even if they are empty.
+/// - `RefuseAll`: the chain drops or rejects every packet.
+/// - `Log`: the chain only logs, or rejects whole protocols. ufw's chains for its default policy (`UFW_DEFAULT`) also
+///   get this result, unless they refuse every packet.
+/// - `Other`: the chain may treat certain packets specially, so cnm's accept rules must come after the jump. An empty
+///   chain normally gets this result, because a tool like fail2ban may add bans to it later.
 fn effect_of_chain(family: Family, chain: &str, effects: &[Effect]) -> Effect {
     let is_ufw_default =
         chain.split_once('-').is_some_and(|(ufw, rest)| matches!(ufw, "ufw" | "ufw6") && UFW_DEFAULT.contains(&rest));

@@ -64,14 +64,17 @@ impl AllowRule {
         })
     }
 
-    /// Whether the rule is an allow-list for the subnet: it lets only certain outside clients reach a destination that
-    /// may be in the subnet.
+    /// Whether the rule is an allow-list for the containers in `subnet`. Such a rule lets only certain clients from
+    /// outside the subnet reach these containers.
     pub(super) fn is_allow_list_for(&self, subnet: &ContainerSubnet) -> bool {
         let is_from_subnet = self.source.is_some_and(|source| subnet.addresses.contains(&source))
             || self.in_interface.as_ref() == Some(&subnet.device);
         let names_destination = self.destination.is_some() || self.out_interface.is_some() || !self.ports.is_empty();
-        // A rule that names only a source is ambiguous. Assume that a single address is a client that may reach the
-        // containers. Assume that a whole subnet, like a VPN's, is listed only to allow its outbound traffic.
+        // A rule like `ufw route allow from SOURCE`, without a destination or port, may have nothing to do with
+        // containers. So guess its purpose from SOURCE:
+        // - A single address is probably a client that may reach the containers. The rule is an allow-list.
+        // - A whole subnet is probably a VPN or similar network that uses this host as its router. The rule is not an
+        //   allow-list.
         let is_one_client = self.source.is_some_and(|source| source.prefix_len() == source.max_prefix_len());
         self.restricts_clients()
             && !is_from_subnet
@@ -79,11 +82,11 @@ impl AllowRule {
             && (names_destination || is_one_client)
     }
 
-    /// Returns the rule's destination if it could be a subnet of containers. Returns `None` if the destination is on an
+    /// Returns the rule's destination as a presumed subnet of containers. Returns `None` if the destination is on an
     /// existing interface that cnm did not create.
     ///
-    /// The upgrade must also find the allow-lists for container subnets that cnm does not know. For example, cnm does
-    /// not know Nomad's subnet while no Nomad container runs. So the upgrade guesses such subnets from ufw's rules.
+    /// cnm does not know every container subnet. For example, Nomad's subnet is unknown while no Nomad container runs.
+    /// The upgrade must still find the allow-lists for such a subnet, so it guesses the subnet from the rule.
     pub(super) fn possible_container_subnet(&self, host: &mut dyn Kernel) -> Result<Option<ContainerSubnet>, Error> {
         let link = match (&self.out_interface, self.destination) {
             (Some(name), _) => host.link(Netns::Host, &LinkName::Name(name.clone()))?,

@@ -57,6 +57,7 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error>
         )));
     }
 
+    // The packet is a ping, and its reply has a route. So assume that the kernel is set to ignore pings.
     let key = if destination.is_ipv6() { "net/ipv6/icmp/echo_ignore_all" } else { "net/ipv4/icmp_echo_ignore_all" };
     let value = namespace.read_proc(&format!("sys/{key}"));
     Ok(Cause::new(

@@ -21,37 +21,41 @@ use model::{Family, ingress_addresses};
 
 use crate::cluster::records::Claim;
 
-/// The maximum number of bits that identify the host in an ingress address (a host's stand-in address for a remote
-/// container). The prefix 240.0.0.0/4 takes 4 bits, so at least 8 bits remain to identify the container.
+/// The maximum number of bits for a host's number (its *index*) in an ingress address.
+///
+/// An ingress address is the stand-in address to which a host forwards connections for a remote container. It consists
+/// of the 4-bit prefix 240.0.0.0/4, the forwarding host's index, and at least 8 bits that identify the container.
 const MAX_INDEX_BITS: u8 = 20;
 
 /// Returns a host's IPv4 range of ingress addresses. The routing mesh on that host uses them as stand-ins for the
 /// containers of other hosts.
 ///
-/// The range is derived from the host's *host subnet*: its part of the overlay's subnet, which it has reserved with
-/// `claim`. Returns `None` in these cases:
+/// `claim` is the host's reservation of a *host subnet*, a part of the overlay's subnet. The position of that part
+/// within the overlay's subnet determines the range.
+///
+/// Returns `None` in these cases:
 ///
 /// - The network's option `ingress` is off.
 /// - The host does not use a host subnet yet.
-/// - The network has room for so many host subnets that numbering them takes more than `MAX_INDEX_BITS` bits.
+/// - The overlay's subnet is split into too many host subnets: more than 2^`MAX_INDEX_BITS`.
 pub(in crate::cluster) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
     if !claim.network.ingress {
         return None;
     }
 
-    // A network can have several subnets, for example one for IPv4 and one for IPv6. All hosts must base the
-    // computation on the same subnet.
+    // `index_bits` is the number of bits needed to number the host subnets. For example, a /16 that is split into host
+    // subnets of size /24 needs 8 bits.
     //
-    // `index_bits` is the number of bits that tell the hosts' parts of a subnet apart: 8 for a /16 of which each host
-    // gets a /24. Choose the subnet with the fewest such bits, because that leaves the most bits for containers.
+    // A network can have several subnets, such as one for IPv4 and one for IPv6, and all hosts must choose the same one
+    // here. Choose the subnet that needs the fewest bits, because that leaves the most bits for containers.
     let divided = claim.network.host_prefixes.iter();
     let divided = divided.map(|(subnet, prefix)| (prefix.saturating_sub(subnet.prefix_len()), *subnet));
     let (index_bits, subnet) = divided.min().filter(|(index_bits, _)| *index_bits <= MAX_INDEX_BITS)?;
     let host_subnet = claim.subnets_in_use().into_iter().find(|host_subnet| subnet.contains(host_subnet))?;
 
     let IpNet::V4(range) = ingress_addresses(Family::V4) else { return None };
-    // The host's range is the prefix 240.0.0.0/4, followed by the `index_bits` bits that distinguish its host subnet
-    // from the other host subnets. The remaining bits of an address identify a container.
+    // Build the host's range by appending the host subnet's number (`index`) to the prefix 240.0.0.0/4. For example,
+    // the index 7 in 8 bits gives 240.112.0.0/12. The remaining bits of an address identify a container.
     let length = range.prefix_len() + index_bits;
     let index = prefix_bits(host_subnet) & ((1 << index_bits) - 1);
     Ipv4Net::new(Ipv4Addr::from_bits(range.network().to_bits() | index << (32 - length)), length).ok()

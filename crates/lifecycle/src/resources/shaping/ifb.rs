@@ -18,7 +18,7 @@ use model::{ALL_LINKS, Kernel, Link, LinkKind, LinkName, LinkSpec, Mac, Netns, O
 
 use crate::deletion::delete_links_of_network;
 
-/// An ifb device that exists.
+/// An ifb device that cnm has created or found on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Ifb {
     pub(super) name: String,
