@@ -1,4 +1,4 @@
-//! The control plane of overlay networks: one daemon on each host.
+//! `overlay-agent` (the agent): the control plane of overlay networks. One such daemon runs on each host.
 //!
 //! The agent reads this host's containers from the kernel, advertises them to the other hosts by gossip, and writes
 //! forwarding and neighbour entries for the other hosts' containers. The plugin `vxlan-overlay` creates the networks.
@@ -11,7 +11,7 @@
 //! | definition | an overlay's subnets, and the options that must be the same on all hosts |
 //! | host subnet | the range of an overlay's subnet from which one host assigns addresses |
 //! | claim | a host's reservation of host subnets, which it announces by gossip |
-//! | seed | a host in the configuration that the agent contacts first, to learn the other hosts |
+//! | seed | a host that the agent contacts first, to learn the other hosts; the configuration lists the seeds |
 //! | chitchat | the gossip library |
 
 #![forbid(unsafe_code)]

@@ -13,8 +13,9 @@ use netfilter::HostFirewall;
 
 use crate::host::HostId;
 
-/// Returns the version to show for another host's agent. An agent that has `advertised` no version runs 0.1.0-beta. The
-/// result is then `0.1.0`, which is how that release reports itself.
+/// Returns the version to show for another host's agent. `advertised` is the version that the host has announced.
+///
+/// Only 0.1.0-beta announces no version. It is shown as `0.1.0`, because that release calls itself 0.1.0.
 pub(crate) fn agent_version(advertised: Option<&str>) -> String {
     advertised.unwrap_or("0.1.0").to_owned()
 }
@@ -25,17 +26,17 @@ pub(crate) fn is_before_0_2_0(advertised: Option<&str>) -> bool {
     agent_version(advertised) == "0.1.0"
 }
 
-/// Returns the IP address from which to compute another host's host subnet (its address range in an overlay). Call this
-/// for a host that has not reserved a range in the overlay.
+/// Returns the IP address that determines another host's address range (host subnet) in an overlay. Call this function
+/// for a host that has not reserved a range.
 ///
-/// Such a host may still use a range, because 0.1.0-beta reserves none, and instead derives the range from an IP
-/// address of the host (see [`model::preferred_host_subnet`]). The result is:
+/// 0.1.0-beta uses a range without reserving it. It derives the range from one of the host's IP addresses
+/// ([`model::preferred_host_subnet`]). There are three cases:
 ///
-/// - The host's tunnel address `vtep`, if the host is in the overlay. This also applies to an upgraded host, which
-///   keeps the derived range until an ADD reserves one.
-/// - The `address` of the host's agent, if the host is not in the overlay but runs 0.1.0-beta (it has no `id`). Such a
-///   host could join the overlay without reserving a range.
-/// - `None` otherwise: the host uses no range in the overlay.
+/// - If the host is in the overlay, the result is its tunnel address `vtep`. The host's version does not matter: an
+///   upgraded host keeps the derived range until an ADD reserves one.
+/// - If the host is not in the overlay, but runs 0.1.0-beta (it has no `id`), it could join at any time without
+///   reserving a range. The result is then the `address` of its agent.
+/// - Otherwise the host uses no range in the overlay, and the result is `None`.
 pub(crate) fn subnet_selector(id: Option<HostId>, address: SocketAddr, vtep: Option<IpAddr>) -> Option<IpAddr> {
     vtep.or(id.is_none().then(|| address.ip()))
 }
@@ -47,8 +48,10 @@ pub(crate) const fn is_known_by_address(id: Option<HostId>) -> bool {
     id.is_none()
 }
 
-/// Migrates the nftables sets of allowed VXLAN senders from the layout of 0.1.0-beta. The new agent does this at its
-/// start, because the old agent writes to the old sets for as long as it runs.
+/// Converts the nftables sets in which 0.1.0-beta lists the hosts that may send VXLAN packets.
+///
+/// The new agent calls this function when it starts. The sets cannot be converted sooner, because the old agent keeps
+/// writing to them until it stops.
 pub(crate) fn migrate_firewall(firewall: &mut HostFirewall) -> Result<(), KernelError> {
     firewall.upgrade_overlays()
 }

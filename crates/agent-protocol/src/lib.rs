@@ -176,8 +176,8 @@ pub struct AdmitRequest {
     pub local_source: Option<LocalSource>,
     /// The address ranges (host subnets) from which the plugin intends to assign addresses to this host's containers.
     ///
-    /// If the hosts divide a subnet among themselves (see `host_prefixes`), a range in that subnet is only a proposal,
-    /// and the agent may choose a different range. The agent cannot change any other range.
+    /// A range that lies in one of the subnets in `host_prefixes` is only a proposal: the agent may choose a different
+    /// one. All other ranges are set explicitly in the network's configuration, and the agent cannot change them.
     #[serde(rename = "parts")]
     pub host_subnets: Vec<IpNet>,
     /// The subnets that are divided between the hosts, each with the prefix length of the range that one host gets.
@@ -312,8 +312,8 @@ pub enum Response {
     },
     /// The response to [`Request::Drain`].
     Drained {
-        /// The networks in which the container has ports that all hosts publish (routing mesh). These ports send no new
-        /// connections to the container.
+        /// The networks in which the container publishes ports through the routing mesh. In these networks, the mesh
+        /// has stopped sending new connections to the container.
         drained: BTreeSet<String>,
     },
     /// The response to [`Request::Networks`].
@@ -323,16 +323,16 @@ pub enum Response {
     },
     /// The response to [`Request::Tunnel`].
     Tunnel {
-        /// The local address for the VXLAN device: normally the address at which other hosts reach this agent.
+        /// The local address for the VXLAN device: normally the address at which other hosts reach this agent. `None`
+        /// tells the plugin to take an address of the default route's interface instead.
         ///
-        /// `None` tells the plugin to take an address of the default route's interface instead.
+        /// The agent sends `None` if it knows a host whose VXLAN address differs from the address of that host's agent.
+        /// Such a cluster may use one underlay network for the agents and another for VXLAN, so this agent's address
+        /// could be in the wrong network.
         ///
-        /// All hosts must send VXLAN packets over the same underlay network. If another host uses one address for its
-        /// agent and a different one for VXLAN, the agents' addresses may be in the wrong network for VXLAN. So the
-        /// agent sends `None` if it knows such a host.
-        ///
-        /// COMPAT(0.1.0): versions before 0.2.0 always take their VXLAN address from the default route's interface. So
-        /// the agent also sends `None` if a host runs such a version and its VXLAN address is not known yet.
+        /// COMPAT(0.1.0): the agent also sends `None` if a host runs a version before 0.2.0, and its VXLAN address is
+        /// not known yet. Those versions always take an address of the default route's interface, which may differ from
+        /// their agent's address.
         address: Option<IpAddr>,
     },
     /// The response to [`Request::Remove`] and [`Request::Leave`].

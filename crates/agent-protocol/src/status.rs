@@ -60,8 +60,8 @@ pub struct Host {
     /// If `alive` and `down` are both false, the host sends no heartbeats but still answers pings. Probably only its
     /// agent has stopped, so its containers stay connected.
     pub alive: bool,
-    /// Whether the host counts as down: its heartbeats have stopped, and it does not answer pings. If the host has no
-    /// valid cluster key, the missing heartbeats alone are enough.
+    /// Whether the host counts as down. That is the case if its heartbeats have stopped, and it also ignores pings or
+    /// lacks a valid cluster key.
     ///
     /// When a host is down, the local agent deletes the FDB and neighbour entries for that host's containers. The host
     /// stays in the status for a day, or as long as address ranges are reserved for it.
@@ -69,8 +69,8 @@ pub struct Host {
     pub down: bool,
     /// The version of the host's agent, if known.
     ///
-    /// COMPAT(0.1.0): the field can be missing if the agent that reports this status is old. Version 0.1.0-beta always
-    /// omits the field. Version 0.1.0 omits it when describing a host that runs 0.1.0-beta.
+    /// COMPAT(0.1.0): a status from an old agent may lack this field. An agent of 0.1.0-beta omits it for all hosts. An
+    /// agent of 0.1.0 omits it for the hosts that run 0.1.0-beta.
     #[serde(default)]
     pub version: Option<String>,
     /// Time since the last heartbeat of the host's agent arrived, directly or relayed by other hosts.

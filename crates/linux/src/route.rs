@@ -40,7 +40,7 @@ pub const fn outside_address(family: Family) -> IpAddr {
     if family.is_v6() { FIRST_GLOBAL_IPV6 } else { IPV4_DUMMY }
 }
 
-/// Adds a route.
+/// Appends to `batch` a request that adds `route`.
 pub(crate) fn add(batch: &mut Batch, route: &Route) {
     route_message(batch, RTM_NEWROUTE, flags::CREATE, route);
     if let Some(source) = route.source {
@@ -54,7 +54,7 @@ pub(crate) fn add(batch: &mut Batch, route: &Route) {
     }
 }
 
-/// Deletes a route.
+/// Appends to `batch` a request that deletes `route`.
 pub(crate) fn delete(batch: &mut Batch, route: &Route) {
     route_message(batch, RTM_DELROUTE, 0, route);
 }

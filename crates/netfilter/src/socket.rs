@@ -13,10 +13,11 @@ use system::grace_period::ParkedSocket;
 #[derive(Debug)]
 pub(crate) struct NetfilterSocket {
     socket: Netlink,
-    /// `None` until `drop` stores a second reference to the socket here.
+    /// Makes closing the socket fast. `None` until `drop` stores a second reference to the socket here.
     ///
-    /// Closing a socket is slow only for its last reference. While this second reference exists, closing `socket`
-    /// therefore returns at once. Dropping this field then leaves the slow, final close to a kernel thread.
+    /// The slow part of closing happens when the socket's last reference is released. Because of the second reference,
+    /// closing the field `socket` returns at once. When `parked` is dropped afterwards, a kernel thread releases the
+    /// last reference.
     ///
     /// Rust drops fields in the order of their declaration, so this field must come after `socket`.
     parked: Option<ParkedSocket>,

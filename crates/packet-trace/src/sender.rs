@@ -104,8 +104,8 @@ impl<'a> Arrival<'a> {
             return open_at(host, find_uplink(host, tunnel.peer.ip(), tunnel.device.local)?, Some(tunnel));
         }
 
-        // Inject the probe inside the container if the container is directly on the LAN, as with macvlan. Real packets
-        // reach such a container without being routed by the host.
+        // The target container may be directly on the LAN, as with macvlan. Real packets then reach it without being
+        // routed by the host, so inject the probe at the container's own interface.
         if let Some(target) = target
             && let Some(link) = target.link_with(destination)
             && let Some(route) = target.route_to(source)?
@@ -128,11 +128,11 @@ impl<'a> Arrival<'a> {
         self.entrance.inject(&mut self.injector, &udp_packet(*peer, (device.local, device.port).into(), &data))
     }
 
-    /// Decides whether `cnm trace` must drop the packets that match `signature`. A signature matches one kind of traced
-    /// packet: for example the probe, its reply or an ICMP error.
+    /// Decides whether `cnm trace` drops one kind of traced packet, or lets it pass. `signature` describes the kind:
+    /// for example the probe, its reply or an ICMP error.
     ///
-    /// The probe has another machine's source address, but that machine has not sent it, and must not get a response.
-    /// So replies and ICMP errors are dropped before they leave this host. All other packets pass.
+    /// The probe only pretends to come from another machine, so that machine must not get a response. Replies and ICMP
+    /// errors are therefore dropped before they leave this host. All other packets pass.
     pub(crate) fn stop_for(&self, signature: &Signature) -> Stop {
         let is_response = matches!(signature.role, Role::Reply | Role::IcmpError);
         // If the probe has arrived through a tunnel, the trace sees the response twice: first as a plain packet, then

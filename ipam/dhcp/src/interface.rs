@@ -77,7 +77,10 @@ impl Interface {
     }
 
     /// Records the interface's routes before its DHCP lease changes, so that [`Interface::configure`] can adapt them to
-    /// the new lease. `binding` is the old lease. If the interface lacks that lease's address, no routes are recorded.
+    /// the new lease.
+    ///
+    /// `binding` is the old lease. If its address is not on the interface, the result's `routes` is `None`, and
+    /// `configure` will leave the interface unchanged.
     pub(crate) fn snapshot(&mut self, binding: &Binding) -> Result<FormerConfig, Error> {
         let has_address = self.linux.addresses(Netns::Sandbox, self.link.index)?.contains(&binding.net());
         let routes = if has_address { Some(self.routes()?) } else { None };
@@ -143,10 +146,10 @@ impl Interface {
         }
 
         // Of the existing routes that are not in `wanted`, delete two kinds:
-        // - `is_replaced`: the route is left over from before the lease changed.
-        // - `is_moved`: the route leads to the new subnet and is in the main table, but belongs in another table. The
-        //   plugin `sbr` (source-based routing) moves the subnet route out of the main table. When the interface gets a
-        //   new address, the kernel creates a subnet route in the main table again.
+        // - `is_replaced`: a route that is left over from before the lease changed.
+        // - `is_moved`: the route to the new subnet that the kernel has added to the main table along with the new
+        //   address. It is unwanted if `wanted` has the subnet route in another table, for example because the plugin
+        //   `sbr` (source-based routing) had moved the old subnet route there.
         let has_subnet_route = wanted.iter().any(|route| is_subnet_route(route, transition.to));
         for route in existing.into_iter().filter(|route| !wanted.iter().any(|other| is_same_route(route, other))) {
             let is_moved =

@@ -1,13 +1,13 @@
 //! Remembers the containers of unreachable hosts, so that load-balanced connections to them survive a short outage.
 //!
-//! The routing mesh load-balances connections to published ports over the containers of all hosts. For each remote
-//! container, it has an *ingress address*: a virtual address to which this host DNATs the connections. An open
-//! connection depends on its conntrack entry, and on the route to that ingress address.
+//! The routing mesh load-balances connections to a published port over the containers of all hosts. To reach a
+//! container on another host, this host DNATs the connection to a virtual address, the container's *ingress address*.
+//! The connection works only as long as its conntrack entry and the route to the ingress address exist.
 //!
-//! When a host has not answered for about two seconds, the agent forgets the host's containers, so that new connections
-//! go elsewhere. The mesh would then delete their conntrack entries and routes, and open connections could not resume.
-//! So this module saves a copy of the containers' endpoints. While the copy exists, the mesh keeps the entries and
-//! routes.
+//! When a host has not answered for about two seconds, the agent forgets that host's *endpoints* (its containers and
+//! its gateway), so that new connections go elsewhere. If the agent also deleted their conntrack entries and routes,
+//! open connections could not resume when the host returns. So this module keeps a copy of the endpoints for up to
+//! [`OUTAGE_TIME`]. While the copy exists, the agent leaves their conntrack entries and routes in place.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -35,13 +35,13 @@ impl Outages {
                 host.endpoints.insert(*mac, located.clone());
             }
         }
-        // Also save the unreachable host's range of ingress addresses. That host uses them as DNAT targets when it
-        // forwards connections to local containers. The range is needed to recognise the containers' replies, and to
-        // send them back to that host.
+        // Connections also run in the other direction: the unreachable host has forwarded some to this host's
+        // containers, by DNAT to its own range of ingress addresses. Save that range too. This host needs it to
+        // recognise the containers' replies, and to send them back to the unreachable host.
         host.ingress.extend(remote.ingress.get_key_value(&vtep));
 
-        // There are no endpoints to save if the host has returned briefly, and failed again before it sent them. In
-        // that case, do not overwrite the endpoints that were saved at its first failure.
+        // A host may come back briefly, and fail a second time before it has advertised its endpoints again. The new
+        // copy is then empty, and must not overwrite the copy from the first failure.
         if !host.endpoints.is_empty() {
             self.0.insert((vni, vtep), (host, Instant::now()));
         }
@@ -54,9 +54,9 @@ impl Outages {
 
         let mut unreachable = RemoteNetwork::default();
         for ((_, vtep), (host, _)) in self.0.iter().filter(|((network, _), _)| *network == vni) {
-            // A host counts as unreachable until `remote` contains its endpoints again. It is not enough that the host
-            // is back in `remote.vteps`: it appears there before its endpoints arrive, and dropping the saved endpoints
-            // at that moment would break connections.
+            // Treat a host as unreachable until its endpoints are back in `remote`. Checking `remote.vteps` would not
+            // do, because a returning host is listed there before its endpoints arrive. In between, its open
+            // connections still depend on the saved endpoints.
             if !remote.endpoints.values().any(|located| located.vtep == *vtep) {
                 unreachable.endpoints.extend(host.endpoints.clone());
                 unreachable.ingress.extend(&host.ingress);

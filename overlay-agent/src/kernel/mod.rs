@@ -1,12 +1,14 @@
 //! Reads and writes the forwarding (FDB) and neighbour tables of the overlays in this host's kernel.
 //!
-//! [`OverlayTables::update`] reads this host's containers from the kernel, and writes the FDB and neighbour entries
-//! that lead to the other hosts' containers (*endpoints*). It also tells the firewall from which hosts to accept VXLAN
-//! packets; these hosts are the *senders*.
+//! [`OverlayTables::update`] does three things:
+//!
+//! - It reads this host's *endpoints* (its containers and gateways) from the kernel.
+//! - It writes the FDB and neighbour entries that lead to the other hosts' endpoints.
+//! - It tells the firewall which hosts may send VXLAN packets to this host. These hosts are the *senders*.
 //!
 //! Two cheaper methods handle only changed containers: `update_local` for this host's containers, and
-//! `update_endpoints` for the other hosts' containers. [`watch_overlays`] delivers the netlink notifications after
-//! which an update is needed.
+//! `update_endpoints` for the other hosts' containers. [`watch_overlays`] delivers netlink notifications, from which
+//! the agent learns that an update is needed.
 //!
 //! The entries stay in the kernel when the agent restarts, but the new agent process learns the other hosts' endpoints
 //! only gradually. So during a *grace period* after the start, `update` keeps a host's old entries until that host's
@@ -57,12 +59,12 @@ pub struct OverlayTables {
     /// The networks whose FDB and neighbour entries are written by another control plane, such as FRR. cnm's nftables
     /// table records which networks these are, and `update` reads the list from there.
     foreign_networks: Vec<Vni>,
-    /// The networks that are known to use this agent rather than EVPN, because ADD or `network create` has reported
-    /// them to the agent.
+    /// The networks that are known to be managed by this agent, because ADD or `cnm network create` has reported them
+    /// to it.
     ///
-    /// After another program has flushed the firewall, the agent restores its VXLAN filter rules. It must not add these
-    /// rules to an EVPN network, but the flush has also deleted the record of which networks use EVPN. For the networks
-    /// in this list, restoring the rules is known to be safe.
+    /// The agent needs this list after another program has flushed the firewall. It then restores the rules that filter
+    /// VXLAN packets, but these rules would be wrong for a network that uses EVPN instead of the agent. The firewall's
+    /// own record of the EVPN networks is lost in the flush.
     pub(crate) claimed_networks: Vec<Vni>,
     /// The cached FDB and neighbour entries of local containers. `None` if they must be read from the kernel again.
     local_entries: Option<Vec<ListedEntry>>,
@@ -139,8 +141,10 @@ impl OverlayTables {
     }
 
     /// Reads this host's overlays from the kernel, and updates their FDB and neighbour entries to match `remote`: the
-    /// other hosts and their containers. Then makes the firewall accept each overlay's VXLAN packets from the hosts to
-    /// which the overlay floods broadcasts.
+    /// other hosts and their containers.
+    ///
+    /// Then tells the firewall which hosts may send VXLAN packets in each overlay. These are the hosts that the
+    /// overlay's FDB lists as destinations for broadcasts.
     ///
     /// If another control plane, such as FRR, manages an overlay, this function leaves the overlay's entries alone, and
     /// updates only the firewall.

@@ -1,12 +1,12 @@
-//! Asks `overlay-agent` whether the other hosts define the network in the same way, and which host subnets this host
-//! has.
+//! The plugin's requests to `overlay-agent`. The agent checks that this host's settings for an overlay match the other
+//! hosts' settings, and tells the plugin which addresses it may assign to containers.
 //!
-//! A *host subnet* is a range of the overlay's subnet from which only one host assigns container addresses. The agent
-//! *claims* it by announcing to the other hosts that this host has reserved it. The agent also saves the claim in a
-//! state file, which the plugin reads while the agent is stopped.
+//! Each host assigns addresses from its own ranges of the overlay's subnets, called *host subnets*. The agent reserves
+//! them by announcing a *claim* to the other hosts. It also saves the claim in a state file, which the plugin reads
+//! while the agent is stopped.
 //!
-//! If the agent has never run, the plugin derives the host subnet from the *tunnel address*, at which this host
-//! receives VXLAN packets. For example, the host 192.0.2.7 takes 10.94.7.0/24 out of 10.94.0.0/16.
+//! If the agent has never run, the plugin derives the host subnet from the last bits of the *tunnel address*, at which
+//! this host receives VXLAN packets. For example, the host 192.0.2.7 takes 10.94.7.0/24 out of 10.94.0.0/16.
 
 use std::io;
 use std::net::IpAddr;
@@ -41,15 +41,15 @@ pub(crate) struct LocalSettings<'a> {
 /// What `overlay-agent` returns after it has accepted this host's settings for an overlay ([`LocalSettings::ask`]). If
 /// the agent does not run, the plugin fills in the fields from the agent's state file.
 pub(crate) struct Response {
-    /// COMPAT(0.1.0-beta): whether the agent is from an earlier release. The agent fills nftables sets with the hosts
-    /// that may send VXLAN packets. An old agent fills sets that this plugin's firewall rules do not read.
+    /// COMPAT(0.1.0-beta): whether the agent is from an old release that lists the allowed senders of VXLAN packets in
+    /// outdated nftables sets. This plugin's firewall rules do not read those sets.
     pub(crate) has_old_firewall_layout: bool,
     /// The address ranges (host subnets) that the agent has reserved for this host's containers.
     ///
-    /// `None` if the configuration states this host's ranges itself, for example with `rangeStart`. Also `None` if the
-    /// agent has never run; the plugin then derives the ranges from this host's tunnel address.
+    /// `None` if there is no reservation, for example because the agent has never run. The plugin then uses the ranges
+    /// in the configuration, or derives ranges from this host's tunnel address.
     ///
-    /// COMPAT(0.1.0-beta): the field is also `None` if the agent is from that release, which reserves no ranges.
+    /// COMPAT(0.1.0-beta): an agent of that release reserves no ranges, so its response always yields `None`.
     pub(crate) host_subnets: Option<HostSubnets>,
 }
 
@@ -114,18 +114,18 @@ impl LocalSettings<'_> {
             host_prefixes: self.divided().iter().copied().collect(),
             requested: requested.into_iter().collect(),
             claim: is_add,
-            // CHECK is about a container that is already connected.
+            // The runtime calls CHECK only for a container that is already connected.
             connected: request.command == Command::Check,
             ingress: self.ingress,
             internal: Some(self.internal),
         }))
     }
 
-    /// Returns whether this host has moved to another tunnel address since the agent wrote `saved`, the content of its
-    /// state file. Always false while the host has a container in the network.
+    /// Whether this host's tunnel address differs from the address in `saved`, the content of the agent's state file.
+    /// Always false while the host has a container in the network.
     ///
-    /// After a move, the address ranges in `saved` are unsafe to use. The host may have been offline during the move,
-    /// and another host may have taken the ranges over.
+    /// If the address has changed, the host may have been offline for a while. Another host may have taken over the
+    /// address ranges in `saved` during that time, so they are unsafe to use.
     fn has_moved(&self, context: &Context<'_>, saved: &str) -> bool {
         // The VXLAN device exists as long as the host has a container in the network.
         let device = LinkName::Name(format!("vx{}", self.vxlan.vni));
@@ -145,9 +145,9 @@ impl LocalSettings<'_> {
         let divided = self.divided();
         let file = read_state_file(context, &format!("{}.json", self.vxlan.vni));
         if divided.is_empty() {
-            // The configuration states this host's address ranges explicitly, so they need no reservation. Still read
-            // the agent's state file, because it has the gateway's MAC address. The other hosts know that MAC address,
-            // so it must not change.
+            // The configuration states this host's address ranges explicitly, so the plugin can use them without a
+            // reservation. Still read the agent's state file, because it has the gateway's MAC address. The other hosts
+            // know that MAC address, so it must not change.
             return Ok(file.and_then(|(_, content)| parse_saved_host_subnets(&content).ok()?));
         }
 
@@ -172,8 +172,9 @@ impl LocalSettings<'_> {
             Command::Status => Code::NotAvailable,
             Command::Check | Command::Del | Command::Gc | Command::Version => return Ok(None),
         };
-        // If the agent has never run on this host, return `None` instead of an error, so that the caller derives the
-        // address ranges from the tunnel address. The agent has run if its state file `id` (the host's id) exists.
+        // Do not fail if the agent has never run on this host. With `None`, the caller derives the address ranges from
+        // the tunnel address. To find out whether the agent has run, look for its state file `id`, in which it stores
+        // the host's id.
         if read_state_file(context, "id").is_none() {
             return Ok(None);
         }

@@ -33,7 +33,7 @@ impl<'a> Node<'a> {
         Self { path: path.into(), value }
     }
 
-    /// Returns the path, for example `ipam.ranges[0][1].subnet`. It is empty for the whole document.
+    /// Returns the path, for example `ipam.ranges[0][1].subnet`. It is empty for a node from [`Node::root`].
     #[must_use]
     pub fn path(&self) -> &str {
         &self.path

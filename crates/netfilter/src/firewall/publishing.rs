@@ -46,11 +46,13 @@ impl HostFirewall {
                 check_ingress_enabled(nft, publication)?;
             }
 
-            // Other containers may publish the same host ports. `install` returns their redirections along with the new
-            // ones, so that `delete_misdirected` below keeps those containers' conntrack entries.
+            // `valid_redirections` lists every current target of these host ports, including other containers that
+            // publish the same ports. `delete_misdirected` below keeps the conntrack entries that lead to one of these
+            // targets.
             let valid_redirections = nftables::ports::install(nft, owner, &by_nftables)
                 .map_err(|error| explain_missing_feature(error, nft))?;
-            // Add the rules for ports with portmap's `conditionsV4` or `conditionsV6`.
+            // With portmap's keys `conditionsV4` and `conditionsV6`, only matching packets may reach a port. Such ports
+            // need rules of their own.
             nftables::ports::conditions::install(nft, owner, &by_nftables)?;
             let redirections: Vec<Redirection> = by_nftables.into_iter().flat_map(Redirection::of).collect();
             conntrack::delete_misdirected(&redirections, &valid_redirections, self.is_own_address)?;

@@ -11,6 +11,9 @@
 //!
 //! The map `chain_users` lists the networks and endpoints that need each marker chain. When the last of them is
 //! removed, the chain and its accept rules are deleted.
+//!
+//! This file also builds the elements of two other sets in which cnm keeps records: see [`owner_element`] and
+//! [`zone_member_element`].
 
 use std::slice::Iter;
 
@@ -43,8 +46,8 @@ pub(crate) static ACCEPT_ALL: ChainKind = ChainKind { prefix: "acceptall", ..ACC
 /// The marker chains whose names begin with `nftaccept`. The plugin `firewall` creates these empty chains if it uses
 /// its iptables backend.
 ///
-/// That backend's rules do not keep other programs' nftables tables from dropping a container's packets. The chain's
-/// name records that the container needs accept rules in those tables, too.
+/// A packet that iptables accepts can still be dropped by another program's nftables table. The chain's name records
+/// that the container needs accept rules in such tables, too.
 pub(crate) static ACCEPT_BESIDE_IPTABLES: ChainKind = ChainKind { prefix: "nftaccept", ..ACCEPT };
 
 const ACCEPT_KINDS: [&ChainKind; 3] = [&ACCEPT, &ACCEPT_ALL, &ACCEPT_BESIDE_IPTABLES];
@@ -56,9 +59,9 @@ const PUBLISHED_SUFFIX: &str = "published";
 /// rules for the subnet, inbound and outbound, are placed after them.
 const LAST_SUFFIX: &str = "last";
 
-/// Returns the marker chain for a routed subnet ([`Intent::AcceptRouted`](model::Intent)). The chain is empty. Its name
-/// records that the subnet needs accept rules in other programs' firewalls, and that these rules belong after the
-/// firewalls' own rules.
+/// Returns the marker chain for a subnet of routed Kubernetes pods ([`Intent::AcceptRouted`](model::Intent)). The chain
+/// is empty. Its name records that the subnet needs accept rules in other programs' firewalls, and that these rules
+/// belong after the firewalls' own rules.
 pub(crate) fn routed_chain(subnet: IpNet) -> SharedChain {
     // The empty interface name makes the rules apply to every interface.
     SharedChain::of_subnet(&ACCEPT, "", subnet).with_arguments([LAST_SUFFIX.to_owned()])
@@ -76,9 +79,9 @@ pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     let device = Some(chain.device.clone()).filter(|device| !device.is_empty());
     let inbound =
         if chain.kind.prefix == ACCEPT_ALL.prefix { InboundConnections::All } else { InboundConnections::Redirected };
-    // The plugin `firewall` stores its option `acceptPublishedPorts` in the name of a marker chain: the suffix
-    // `//outbound` means false, and `//published` means true. List all such names that are possible for this subnet.
-    // `with_settings` later finds the option's value by asking the kernel which of these chains exist.
+    // The plugin `firewall` may have stored its option `acceptPublishedPorts` in the name of another marker chain for
+    // this subnet: the suffix `//outbound` means false, and `//published` means true. Build the four names that such a
+    // chain can have. `with_settings` later asks the kernel which of them exist.
     let mut setting_chains = Vec::new();
     for kind in [&ACCEPT, &ACCEPT_BESIDE_IPTABLES] {
         let name = |argument: &str| SharedChain { kind, arguments: vec![argument.into()], ..chain.clone() }.name();
@@ -95,12 +98,11 @@ pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     })
 }
 
-/// Returns a copy of `accepts` in which each unset `acceptPublishedPorts` is filled in. The network's value is used if
-/// there is one, and otherwise the host-wide setting.
+/// Returns a copy of `accepts` with the option `acceptPublishedPorts` filled in. An item that lacks the option gets its
+/// network's value. If the network sets none, the item gets the value from `/etc/cni/cnm-firewall.json`.
 ///
-/// `acceptPublishedPorts` is an option of the plugin `firewall`, so other plugins, such as `bridge`, do not find it in
-/// their configuration. The network's value is therefore read from the kernel, where `firewall` has stored it in a
-/// chain name.
+/// The network's value is read from the kernel, where the plugin `firewall` has stored it in a chain's name. The option
+/// is part of that plugin's configuration, so other plugins, such as `bridge`, cannot read it directly.
 pub(crate) fn with_settings(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<ForwardAccept>, KernelError> {
     let replies = nft.ask(&setting_requests(accepts))?.replies;
     with_settings_from_replies(nft, accepts, &mut replies.iter())
@@ -133,10 +135,9 @@ pub(crate) fn with_settings_from_replies(
         // `min` chooses false.
         let mut network_setting = existing.map(|(chain, _)| chain.accepts_published).min();
         if accept.subnet == ingress_addresses(accept.family()) {
-            // These accept rules are not for the network's subnet. They are for the stand-in addresses through which an
-            // overlay's routing mesh reaches containers on other hosts (240.0.0.0/4 for IPv4). The look-up above has
-            // searched for chains that are named after this range, but `acceptPublishedPorts` is stored in a chain that
-            // is named after the network's subnet. So search all marker chains of the same interface.
+            // `accept.subnet` is not the network's subnet here. It is the range of stand-in addresses through which an
+            // overlay's routing mesh reaches containers on other hosts (240.0.0.0/4 for IPv4). No chain for that range
+            // stores `acceptPublishedPorts`, so take the value from the other marker chains of the same interface.
             let records = accepts(&marker_chains_of(nft, accept.device.as_deref())?);
             network_setting = records.iter().filter_map(|record| record.accepts_published).min();
         }
@@ -207,8 +208,10 @@ pub(crate) fn firewall_plugin_chains(forwarding: &Forwarding) -> Vec<SharedChain
 
 /// Returns an endpoint's element in the set `firewall_owners`.
 ///
-/// The set lists the endpoints that have their own firewall chains instead of sharing their network's. DEL does the
-/// slow search for such chains only if the endpoint is in the set.
+/// The plugin `firewall` normally registers the whole network as the user of its chains. If another project's plugin
+/// has created the container's interface, `firewall` registers the single endpoint instead, and adds it to this set.
+/// DEL must then search for the endpoint's chains. That search is slow, so DEL skips it for endpoints that are not in
+/// the set.
 pub(crate) fn owner_element(owner: &Owner) -> Element {
     let key = hash_to_key(&OwnerTag::short_hash(&owner.tag().to_string()));
     Element { comment: owner.comment(), ..Element::new(&FIREWALL_OWNERS, key) }

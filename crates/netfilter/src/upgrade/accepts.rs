@@ -71,11 +71,11 @@ fn plan_subnet_upgrade(
     if outdated.is_empty() { Ok(Vec::new()) } else { iptables_accept::plan_correction(tables, &outdated, Vec::new()) }
 }
 
-/// Plans the iptables changes that upgrade the accept rules for single container addresses. Versions before 0.3.0 add
-/// one rule per address to `CNI-FORWARD`, to open the container's published ports ([`outdated_address_rules`]). One
-/// call replaces at most `count` of these rules.
+/// Plans the iptables changes that replace at most `count` old accept rules for single container addresses.
 ///
-/// Only the addresses of cnm's own containers are upgraded. cnm lists these addresses in the chain `CNM-FORWARD`.
+/// To open a container's published ports, versions before 0.3.0 added a rule for the container's address to
+/// `CNI-FORWARD` ([`outdated_address_rules`]). Such a rule is replaced only if its address is listed in the chain
+/// `CNM-FORWARD`, where cnm records the addresses of the containers that it has connected.
 fn plan_address_upgrade(tables: &mut Tables<'_>, count: usize) -> Result<Vec<Change>, KernelError> {
     let owned: HashSet<IpNet> = cni_forward::list_owners(tables)?.into_iter().map(|(_, address)| address).collect();
     let mut outdated = outdated_address_rules(tables)?;

@@ -2,8 +2,9 @@
 //! its addresses, DNS names and published ports. Normally it is one entry, whose key is its MAC address.
 //!
 //! The gossip library chitchat cannot send a value that is larger than one message, and such a value also blocks all
-//! later values from the same host. So an endpoint with thousands of names or ports is split. The key `MAC` has the
-//! first names and ports, and the keys `MAC continued N` have the rest. Agents before 0.2.0 ignore these extra keys.
+//! later values from the same host. So an endpoint with thousands of names or ports is split into several entries. The
+//! first entry has the usual key. The others have the keys `MAC continued 1`, `MAC continued 2` and so on. Agents
+//! before 0.2.0 ignore these extra keys.
 
 use std::collections::BTreeMap;
 

@@ -1,12 +1,14 @@
 //! The rules for ingress ports: ports that all hosts of an overlay publish, as in Docker's routing mesh.
 //!
 //! A host that receives a connection to such a port may forward it by DNAT to a container on another host. The replies
-//! must return through the forwarding host, because only that host can undo the DNAT. So the DNAT target is not the
-//! container's own address, but an *ingress address* (from 240.0.0.0/4 for IPv4). Each host has its own range of
-//! ingress addresses, and assigns one of them to each remote container. The container replies from that address, which
-//! identifies the forwarding host.
+//! must return through the forwarding host, because only that host can undo the DNAT.
 //!
-//! This file defines three groups of rules. A [`Base`] consists of sets and chains that exist once per host.
+//! For that reason, the DNAT target is not the container's own address, but a stand-in called an *ingress address*
+//! (from 240.0.0.0/4 for IPv4). Each host has its own range of ingress addresses, and assigns one address to each
+//! remote container. The container's replies have the ingress address as their source. From the range in which that
+//! address lies, the container's host can tell which host has forwarded the connection.
+//!
+//! This file defines three groups of rules. Each group has a [`Base`]: the sets and chains that exist once per host.
 //!
 //! - [`BASE`] and [`ADDRESSES`] keep machines outside the overlay from sending directly to ingress addresses. ADD
 //!   creates these rules (see [`Intent::Ingress`](model::Intent)).
@@ -32,8 +34,8 @@ use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Sc
 use crate::nftables::port_maps::{CONDITIONAL_CHAIN, TO_HOST_LABEL};
 use crate::wire::{DataType, Hook, HookPoint, Nft, Rule, Selector, Set, Value, Verdict};
 
-/// Maps the name of an overlay's bridge to the overlay's [`ADDRESSES`] chain. That chain filters packets to ingress
-/// addresses. The routing mesh uses these addresses as DNAT targets for containers on other hosts.
+/// Maps the name of an overlay's bridge to the overlay's [`ADDRESSES`] chain. That chain keeps outside machines from
+/// sending directly to ingress addresses (the routing mesh's DNAT targets for containers on other hosts).
 static CHAINS_BY_OUTPUT4: Set = map("ingress_addresses4", &[DataType::Ifname]);
 static CHAINS_BY_OUTPUT6: Set = map("ingress_addresses6", &[DataType::Ifname]);
 
@@ -59,8 +61,8 @@ static LOCAL_PORTS: Set = set("ingress_local_ports", &[DataType::Protocol, DataT
 /// The chains that start the load balancing for [`LOCAL_PORTS`]: the ingress ports that a container on this host
 /// serves.
 ///
-/// These chains run before iptables. Otherwise Docker's own DNAT rule for such a port would send all connections to the
-/// local container.
+/// If Docker has published such a port, it has its own DNAT rule in iptables, which would send all connections to the
+/// local container. These chains therefore run before iptables.
 pub(super) static LOCAL_PORTS_BASE: Base = Base {
     table: INET,
     sets: &[&LOCAL_PORTS],
@@ -108,21 +110,24 @@ static RETRY_BASE: Base = Base {
     empty_chains: &[],
     chains: || {
         let rule = |(family, retried)| {
-            // Match the TCP reset of a container that refuses a connection. `redirected` accepts DNAT by any program,
-            // not only by cnm, because Docker's DNAT rule handles a new container's port until `overlay-agent` learns
-            // of the container.
+            // Match the TCP reset with which a container refuses a connection. The connection must have gone through
+            // DNAT (`redirected`), but not necessarily through cnm's DNAT rule: Docker's rule handles a new container's
+            // port until `overlay-agent` learns of the container.
             let refused = Rule::default().refusal().redirected().lookup(&[Selector::CT_ORIGINAL_DPORT], &RETRY_PORTS);
             let first = refused.family(family).once_per_key(&[Selector::daddr(family), Selector::DPORT], retried);
             first.verdict(Verdict::Drop).comment("the client tries again, and gets a container that listens")
         };
         let rules = [(Family::V4, &RETRIED4), (Family::V6, &RETRIED6)].map(rule).into();
+        // Priority -150 puts the chain after conntrack (-200), which must see the reset first.
         vec![Chain::with_hook("ingress-retry-prerouting", Hook::filter(HookPoint::Prerouting, -150), rules)]
     },
 };
 
-/// The chain that keeps machines outside an overlay from sending directly to ingress addresses. The routing mesh uses
-/// these addresses as DNAT targets for containers on other hosts. By sending to them directly, a machine could reach
-/// container ports that are not published.
+/// The chain that keeps machines outside an overlay from reaching container ports that are not published.
+///
+/// The routing mesh reaches a container on another host by DNAT to a stand-in address, the *ingress address*. An
+/// outside machine could reach any port of the container by sending directly to that address. The chain drops such
+/// packets.
 ///
 /// The chain lets two kinds of packets pass: packets from the overlay itself, and packets that were sent to a published
 /// port of this host and then redirected by DNAT.
@@ -133,6 +138,8 @@ pub(super) static ADDRESSES: ChainKind = ChainKind {
     rules: |chain| {
         let to_ingress_address = chain.subnet.map(|subnet| Rule::default().daddr(subnet)).unwrap_or_default();
         vec![
+            // Let packets pass that come from the overlay itself, or that DNAT has redirected from a published port.
+            // Drop all other packets to ingress addresses.
             Rule::default().iifname(&chain.device).verdict(Verdict::Return).comment("inside of the overlay"),
             Rule::default().redirected().verdict(Verdict::Return).comment("to a published port of the host"),
             to_ingress_address

@@ -1,5 +1,5 @@
 //! Reads the JSON files in which podman saves its networks, and converts them to CNI configurations. `cnm` can then
-//! show these networks, and connect sandboxes to them, even if podman has not created the sandboxes.
+//! show these networks, and connect any sandbox (network namespace) to them, not only podman's containers.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -54,8 +54,8 @@ fn read_all() -> Vec<(PathBuf, Result<Value, Error>)> {
 /// Returns the size and modification time of podman's network directories and files. A caller compares two results to
 /// detect changes.
 ///
-/// A directory's modification time changes when a network is created or removed, even if both happen between two calls.
-/// The files are listed as well, to detect that podman has written to a file after creating it.
+/// The directories' times reveal that a network was created or removed, even a network that existed only between two
+/// calls. The files' sizes and times reveal that podman has written to a file after creating it.
 pub(crate) fn file_versions() -> Vec<(u64, Option<SystemTime>)> {
     let mut paths = networks_directories();
     paths.extend(networks_directories().iter().flat_map(|directory| files(directory)));
