@@ -95,11 +95,15 @@ fn describe_backups(installation: &Installation, restored: &[PathBuf]) -> String
     text
 }
 
-/// Implements `--restore-plugins`: restores the CNI plugins that cnm's installation has replaced, and hands the running
-/// containers over to them. A container is *handed over* if the restored plugins can disconnect it without cnm.
+/// Implements `--restore-plugins`, which switches the host back to the CNI plugins that cnm has replaced. It has two
+/// steps:
 ///
-/// cnm's Debian and RPM packages run this command just before they are removed. In that case, `installation.exists()`
-/// is false, and the package manager restores the plugins.
+/// 1. Restore the plugins from the backups that `cnm install` has made.
+/// 2. *Hand over* the running containers: convert their firewall rules, so that the restored plugins can disconnect the
+///    containers without cnm.
+///
+/// cnm's Debian and RPM packages also run this command, just before they are removed. They need only step 2, because
+/// the package manager restores the plugins. For a package, `installation.exists()` is false.
 fn restore_replaced_plugins(runtime: &Runtime, installation: &Installation) -> Result<Output, Error> {
     // Restore the plugins first, so that cnm's plugins connect no further container.
     let restored = installation.restore_plugins()?;
@@ -179,10 +183,11 @@ fn clear_host(runtime: &Runtime, installation: &mut Installation) -> Result<Clea
     // remove.
     if has_systemd() {
         if installation.exists() {
-            // Record the units as "still to be enabled" before disabling them. If uninstalling fails halfway, the user
-            // can then get them back with `cnm install`, which enables only new units and the units in this list.
-            // Ignore a write error, so that a full disk does not prevent uninstalling.
+            // Record the units as pending before disabling them. `cnm install` enables an existing unit only if that
+            // unit is pending. If uninstalling fails halfway, the user can thus run `cnm install` to enable the units
+            // again.
             installation.pending_units().extend(DEFAULT_UNITS.map(String::from));
+            // Ignore a write error, so that a full disk does not prevent uninstalling.
             let _ = installation.save();
         }
         for unit in DEFAULT_UNITS {
@@ -196,6 +201,7 @@ fn clear_host(runtime: &Runtime, installation: &mut Installation) -> Result<Clea
             .with_details("stop that process yourself, and run `cnm uninstall` again")
     };
     for watcher in running::find_by_arguments(&["repair", "--watch"]).map_err(failed)? {
+        // Skip other programs that happen to have the same arguments.
         if watcher.status("Name").as_deref() == Some("cnm") {
             watcher.end(Signal::SIGTERM).map_err(failed)?;
         }

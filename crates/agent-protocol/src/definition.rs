@@ -1,6 +1,10 @@
 //! The definition of an overlay network: its subnets and the options that must be the same on all hosts. Each host runs
 //! an agent (the daemon `overlay-agent`). The agents send definitions to each other, so that every host can create the
 //! same network.
+//!
+//! Two hosts can still have different settings, for example while an administrator changes the overlay host by host.
+//! [`OverlayDefinition::difference`] finds such differences. [`OverlayDefinition::conflict`] finds only the differences
+//! that make the hosts incompatible.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -103,7 +107,8 @@ impl OverlayDefinition {
         Self::default().with_links(vni, settings)
     }
 
-    /// Sets `vni`, and copies the name, port, subnets and encryption from `settings`. The MTU stays unchanged.
+    /// Returns this definition with the given VNI, and with the name, port, subnets and encryption from `settings`. The
+    /// MTU in `settings` is ignored.
     #[must_use]
     pub fn with_links(self, vni: Vni, settings: &LinkSettings) -> Self {
         let LinkSettings { name, port, subnets, encrypted, mtu: _ } = settings.clone();
@@ -174,7 +179,7 @@ impl OverlayDefinition {
         Some(options)
     }
 
-    /// Whether `other` is internal or encrypted, and this definition is not.
+    /// Whether this definition lacks a protection that `other` has. The two protections are encryption and `internal`.
     #[must_use]
     pub fn lacks_protection_of(&self, other: &Self) -> bool {
         (other.encrypted && !self.encrypted) || (other.is_internal() == Some(true) && self.is_internal() == Some(false))

@@ -101,8 +101,8 @@ pub struct ParkedSocket {
 }
 
 impl ParkedSocket {
-    /// Takes a second reference to `socket`. When the `ParkedSocket` is dropped, a kernel thread releases this
-    /// reference.
+    /// Takes a second reference to `socket`. When the `ParkedSocket` is dropped, the kernel releases this reference.
+    /// Since Linux 6.9, it does so in the background.
     ///
     /// Close `socket` before dropping the `ParkedSocket`. Otherwise `socket` may be the last reference, and closing it
     /// blocks for an RCU grace period.

@@ -217,12 +217,12 @@ impl Plugin for Dhcp {
         if !daemon.may_have_leases() {
             return Ok(());
         }
-        // Query the daemon, because it may be the reference plugin's daemon, with which ADD would fail.
-        //
-        // If the query names a network, the daemon also reports that network's containers that have lost their leases.
-        // But a runtime's STATUS only asks whether ADD can succeed, and a lost lease does not prevent that. So name the
-        // network only if the caller asks for all problems, as `cnm status` does.
+        // If the status query to the daemon names a network, the daemon also reports that network's lost leases. Name
+        // the network only if the caller asks for all problems, as `cnm status` does. A runtime only asks whether ADD
+        // can succeed, and a lost lease does not prevent that.
         let network = request.asks_for_all_problems().then(|| request.network.clone());
+        // Query the daemon even if `network` is `None`. The query detects whether the reference plugin's daemon
+        // occupies the socket, which would make ADD fail.
         daemon.ask(&DaemonRequest::Status { network }).map(drop)
     }
 }

@@ -28,8 +28,11 @@ pub struct Identity {
     pub id: String,
     /// The container's name, or an empty string if it is unknown.
     pub name: String,
-    /// Whether the container has a Docker restart policy. While dockerd itself is starting, it starts only such
-    /// containers. cnm's Docker driver uses this fact to guess which container needs an address.
+    /// Whether the container has a Docker restart policy.
+    ///
+    /// If Docker requests an address without naming the container, cnm's Docker driver has to guess the container. This
+    /// field narrows the choice while dockerd is starting, because dockerd then starts only the containers that have a
+    /// restart policy.
     pub has_restart_policy: bool,
 }
 
@@ -52,6 +55,7 @@ impl Identity {
         let name = NAME_KEYS.iter().find_map(|key| arguments.get(key)).filter(|name| !name.is_empty());
         let Some(name) = name else { return Self::new(id, "") };
 
+        // Prefix the name with its namespace or job, as in `default/web`, because the name alone is not unique.
         let mut parts: Vec<&str> = SCOPE_KEYS.iter().filter_map(|key| arguments.get(key)).collect();
         parts.push(name);
         Self::new(id, &parts.join("/"))
@@ -70,10 +74,10 @@ impl Identity {
 
 /// How a runtime has requested an address.
 ///
-/// Docker before version 29 does not say for which container it requests an address. To give a restarted container its
-/// address back, cnm's Docker driver may have to guess which of the earlier containers is starting. A wrong guess gives
-/// one container's address to another. To limit the harm, the driver considers only addresses whose last request was
-/// `Anonymous`.
+/// cnm's Docker driver needs this information for Docker before version 29, which requests an address without naming
+/// the container. The driver then guesses which container is restarting, and assigns that container's previous address.
+/// The guess can be wrong, so the driver considers only addresses that were last requested as `Anonymous`. Thus it
+/// never gives away a static address, or the address of a podman container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestKind {
     /// The runtime's request said which container the address is for.
@@ -158,8 +162,8 @@ impl Holders {
         self.reserved.push(Holder { address, identity: identity.clone(), request_kind, is_released: false });
     }
 
-    /// Sets `identity` as the container that has a reserved address, replacing the identity that ADD has recorded.
-    /// cnm's Docker driver needs this, because it learns a container's id only after ADD.
+    /// Records that the reserved `address` belongs to the container `identity`, and replaces the identity that ADD has
+    /// recorded. cnm's Docker driver needs this, because it learns a container's id only after ADD.
     pub(crate) fn identify(&mut self, address: IpAddr, identity: &Identity) {
         let request_kind = self.remove(address).map_or(RequestKind::Named, |holder| holder.request_kind);
         self.reserve(address, identity, request_kind);

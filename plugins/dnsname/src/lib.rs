@@ -59,9 +59,8 @@ cnm-resolver answers only at 169.254.53.53 and at the host's gateway address.";
         // only the gateway addresses.
         let nameservers: Vec<String> = std::iter::once(&RESOLVER).chain(&gateways).map(IpAddr::to_string).collect();
         let previous_nameservers = std::mem::replace(&mut result.dns.nameservers, nameservers);
-        // prevResult lists the upstream name servers only during the container's first ADD. A later call, such as
-        // CHECK, gets the final result of that ADD. In that result, this plugin has already replaced the upstream
-        // servers with 127.0.0.11 and the gateways.
+        // prevResult lists the upstream servers only during the container's first ADD. In a later call, such as CHECK,
+        // prevResult contains this plugin's own output: 127.0.0.11 and the gateways.
         let knows_upstream = self.is_add && !previous_nameservers.contains(&RESOLVER.to_string());
         let upstream = previous_nameservers.iter().filter_map(|server| server.parse().ok());
 
@@ -99,24 +98,24 @@ cnm-resolver answers only at 169.254.53.53 and at the host's gateway address.";
     }
 }
 
-/// Returns whether the network is internal, which means that containers cannot connect to the outside.
+/// Infers from the routes and routing rules whether the network is internal, which means that containers cannot connect
+/// to the outside. `gateways` are the network's gateway addresses that this host has.
 ///
-/// The result is used if `dnsname`'s key `internal` is not set. The main plugin, such as `bridge`, has a key of the
-/// same name, but `dnsname` cannot read another plugin's keys. So this function infers the value from the routes and
-/// routing rules. `gateways` are the gateway addresses that this host has.
+/// This is the default for `dnsname`'s key `internal`. It has to be inferred because `dnsname` cannot read the
+/// configuration of the main plugin, such as `bridge`, where the user makes a network internal.
 fn is_internal(previous: &AddResult, owner: &Owner, gateways: &[IpAddr], host: &dyn Host) -> Result<bool, Error> {
     if previous.routes.iter().any(|route| leaves_network(route, &previous.ips)) {
         return Ok(false);
     }
     let has_host_link = previous.interfaces.iter().any(|interface| interface.sandbox.is_empty());
     if has_host_link && !gateways.is_empty() {
-        // The host is the gateway. In that case, the main plugin (such as `bridge`) creates policy routing rules for
-        // the network only if the network is internal.
+        // The host is the network's gateway. The main plugin (such as `bridge`) creates policy routing rules for such a
+        // network only if the network is internal. So look for one of these rules.
         return Ok(host.rules()?.iter().any(|rule| rule.belongs_to(&owner.network)));
     }
     // The container has no route out of the network, and the host is not its gateway, so treat the network as internal.
-    // COMPAT(0.1.0): internal networks that this old release has created depend on this case, because their
-    // configuration does not set `internal` for `dnsname`.
+    // COMPAT(0.1.0): that release did not set `internal` for `dnsname` when it created an internal network. Such
+    // networks rely on this default.
     Ok(true)
 }
 

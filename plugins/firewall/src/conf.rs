@@ -12,6 +12,7 @@ const MAX_CHAIN_NAME: usize = 28;
 /// The plugin `firewall`, with its parsed and validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Firewall {
+    /// `backend`: how the rules that accept the containers' traffic are written, for example with nftables or iptables.
     pub(crate) forwarding_backend: ForwardingBackend,
     /// `ingressPolicy`: which other containers may reach the network's containers.
     pub(crate) ingress: Ingress,

@@ -19,7 +19,7 @@ use crate::session::Session;
 /// it.
 ///
 /// If the parent is missing, `created_as` specifies the link to create, such as the VLAN interface `eth0.10`. Without
-/// `created_as`, a missing parent is an error.
+/// `created_as`, a missing parent is an error. It is also an error if the parent's MTU is less than `mtu`.
 pub(super) fn ensure(
     session: &mut Session<'_>,
     network: &str,
@@ -91,6 +91,7 @@ pub(crate) fn delete_unused(kernel: &mut dyn Kernel, parent: &Link) -> Result<()
         return Ok(());
     }
 
+    // `link.parent` is the index of a host link only if `link.parent_netns` is `None`.
     let uses = |link: &Link| link.parent_netns.is_none() && link.parent == parent.index;
     // Search the host and all other namespaces for a link of any kind that is stacked on the parent. If the links of a
     // namespace cannot be listed, assume that the parent is in use.

@@ -40,8 +40,9 @@ impl<D: Driver> Verbs<'_, D> {
         previous: Option<&AddResult>,
     ) -> Result<(), Error> {
         let Self { driver, ipam, request, scope } = *self;
-        // Under Nomad (`Scope::Essentials`), do not check a DHCP lease. The check could fail merely because the
-        // reference plugin's DHCP daemon holds the lease, and Nomad kills a container whose CHECK fails.
+        // Under Nomad (`Scope::Essentials`), do not check a DHCP lease, because Nomad kills a container whose CHECK
+        // fails. The check would fail even for a valid lease if the reference plugin's DHCP daemon, and not cnm's,
+        // holds that lease.
         if let Some(ipam) = ipam.filter(|ipam| scope != Scope::Essentials || !ipam.is_dhcp()) {
             ipam.check()?;
         }
@@ -83,6 +84,8 @@ impl<D: Driver> Verbs<'_, D> {
                 if scope == Scope::Host {
                     check_foreign_links(session, &host_veth, &network)?;
                 }
+                // The expected objects refer to the veth by the name that cnm would choose. Use its actual name
+                // instead.
                 replace_link_name(&mut endpoint.resources, &link.name, &host_veth);
                 if host_veth != link.name {
                     reference_veth = Some(host_veth);
@@ -91,9 +94,11 @@ impl<D: Driver> Verbs<'_, D> {
             None => {}
         }
         resources::check_all(session, &endpoint.resources)?;
-        // Check the addresses in prevResult only if this driver is responsible for them. That is true of a driver that
-        // has created the interface `CNI_IFNAME`. It is also true of the driver `host`, whose result lists the host's
-        // addresses. With a driver like `loopback`, the interface and its addresses belong to another plugin.
+        // Check the addresses in prevResult only if they belong to this driver. There are two such cases:
+        // - The driver has created the interface `CNI_IFNAME`.
+        // - The driver is `host`, whose result lists the host's addresses.
+        //
+        // With a driver like `loopback`, the interface and its addresses belong to another plugin.
         if scope == Scope::All && (endpoint.link.is_some() || D::ISOLATION == Isolation::Host) {
             check_addresses(session, owner, previous)?;
         }
@@ -103,6 +108,8 @@ impl<D: Driver> Verbs<'_, D> {
         let lease = AddResult { interfaces: Vec::new(), ..previous.clone() };
         let mut join = driver.join(owner, sandbox, lease)?;
         scope.retain_covered(&mut join.endpoint);
+        // Do not expect this network's default route in a pod that has its default route through another network
+        // (Multus).
         route::omit_replaced_defaults(session, request, &mut join.endpoint)?;
         // COMPAT(0.1.0-beta): do not expect routing rules and `unreachable` routes in a network that 0.1.0-beta or
         // earlier has created.
@@ -142,15 +149,17 @@ fn check_addresses(session: &mut Session<'_>, owner: &Owner, previous: &AddResul
     }
 }
 
-/// Checks that the alias of the veth `host_veth` lists the network's *foreign* links correctly. These are the links
-/// that cnm did not create, such as an administrator's bridge.
+/// Checks that the alias of the veth `host_veth` has an up-to-date list of the network's *foreign* links. These are the
+/// links that cnm did not create, such as an administrator's bridge.
 ///
-/// `cnm repair --watch` must not recreate a deleted foreign link. The list is the only way to know who had created a
-/// link that is gone. A veth from cnm 0.2.0 or earlier lacks the list until a repair adds it.
+/// `cnm repair --watch` needs this list, because it must not recreate a foreign link that was deleted. Once a link is
+/// gone, only the list still shows that the link was foreign.
+///
+/// A veth from cnm 0.2.0 or earlier lacks the list until a repair adds it.
 fn check_foreign_links(session: &mut Session<'_>, host_veth: &str, network: &[SharedResource]) -> Result<(), Error> {
     let alias = session.link(Netns::Host, host_veth)?.unwrap_or_default().alias;
     let foreign = resources::link::foreign_links(session, network, &alias)?;
-    // Expect the list only in an alias that cnm has written. Such an alias contains an `OwnerTag`.
+    // An alias without an `OwnerTag` was not written by cnm, so do not expect it to list the foreign links.
     if OwnerTag::read(&alias).is_none() || OwnerTag::foreign_links(&alias).eq(foreign.iter().map(String::as_str)) {
         return Ok(());
     }

@@ -40,12 +40,12 @@ pub(crate) struct PortMaps {
     pub(crate) published: Set,
     /// Maps protocol and host port to a container's address and port.
     pub(crate) ports: Set,
-    /// Maps address, protocol and port of the host to a container's address and port.
+    /// Maps host address (`hostIP`), protocol and host port to a container's address and port.
     pub(crate) host_ports: Set,
     /// Maps input interface, protocol and host port to a container's address and port.
     ///
-    /// A container can publish the same port in several networks. With this map, each client reaches the container's
-    /// address in the client's own network.
+    /// This map is for a container that is connected to several networks, and publishes the same port in each. A client
+    /// in network A is then redirected to the container's address in A, and a client in B to its address in B.
     pub(crate) interface_ports: Set,
     /// Maps input interface, host address, protocol and host port to a container's address and port.
     pub(crate) interface_host_ports: Set,
@@ -150,8 +150,12 @@ pub(crate) static BASE: Base = Base {
             ),
             // Runs before `ipmasq-postrouting`, because only the first source NAT of a connection counts.
             Chain::with_hook("publish-postrouting", Hook::nat(HookPoint::Postrouting, 99), masquerade_rules()),
-            // Drops packets from outside that are addressed to 127.0.0.0/8. This chain must run before all DNAT chains,
-            // because the kernel calls no further NAT chain after a redirection.
+            // The next two chains drop forged packets, which have a loopback address but did not arrive on `lo`. One
+            // filter chain in the prerouting hook could replace both, but would cost 2 % more CPU time for each
+            // forwarded packet. A NAT chain avoids that cost, because it sees only the first packet of a connection.
+            //
+            // This NAT chain drops packets from outside that are addressed to 127.0.0.0/8. It must run before all DNAT
+            // chains: once a chain has redirected a packet, the kernel skips the remaining NAT chains.
             Chain::with_hook(
                 "publish-loopback-prerouting",
                 Hook::nat(HookPoint::Prerouting, -102),
@@ -176,8 +180,8 @@ fn dnat_rules(family: Family) -> Vec<Rule> {
         Rule::default().family(family).lookup(key, map).then([Expression::Dnat { family }]).comment(reason)
     };
     vec![
-        // If a container publishes a port in several networks, these two rules send a client in one of those networks
-        // to the container's address in the same network. The input interface identifies the client's network.
+        // The first two rules are for a container that publishes the same port in several networks, say A and B. They
+        // redirect a client in A to the container's address in A. The input interface identifies the client's network.
         dnat(&[interface, address, protocol, port], &maps.interface_host_ports, FROM_NETWORK),
         dnat(&[interface, protocol, port], &maps.interface_ports, FROM_NETWORK),
         dnat(&[address, protocol, port], &maps.host_ports, "to a port with hostIP"),
@@ -191,7 +195,7 @@ fn dnat_rules(family: Family) -> Vec<Rule> {
 
 /// Returns the rule that exempts loopback addresses from the DNAT of published ports:
 ///
-/// - IPv4: all except 127.0.0.1, so that a host service like the resolver at 127.0.0.53 stays reachable.
+/// - IPv4: all except 127.0.0.1, so that a host service like systemd-resolved at 127.0.0.53 stays reachable.
 /// - IPv6: `::1`, because the kernel cannot forward packets with that address.
 pub(super) fn loopback_exemption(family: Family) -> Rule {
     let rule = if family.is_v6() {
@@ -221,13 +225,14 @@ fn masquerade_rules() -> Vec<Rule> {
         let hairpins = &maps(family).hairpins;
         let redirected = || Rule::default().family(family).redirected().has_label(TO_HOST_LABEL);
 
+        // Masquerade every connection to a port that is published with `masqAll`.
         rules.push((redirected().lookup(&output_key, &maps(family).masqueraded), "masqAll"));
         // Masquerade connections from the container's own network. Their packets arrive on the same interface through
         // which the host reaches the container, for example the network's bridge.
         rules.push((redirected().lookup(&input_key, hairpins), "from the container's own network"));
-        // With `bridge-nf-call-iptables`, the previous rule misses a client on the same bridge: its packets are bridged
-        // after DNAT, and have no input interface in postrouting (index 0). So also masquerade packets without an input
-        // interface. The host's own packets have none either, so exclude local source addresses.
+        // Masquerade connections from the container's own bridge if `bridge-nf-call-iptables` is on. Their packets are
+        // then bridged after DNAT, and reach postrouting without an input interface (index 0), so a look-up by input
+        // interface misses them. The host's own packets also have the index 0; `saddr_not_local` excludes them.
         let bridged = redirected().is(Selector::IIF, [0; 4]).saddr_not_local();
         rules.push((
             bridged.lookup(&output_key, hairpins),
@@ -251,14 +256,11 @@ fn masquerade_rules() -> Vec<Rule> {
 /// The index of `lo` in every network namespace.
 const LOOPBACK_INDEX: u32 = 1;
 
-/// Completes `rule`, which matches a loopback address, so that it drops the packets that did not arrive on `lo`.
+/// Turns `rule` into a rule that drops forged loopback packets. `rule` must match a loopback address as the source or
+/// destination. This function adds the condition that the packet did not arrive on `lo`, and the verdict `drop`.
 ///
-/// The kernel has its own check for such forged packets, but that check is not enough: it runs only after DNAT, and
+/// The kernel has its own check for such packets, but that check is not enough: it runs only after DNAT, and
 /// `route_localnet` switches it off.
-///
-/// The resulting rules go into two chains: a filter chain in the input hook, and a NAT chain in the prerouting hook. A
-/// single filter chain in the prerouting hook would be simpler, but would cost 2 % more CPU time for each forwarded
-/// packet. The NAT chain avoids that cost, because it sees only the first packet of a connection.
 fn drop_forged(rule: Rule) -> Rule {
     rule.differs(Selector::IIF, LOOPBACK_INDEX.to_ne_bytes()).verdict(Verdict::Drop).comment(FORGED_LOOPBACK)
 }
@@ -279,7 +281,8 @@ fn input_rules() -> Vec<Rule> {
 /// Returns rules, without verdicts, that match packets whose destination is the container side of a published port:
 /// for `-p 8080:80`, the container's address and port 80.
 ///
-/// The rules reuse the two sets for masquerading, so they miss a port that is published with `"snat": false`.
+/// The rules look up the destination in the sets `hairpins` and `masqueraded`. A port that is published with
+/// `"snat": false` is in neither set, so the rules do not match it.
 pub(crate) fn match_published_ports(family: Family) -> [Rule; 2] {
     let rule = |set| Rule::default().family(family).lookup(&key_fields(Selector::OIFNAME, family), set);
     [rule(&maps(family).hairpins), rule(&maps(family).masqueraded)]

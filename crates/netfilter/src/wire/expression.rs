@@ -139,7 +139,7 @@ pub(crate) enum Expression {
     /// Looks up a key in a map, and overwrites the key with its value. The `u32` is the number of the register that
     /// holds the key; a long key continues in the following registers.
     Map(&'static Set, u32),
-    /// Ends the rule if a set has the key in the first register: `!= @<set>`.
+    /// Searches a set for the key that the first register holds, and ends the rule if the key is found: `!= @<set>`.
     NotIn(&'static Set),
     /// Adds the key in the first register to a set. Ends the rule if the set is full.
     Add(&'static Set),

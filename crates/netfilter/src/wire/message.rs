@@ -43,7 +43,8 @@ impl MessageType {
     }
 }
 
-/// Builds the header that follows the netlink header in every netfilter message (`struct nfgenmsg`).
+/// Builds the header that follows the netlink header in every netfilter message (`struct nfgenmsg`). `resource` is its
+/// field `res_id`.
 pub(super) fn header(family: u8, resource: u16) -> [u8; HEADER] {
     let [high, low] = resource.to_be_bytes();
     [family, 0, high, low]

@@ -43,8 +43,9 @@ pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Result<
     let current_result =
         AddResult { ips, routes: lease.routes.into_iter().chain(ipv6_routes).collect(), ..saved_result.clone() };
 
-    // Convert both results to JSON in the network's CNI version, and compare that. A result in an older CNI version has
-    // no route metrics, so comparing the structs would mistake the lease's metric for a change.
+    // Compare the two results as JSON in the network's CNI version, not as structs. Older CNI versions cannot store
+    // route metrics. The saved result then lacks the metric that the lease's routes have, and the structs would differ
+    // although nothing has changed.
     let current_json = current_result.print(version)?;
     if current_json == saved_result.print(version)? {
         return Ok(None);

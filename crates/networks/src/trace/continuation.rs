@@ -28,11 +28,12 @@ pub(super) fn find(host: &Namespace, request: &Request<'_>, report: &Report) -> 
     let departure = report.departure?;
     let Departure { mut source, mut destination, .. } = departure;
 
-    // The routing mesh forwards a published port to a container on another host by DNAT to an *ingress address* (in
-    // 240.0.0.0/4 for IPv4). That address stands for the container only on this host, so it would be useless in a
-    // command for the other host. Use these addresses instead:
-    // - As the destination, the container's real address, which is the next hop of the route to the ingress address.
-    // - As the source, this host's address in the overlay.
+    // If the destination is an *ingress address* (in 240.0.0.0/4 for IPv4), the routing mesh has redirected the test
+    // packet to a container on another host. An ingress address is this host's private stand-in for that container, and
+    // would be useless in a command for the other host. So replace both addresses:
+    // - The destination becomes the container's real address. This host's route to the ingress address has the real
+    //   address as its gateway.
+    // - The source becomes this host's address in the overlay.
     if ingress_addresses(Family::of(destination.ip())).contains(&destination.ip()) {
         destination.set_ip(host.route_to(destination.ip()).ok()??.gateway?);
         source = host.source_towards(destination.ip())?;
@@ -48,7 +49,8 @@ pub(super) fn find(host: &Namespace, request: &Request<'_>, report: &Report) -> 
     Some(Continuation { host: name_other_host(departure)?, command })
 }
 
-/// Returns a name for the host to which the test packet was sent. `None` if that machine is not part of the cluster.
+/// Returns a name for the host to which the test packet was sent. Returns `None` if the packet went to an ordinary
+/// machine: not to a host of the cluster, not through a VXLAN tunnel, and not to a Kubernetes pod.
 fn name_other_host(Departure { destination, tunnel_peer, .. }: Departure) -> Option<String> {
     let peer = tunnel_peer.unwrap_or(destination.ip());
     let members = agent::status().map(|status| status.hosts).unwrap_or_default();

@@ -47,15 +47,16 @@ pub(crate) fn routed_addresses<'a>(host: &'a Namespace, attachment: &Attachment)
     routed.collect()
 }
 
-/// Checks that the host's link with the index `output` leads to the container of `attachment`. If it does not, returns
-/// the reason.
+/// Checks that a test packet for the container of `attachment` leaves the host through a link that leads to this
+/// container. `output` is the index of the packet's output link. Returns the reason if the packet cannot arrive.
 pub(super) fn examine_output(host: &Namespace, attachment: &Attachment, output: u32) -> Option<Cause> {
     let veth = find_veth(host, attachment)?;
     let output = host.links.get(&output)?;
     if !veth.up {
         return Some(Cause::new(CauseKind::Link, format!("the link {} on the host is down", veth.name)));
     }
-    // A bridge may flood the packet to all its ports, so any port of the container's bridge is correct.
+    // Accept any port of the container's bridge as the output link. If a bridge does not know the destination's MAC
+    // address, it floods the packet to all its ports, so the trace may have seen the copy for another port.
     let is_flooded = veth.master != 0 && output.master == veth.master;
     if is_flooded || is_on_same_segment(host, output, veth) {
         return None;
@@ -70,10 +71,13 @@ fn find_veth<'a>(host: &'a Namespace, attachment: &Attachment) -> Option<&'a Lin
     host.links.values().find(|link| names.contains(&link.name.as_str()))
 }
 
-/// Whether `link` reaches the container behind the host's `veth` without routing. That is true if `link` is:
+/// Whether the host's `link` is on the same Ethernet segment as a container. `veth` is the host's end of the
+/// container's veth pair. The result is true in three cases:
 ///
-/// - `veth` itself, or its bridge;
-/// - the veth peer of another port of that bridge, such as the gateway interface of a VLAN.
+/// - `link` is `veth` itself.
+/// - `link` is the container's bridge.
+/// - `link` is one end of a second veth pair, whose other end is a port of the container's bridge. An example is
+///   `<bridge>.<vlan>`, the link that has the gateway address in a network with a VLAN.
 fn is_on_same_segment(host: &Namespace, link: &Link, veth: &Link) -> bool {
     if link.index == veth.index || link.index == veth.master {
         return true;

@@ -37,7 +37,8 @@ fn poll(runtime: &Runtime, sender: &Sender<Event>) {
     let mut network_settings = read_network_settings(config_dir);
     let mut podman_networks = file_versions();
     let mut saved_results = cache.modification_times();
-    // Pair each daemon with the modification time that its socket had when its failure was last reported.
+    // For each daemon, remember which process was last reported as failed, so that it is not reported again. A process
+    // is identified by the modification time of its socket file.
     let mut daemons = on_demand_daemons().map(|daemon| (daemon, None));
     loop {
         #[expect(clippy::disallowed_methods, reason = "inotify cannot watch directories that do not exist yet")]

@@ -41,9 +41,9 @@ pub fn configuration(node: &str, settings: &OverlaySettings, pod_cidrs: &[IpNet]
         conflist::set_plugin_mtu(&mut overlay, mtu.into());
     }
 
-    // `disableGC` is for nodes with CRI-O and Multus. There, CRI-O connects all pods through Multus's configuration, so
-    // it believes that this network has no pods. When CRI-O starts, it would call GC on this network with an empty list
-    // of pods to keep, and that would disconnect the running pods.
+    // `disableGC` keeps CRI-O from disconnecting the running pods on a node with Multus. When CRI-O starts, it calls GC
+    // on this network, and passes the list of pods to keep. That list would be empty, because CRI-O has connected all
+    // pods through Multus's configuration.
     Ok(json!({
         "cniVersion": "1.0.0",
         "disableGC": true,

@@ -2,6 +2,8 @@
 //!
 //! In the mode `overlay`, every node runs an agent. The agents call the nodes *hosts*. An agent's configuration lists a
 //! few *seeds*: the hosts that the agent contacts first, to learn about all other hosts.
+//!
+//! COMPAT(0.2.0): the mode `overlay` exists for the clusters that were installed with that release.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -10,8 +12,8 @@ use anyhow::Context;
 use pod_routes::{Node, Nodes};
 use serde_json::json;
 
-/// Determines the number of seeds, the nodes that an `overlay-agent` contacts first. With the value 3, the seeds are
-/// the cluster's first 3 nodes in alphabetical order, plus the 3 nodes that follow the agent's own node in that order.
+/// The number of nodes in each of the two groups of seeds. Seeds are the nodes that an `overlay-agent` contacts first.
+/// With the nodes sorted by name, one group starts at the first node, and the other starts after the agent's own node.
 const SEEDS_PER_GROUP: usize = 3;
 
 /// Returns the content of `overlay-agent.toml` for the node `name`. `key` is the cluster's secret key, and `metrics` is

@@ -1,5 +1,8 @@
 //! Answers the requests that the plugin `vxlan-overlay` and the command `cnm` send to the agent's Unix socket.
 //!
+//! During ADD and STATUS, the plugin asks the agent whether a container may join an overlay (`AdmitRequest`). The agent
+//! then checks that the plugin's settings agree with the cluster's.
+//!
 //! A *host subnet* is a range of an overlay's subnet from which only one host assigns addresses. A host reserves such a
 //! range by announcing a *claim* to the cluster.
 //!
@@ -21,7 +24,7 @@ use crate::probe::{examine, ping};
 use crate::problem::Problem;
 
 /// How long the agent delays its response to a request to leave the cluster, so that the other hosts learn of the
-/// departure first. In this time, gossip repeats a lost message twice.
+/// departure first. If the announcement is lost, gossip has time to repeat it twice.
 const LEAVE_TIME: Duration = Duration::from_millis(1500);
 /// How long the agent delays its response to `cnm drain`, which takes a container out of load balancing. In this time,
 /// all hosts stop sending new connections to that container, and TCP handshakes that have already begun can finish. The
@@ -62,12 +65,14 @@ impl Agent<'_> {
             Request::Tunnel { vni } => Response::Tunnel { address: members.default_tunnel_address(*vni) },
             Request::Define(network) => {
                 self.cluster.define_network(network.clone());
-                // `cnm network create` has called the plugin's STATUS just before, and `admit` has kept the plugin's
-                // request. Use it to reserve host subnets now, so that the first ADD does not have to wait for them.
+                // Reserve the new network's host subnets now, so that the first ADD does not have to wait for them. The
+                // reservation needs the plugin's `AdmitRequest`. The plugin has sent one just before, when
+                // `cnm network create` called STATUS, and `admit` has stored it in `last_status_request`.
                 if let Some(request) = self.last_status_request.take_if(|request| request.vni == network.vni) {
                     self.cluster.claim_in_advance(&request);
-                    // Save the reserved host subnets in their state file at once. `cnm network rm` releases the subnets
-                    // by deleting that file, which works only if the file exists.
+                    // Write the reservation's state file at once, because the user may remove the network before any
+                    // ADD. `cnm network rm` deletes this file, and the agent releases the host subnets when it sees
+                    // that the file has disappeared.
                     self.state.save_claims(&self.cluster);
                     self.state.save_admission(&request, self.cluster.host_subnets(request.vni).as_ref());
                 }
@@ -98,9 +103,12 @@ impl Agent<'_> {
 
     /// Returns the cluster's settings for the overlay `name`.
     ///
-    /// If `binding` is true in the response, `cnm network create` on this host must use these settings. It is false if
-    /// the cluster has no settings for `name`, or if this host may replace them. A host may replace the settings if it
-    /// has had the overlay itself, with settings that do not conflict with the cluster's.
+    /// The response's field `binding` says whether `cnm network create` on this host must use these settings. It is
+    /// false in two cases:
+    ///
+    /// - The cluster has no settings for `name`.
+    /// - This host may change the cluster's settings. It may do so if it has or had the overlay, and its own settings
+    ///   did not conflict with the cluster's.
     fn describe_network(&self, name: &str) -> Response {
         Response::Network { network: self.cluster.find_network(name), binding: self.cluster.is_binding(name) }
     }
@@ -109,6 +117,7 @@ impl Agent<'_> {
     /// they do not block the main loop. When they have finished, [`Self::report`] sends the response.
     fn examine(&mut self, pending: PendingRequest) {
         let mut plan = examine::Plan::new(self.cluster.members());
+        // Unlike `Status`, `Examine` also tests the other hosts' VXLAN ports.
         if matches!(pending.request, Request::Examine {}) {
             plan.add_port_tests(self.cluster.members(), &self.dataplane.local);
         }
@@ -154,14 +163,12 @@ impl Agent<'_> {
 
         let admission = self.cluster.admit(request, arrived_at.elapsed()).await;
         if let Admission::Accepted(host_subnets) = &admission {
-            // Prepare to reserve (claim) host subnets during `cnm network create`, so that the network's first ADD does
-            // not have to wait for them. That command causes two requests:
+            // Store the request if it comes from the plugin's STATUS (`claim` is false). `cnm network create` calls
+            // STATUS, and then sends `Request::Define`. The handler of `Define` uses the stored request to reserve host
+            // subnets, so that the network's first ADD does not have to wait for them.
             //
-            // 1. It calls the plugin's STATUS, which sends an `AdmitRequest` with `claim` set to false.
-            // 2. It sends `Request::Define`, at which the agent reserves the host subnets.
-            //
-            // Step 2 needs the request from step 1, so keep that request. Host subnets that the configuration sets
-            // explicitly (`fixed_subnets`) are not reserved in advance.
+            // Do not store it if the configuration sets the host subnets explicitly (`fixed_subnets`). Such subnets are
+            // not reserved in advance.
             let can_claim_later = !request.claim && request.fixed_subnets().is_empty();
             self.last_status_request = if can_claim_later { Some(request.clone()) } else { None };
 
@@ -176,7 +183,7 @@ impl Agent<'_> {
     /// Handles only the overlays that have a routing mesh (the option `ingress`), because the mesh does not work
     /// without the reservation. Returns whether any overlay needed a reservation.
     pub(super) fn claim_existing_ingress_networks(&mut self) -> bool {
-        // Wait until the agent has read this host's containers from the kernel.
+        // Do nothing until the agent has read this host's containers from the kernel, which `is_published` indicates.
         if !self.cluster.is_published() {
             return false;
         }

@@ -21,8 +21,8 @@ pub(crate) fn create(session: &mut Session<'_>, entries: &BridgeEntries) -> Resu
     let bridge = session.index(Netns::Host, bridge)?;
     let port = session.index(Netns::Host, port)?;
     let mac = mac_of(session, link)?;
-    // Add the FDB entry before the neighbour entries. When the overlay's control plane sees a new neighbour, it can
-    // then always find the bridge port for the neighbour's MAC address.
+    // Add the FDB entry before the neighbour entries. When the overlay's control plane sees a new neighbour entry, it
+    // needs the FDB entry to find the bridge port for that MAC address.
     session.queue(Netns::Host, Change::SetFdb(LinkName::Index(port), FdbEntry { mac, vtep: None }));
     for ip in addresses {
         session.queue(Netns::Host, Change::SetNeighbour(LinkName::Index(bridge), Neighbour { ip: *ip, mac }));

@@ -1,14 +1,16 @@
 //! Decides whether this node uses the mode `overlay`, and runs that mode.
 //!
-//! In the mode `overlay`, all pods share one VXLAN network. It is the pod network of clusters that were installed with
-//! cnm 0.2.0. The other modes (`vxlan`, `direct` and `wireguard`) are called *routed*, because each node has routes to
-//! the other nodes' pods. The variable `MODE` in cnm's manifest selects a mode. If it is unset, a cluster keeps its
-//! current kind of pod network.
+//! In the mode `overlay`, all pods share one VXLAN network. The other modes (`vxlan`, `direct` and `wireguard`) are
+//! called *routed*, because each node has routes to the other nodes' pods. The variable `MODE` in cnm's manifest
+//! selects a mode. If it is unset, a cluster keeps its current kind of pod network.
 //!
 //! The mode `overlay` runs as two processes with different privileges:
 //! - The child process `cnm-kubernetes agent` (module `agent`) watches the Kubernetes API, runs the daemon
-//!   `overlay-agent`, and writes the CNI configuration to a file. It may not enter network namespaces.
-//! - The parent process (module `network`) installs that configuration on the node. It may enter network namespaces.
+//!   `overlay-agent`, and writes the CNI configuration to a file. It is not allowed to enter network namespaces.
+//! - The parent process (module `network`) installs that configuration on the node. It is allowed to enter network
+//!   namespaces.
+//!
+//! COMPAT(0.2.0): the mode `overlay` exists for the clusters that were installed with that release.
 
 pub(crate) mod agent;
 pub(crate) mod network;
