@@ -5,14 +5,15 @@
 //! *difference*. If one of cnm's plugins reports a difference, the plugin is called again with REPAIR, a command that
 //! cnm adds to CNI. Other projects' plugins get only CHECK.
 //!
-//! Whatever a repair restores must be removed when the container is disconnected. So REPAIR records what it restores,
-//! and the DEL of cnm's main plugins, like `bridge`, removes the recorded objects. Another project's main plugin would
-//! not remove them. So if such a plugin has created the container's link, the repair skips cnm's plugins. cnm
-//! recognises its own links by a *mark* in their name or alias.
+//! A network's *main plugin*, like `bridge`, creates the container's link. When the container is disconnected, the main
+//! plugin's DEL runs last. If the main plugin is cnm's, this DEL also removes everything that REPAIR has restored and
+//! recorded. Another project's main plugin would leave all that behind, so a repair calls none of cnm's plugins for its
+//! containers. cnm recognises its own links by a *mark* in their name or alias.
 //!
 //! The plugin `firewall` can open published ports in another firewall, like ufw, by adding *accept rules* to it. The
-//! key `acceptPublishedPorts` turns this on or off. A repair must not reopen ports that the administrator has closed,
-//! so it uses the current value of that key, and repairs `firewall` before `portmap`.
+//! key `acceptPublishedPorts` turns this on or off, and the administrator may have changed the key since ADD. To avoid
+//! reopening ports that were closed on purpose, a repair reads the key from the network's current file. It also lets
+//! `firewall` delete outdated accept rules before `portmap` forwards the ports again.
 
 use cni::{Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, REPAIR, Version};
 use model::{ACCEPT_PUBLISHED_PORTS, Netns};
@@ -88,10 +89,10 @@ pub fn repair(
     // If the network uses features that only cnm's plugins have, prefer cnm's plugin directory in `CNI_PATH`.
     let runtime = &runtime.for_network(&network);
     let mut not_checked = prepare_check(runtime, &mut network)?;
-    // `cnm repair --watch` uses `HostOnly`, and can run while the runtime disconnects the container. It may then
-    // restore rules that the DEL of a chained plugin, like `portmap`, has just removed. cnm's main plugins handle this
-    // race: their DEL runs last, and removes whatever a repair has restored. Another project's main plugin would leave
-    // the rules behind, so skip the container in that case.
+    // The automatic repair (`cnm repair --watch`, mode `HostOnly`) can race with a disconnect: the DEL of `portmap`,
+    // for example, deletes its rules, and the repair restores them. If the main plugin is cnm's, that is harmless,
+    // because its DEL runs last and deletes the restored rules. Another project's main plugin would leave them behind,
+    // so skip its containers.
     if mode == RepairMode::HostOnly && is_main_plugin_foreign(runtime, &network) {
         not_checked = Some("the network's main plugin is not cnm's".into());
     }
@@ -100,6 +101,7 @@ pub fn repair(
     // container.
     let is_renamed = endpoint.is_renamed(&attachment.ifname);
     let is_host_only = is_renamed || mode == RepairMode::HostOnly;
+    // `endpoint.link` is in the host's namespace only for a veth pair. `Marked` means that cnm manages the link.
     let is_cnm_veth = endpoint.link_state == LinkState::Marked && matches!(endpoint.link, Some((Netns::Host, _)));
     if is_renamed && !is_cnm_veth {
         not_checked = Some("the container has renamed its interface".into());
@@ -121,24 +123,26 @@ pub fn repair(
     repair.run(&network.plugins, is_unchanged)
 }
 
-/// Updates `acceptPublishedPorts` in `network` from the network's current configuration file. This key makes the plugin
-/// `firewall` open published ports in firewalls like ufw.
+/// Updates the key `acceptPublishedPorts`, which makes the plugin `firewall` open published ports in firewalls like
+/// ufw. Returns whether the new value is certain to be current.
 ///
-/// `network` is the configuration that was saved when the container was connected, and the administrator may have
-/// changed the key since then. All containers of a network share the firewall rules. So a repair with the saved value
-/// would undo the change for the whole network.
+/// `network` is the configuration that was saved at the container's ADD. This function replaces the key's value with
+/// the one in the network's current file, or with the last known value if there is no valid file.
+///
+/// A repair must not use the value from ADD. All containers of a network share the firewall rules, so the old value
+/// would undo the administrator's later change for the whole network.
 fn use_current_accept_setting(runtime: &Runtime, network: &mut NetworkConfig, mode: RepairMode) -> Certainty {
     let value_at_add = accept_published_ports_of(network);
     let certainty = runtime.refresh_accept_published_ports(network);
     if certainty == Certainty::Current && mode != RepairMode::DryRun {
-        // `network` has the current value at this point. Save that value, so that later repairs can use it if the
-        // network's file becomes unreadable. `value_at_add` only serves to detect whether the value has changed.
+        // Save the current value under `/run`, so that later repairs can use it if the network's file becomes
+        // unreadable. If the value equals `value_at_add`, no new file is needed.
         record_applied_value(network, value_at_add.as_ref());
     }
     certainty
 }
 
-/// The CHECK and REPAIR calls of all plugins for one attachment.
+/// Calls CHECK, and if necessary REPAIR, of each plugin in one attachment's network.
 struct ChainRepair<'a> {
     runtime: &'a Runtime,
     chain: PluginChain<'a>,
@@ -147,8 +151,8 @@ struct ChainRepair<'a> {
     mode: RepairMode,
     /// Whether the plugins must leave the container's network namespace alone.
     is_host_only: bool,
-    /// Whether the value of `acceptPublishedPorts` that the plugins get was just read from the network's file, or may
-    /// be outdated.
+    /// Whether the plugin `firewall` is certain to get the current value of its key `acceptPublishedPorts`. The value
+    /// may be outdated if cnm has found no valid configuration file for the network.
     certainty: Certainty,
 }
 
@@ -158,10 +162,10 @@ impl ChainRepair<'_> {
     fn run(&self, plugins: &[Plugin], is_unchanged: impl Fn() -> bool) -> Result<RepairReport, Error> {
         let Self { runtime, chain, attachment, endpoint, mode, .. } = self;
         let result = chain.saved_result();
-        // A repair must not change the namespace of another container. Normally, finding the container's interface in a
-        // namespace proves that the namespace is the right one. But a main plugin like `none` creates no interface
-        // (`NotNeeded`), so only the saved path identifies the namespace. If that path is `/proc/PID/ns/net`, the PID
-        // may have been reused. In that case, report the CHECK errors, but do not repair them.
+        // If the namespace may belong to another container, report the CHECK errors but repair nothing. That doubt
+        // arises if both of these hold:
+        // - The container has no interface by which cnm could recognise its namespace, as with the main plugin `none`.
+        // - The namespace's path is `/proc/PID/ns/net`, so it leads to another process if the PID was reused.
         let is_netns_uncertain = endpoint.link_state == LinkState::NotNeeded && is_path_of_process(&endpoint.netns);
 
         let mut report = RepairReport::default();
@@ -230,8 +234,8 @@ impl ChainRepair<'_> {
 
     /// Whether it is safe to call `plugin` for this attachment, with either CHECK or REPAIR.
     fn may_call(&self, plugin: &Plugin, is_cnm_plugin: bool) -> bool {
-        // Plugins need the path of the container's namespace. `endpoint.netns` is empty if the path that ADD got may
-        // belong to another container by now.
+        // Plugins need the path of the container's network namespace. An empty path means that cnm knows none that is
+        // safe to use: the path that was saved at ADD may lead to another container by now.
         if self.endpoint.netns.is_empty() {
             return false;
         }
@@ -240,20 +244,20 @@ impl ChainRepair<'_> {
             // container, and would leave behind whatever cnm's plugins had restored.
             self.endpoint.link_state != LinkState::Foreign
         } else {
-            // A repair must not cause a call to a third-party IPAM plugin. cnm's plugins skip such an IPAM plugin on
-            // request (`OWN_IPAM_ONLY`). But here `plugin` belongs to another project, so its CHECK would call the IPAM
-            // plugin.
+            // A repair must never run a third-party IPAM plugin. Only cnm's plugins can be told to omit the IPAM call
+            // (`OWN_IPAM_ONLY`). `plugin` is not cnm's, so skip it entirely if it uses such an IPAM plugin.
             !has_foreign_ipam(plugin)
         }
     }
 
-    /// Whether the CHECK of `plugin` may have failed because the administrator has closed the published ports on
-    /// purpose. A repair must then skip the plugin, or it would open the ports again.
+    /// Whether a failed CHECK of the plugin `firewall` may only mean that the administrator has closed the published
+    /// ports. The repair then skips the plugin, because REPAIR would open the ports again. Always false for other
+    /// plugins.
     ///
-    /// This is the case for the plugin `firewall` if both of these conditions hold:
+    /// cnm suspects this if both of these hold:
     ///
-    /// - The current `acceptPublishedPorts` is unknown, for example because the network's file is missing or invalid.
-    /// - The existing rules are correct for `"acceptPublishedPorts": false`.
+    /// - It cannot read the current value of `acceptPublishedPorts`, for example because the network's file is invalid.
+    /// - The same CHECK succeeds with `"acceptPublishedPorts": false`.
     fn may_be_intended(&self, plugin: &Plugin, request: &Value) -> bool {
         plugin.kind() == PluginKind::Firewall
             && self.certainty == Certainty::MayBeOutdated
@@ -291,8 +295,8 @@ fn is_intact_with_closed_ports(chain: &PluginChain<'_>, firewall: &Plugin, reque
 
 /// Whether the network's main plugin, like `bridge`, resolves to another project's binary in `CNI_PATH`.
 ///
-/// Only main plugins that are known to create the container's link are considered. For any other plugin, the result is
-/// `false`. An example is `flannel`, which delegates the link's creation to another plugin.
+/// Returns `false` for a main plugin that is not known to create the container's link itself. For example, `flannel`
+/// delegates that work to another plugin.
 fn is_main_plugin_foreign(runtime: &Runtime, network: &NetworkConfig) -> bool {
     let main_plugin = network.main_plugin();
     main_plugin.kind().always_creates_link() && runtime.find_foreign_plugin(&main_plugin.name).is_some()

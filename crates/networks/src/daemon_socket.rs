@@ -49,8 +49,9 @@ pub(crate) struct OnDemandDaemon {
     /// The request that tests whether the daemon responds; it has no side effects. `Framing` says how the end of the
     /// request is marked on the socket.
     ping: (&'static str, Framing),
-    /// Returns whether the daemon should be probed. The DHCP daemon is probed only while cnm has leases, because its
-    /// socket may otherwise belong to the reference plugin's daemon.
+    /// Returns whether cnm needs the daemon, and so should ping it. The DHCP daemon is needed only while cnm has saved
+    /// leases. Without leases, the process at the socket may be the daemon of the CNI reference plugin `dhcp`, which
+    /// uses the same path.
     is_needed: fn() -> bool,
 }
 
@@ -77,11 +78,11 @@ pub(crate) fn on_demand_daemons() -> [OnDemandDaemon; 2] {
 /// The result of [`OnDemandDaemon::ping_and_kill_if_hung`], which pings a daemon through its Unix socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DaemonHealth {
-    /// There is nothing to restart, for one of these reasons:
+    /// cnm has found nothing that it could restart. This covers three cases:
     ///
     /// - The daemon has answered.
-    /// - The daemon is not needed, or has no socket.
-    /// - The daemon hangs, but cnm cannot kill it, or it is the reference plugin's daemon.
+    /// - The daemon was not pinged, because it is not needed or has no socket.
+    /// - The daemon hangs, but was not killed. For example, it runs in another PID namespace, or is not cnm's binary.
     Fine,
     /// The daemon has exited without deleting its socket.
     Dead,

@@ -35,7 +35,7 @@ fn positions() -> MutexGuard<'static, Vec<Position>> {
 #[derive(Debug)]
 pub struct Counted<I> {
     items: I,
-    /// How many counted loops enclose the loop over `items`. This is also the index of its counter in [`positions`].
+    /// The index of this loop's entry in [`positions`]: 0 for the outermost loop, 1 for a loop nested in it, and so on.
     depth: usize,
 }
 

@@ -112,8 +112,8 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
             // If Docker has requested no IPv6 address, keep ADD from assigning one: the container may have IPv6
             // disabled.
             (IPV4_ONLY.into(), json!(addresses.iter().all(IpAddr::is_ipv4))),
-            // Docker's API reports the container's DNS names and published ports only after the container has started.
-            // Mark the container as starting until the driver has fetched these details.
+            // Mark the container as still starting. Docker's API reports the container's DNS names and published ports
+            // only after the start. The driver removes this key once it has fetched them.
             (STARTING_UNTIL.into(), json!(unix_time() + START_TIMEOUT.as_secs())),
         ]),
         ..Attachment::default()
@@ -156,10 +156,10 @@ fn endpoint_file(request: &EndpointRequest) -> PathBuf {
     saved::endpoint_path(&request.network_id, &request.id)
 }
 
-/// Reserves the addresses of a disconnected container again, under a placeholder container id, until Docker calls
-/// `ReleaseAddress`.
+/// Keeps a container's addresses reserved after DEL or a failed ADD has freed them. They are reserved under a made-up
+/// container id (a placeholder) until Docker calls `ReleaseAddress`.
 ///
-/// If an address were free in the meantime, another container could get it. `ReleaseAddress` could then release an
+/// Otherwise another container could get one of the addresses in the meantime, and `ReleaseAddress` would release an
 /// address that is in use.
 fn reserve_again(runtime: &Runtime, network: &NetworkConfig, addresses: impl IntoIterator<Item = IpAddr>) {
     for address in addresses {
@@ -171,9 +171,10 @@ fn reserve_again(runtime: &Runtime, network: &NetworkConfig, addresses: impl Int
 
 /// Returns the CNI configuration of an endpoint's network.
 ///
-/// Fails if the driver does not know the network's name yet. The configuration needs the name, but Docker's calls
-/// contain only the network's id. So the driver fetches the name from Docker's API and saves it. That happens no later
-/// than the first `RequestAddress` for a container of the network.
+/// # Errors
+/// If the driver has not saved the network's settings, including its name. Docker's calls contain only the network's
+/// id, so the driver fetches the name from Docker's API. It does so at the latest when Docker requests an address for
+/// the network's first container.
 pub(crate) fn read_network(runtime: &Runtime, request: &EndpointRequest) -> Result<NetworkConfig, Error> {
     let id = &request.network_id;
     let network = saved::read::<DockerNetwork>(&saved::path(id))?.filter(|network| network.name.is_some());

@@ -46,6 +46,7 @@ pub(crate) fn check_ipam_driver(runtime: &Runtime, request: &NetworkRequest, sub
     if request.ipv4.iter().chain(&request.ipv6).all(|data| data.address_space == DRIVER) {
         return Ok(());
     }
+    // The suggested command repeats only the subnets that the user seems to have chosen.
     let chosen_subnets: Vec<IpNet> = subnets.iter().copied().filter(|subnet| !is_in_dockers_pools(subnet)).collect();
     Err(Error::config("an overlay needs cnm's IPAM driver (--ipam-driver) and a subnet (--subnet)")
         .with_details(format!("use: {}", suggest_create_command(runtime, &chosen_subnets, &request.settings))))
@@ -84,20 +85,17 @@ pub(crate) fn check_subnets_are_free(
     }
 }
 
-/// Checks that Docker's containers do not bypass an overlay's restrictions on outbound traffic without the user's
-/// knowledge.
+/// Refuses a new Docker network whose containers would silently bypass the overlay's restrictions on outbound traffic.
 ///
-/// If `cnm` or podman has already created the overlay on this host, a new Docker network inherits the overlay's
-/// settings. `requested` has only the settings from `docker network create`. `with_inherited` also has the inherited
-/// settings.
+/// If `cnm` or podman has already created the overlay on this host, the Docker network inherits its settings. But
+/// inherited restrictions do not affect Docker's containers, which use Docker's resolver and reach other machines
+/// through a second network, `docker_gwbridge`. So `docker network create` must name each restriction:
 ///
-/// An inherited restriction does not apply to Docker's containers, because they reach other machines through a second
-/// network, `docker_gwbridge`, and use Docker's resolver. So this check requires:
+/// - An internal overlay needs `--internal`. Docker then blocks outbound traffic itself.
+/// - An overlay with `no_default_route=true` or `ipMasq=false` needs either `--internal` or the same option with `-o`.
+///   The option still has no effect in Docker; by repeating it, the user accepts that.
 ///
-/// - If the overlay is internal, the user must pass `--internal`. Docker then blocks outbound traffic itself.
-/// - If the overlay has `no_default_route=true` or `ipMasq=false`, the user must repeat that option with `-o`, or pass
-///   `--internal`. Docker cannot enforce these two options. Repeating the option only confirms that the user knows that
-///   it has no effect.
+/// `requested` has the settings from `docker network create`. `with_inherited` has the inherited settings as well.
 pub(crate) fn check_inherited_options(requested: &DockerNetwork, with_inherited: &NewNetwork) -> Result<(), Error> {
     let name = &with_inherited.name;
     if requested.internal {

@@ -93,8 +93,9 @@ pub(crate) struct Lease {
     pub(crate) since: i64,
     /// Whether a DHCP server has changed the leased address or the routes since ADD. If so, ADD's result is outdated.
     pub(crate) has_changed: bool,
-    /// The interface's previous address and routes, while a change of the lease is unfinished. The daemon resets this
-    /// field to `None` once it has reconfigured the interface and updated the container's DNS records.
+    /// The interface's old address and routes. The daemon sets this field when the lease ends or a server changes it.
+    /// It resets the field to `None` once it has applied the new lease to the interface and to the container's DNS
+    /// records.
     pub(crate) former: Option<FormerConfig>,
 }
 

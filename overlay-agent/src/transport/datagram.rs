@@ -40,7 +40,8 @@ impl Keys {
         Self(keys.to_vec())
     }
 
-    /// Returns a key that everybody knows, for `insecure = true`. It detects damaged datagrams, but not attackers.
+    /// Returns a key that everybody knows, for the agent's setting `insecure = true`. With this key, the agent detects
+    /// damaged datagrams, but not forged ones.
     pub(crate) fn insecure() -> Self {
         Self::new(&[[0; KEY_SIZE]])
     }

@@ -17,8 +17,10 @@ pub(crate) type Fingerprint = u64;
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct PresharedKeys(Vec<(Fingerprint, [u8; KEY_SIZE])>);
 
-/// Says which of two hosts determines the preshared key when they have several cluster keys in common. Both hosts use
-/// the first common key in that host's list.
+/// Says whose list of cluster keys two hosts follow when they choose their preshared key.
+///
+/// During a key rotation, one host may list the keys as `[old, new]` and the other as `[new, old]`. To get the same
+/// result, both hosts search the list of the host named here, and take the first key that both have.
 #[derive(Clone, Copy)]
 pub(super) enum KeyOrder {
     ThisHost,
@@ -60,6 +62,7 @@ impl PresharedKeys {
     }
 }
 
+/// Derives a value from a cluster key by hashing it. Each purpose has its own `label`, so the values are unrelated.
 fn derive(label: &str, key: &[u8]) -> [u8; KEY_SIZE] {
     Sha256::new_with_prefix(label).chain_update(key).finalize().into()
 }

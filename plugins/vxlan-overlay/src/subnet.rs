@@ -28,6 +28,7 @@ pub(crate) struct HostSubnets {
     pub(crate) subnets: Vec<IpNet>,
     /// The address of this host in each subnet of the network.
     pub(crate) gateways: Vec<IpAddr>,
+    /// The MAC address that `overlay-agent` has chosen for this host's gateway.
     pub(crate) gateway_mac: Option<Mac>,
     /// Addresses in this host's ranges that must not be assigned, because containers on other hosts use them.
     pub(crate) used: Vec<IpAddr>,
@@ -45,11 +46,11 @@ impl HostSubnets {
 pub(crate) struct Subnets {
     /// The subnets of the network.
     pub(crate) network: Vec<IpNet>,
-    /// The address ranges from which this host assigns container addresses.
+    /// The address ranges from which this host assigns container addresses:
     ///
-    /// The list always has this host's share of each subnet in `divided`. A subnet is not divided if, for example, the
-    /// user has set `rangeStart`. The range of such a subnet is listed only if the network has a control plane
-    /// (`overlay-agent` or EVPN).
+    /// - For each subnet in `divided`, this host's share of it.
+    /// - For each other subnet, the configured range (`rangeStart` to `rangeEnd`) as CIDR blocks. These ranges are left
+    ///   out if the network has no control plane (`overlay-agent` or EVPN).
     pub(crate) host: Vec<IpNet>,
     /// The subnets that are divided between the hosts, each with the prefix length of one host's range.
     pub(crate) divided: Vec<(IpNet, u8)>,
@@ -69,12 +70,11 @@ pub(crate) struct Division<'a> {
     pub(crate) has_control_plane: bool,
     /// Whether the host is the gateway of its containers.
     pub(crate) is_gateway: bool,
-    /// Whether this is a Kubernetes pod network. This affects how the range from `rangeStart` to `rangeEnd` is reported
-    /// to `overlay-agent`.
+    /// Whether this is a Kubernetes pod network.
     ///
-    /// Normally the range is reported as the list of CIDR blocks that cover it exactly. In a pod network, the range
-    /// usually spans the node's `podCIDR`, such as 10.42.1.1 to 10.42.1.254. It is then reported as the single subnet
-    /// 10.42.1.0/24.
+    /// If so, a configured range like 10.42.1.1 to 10.42.1.254 is reported to `overlay-agent` as one subnet,
+    /// 10.42.1.0/24, which is the node's `podCIDR`. In other networks, such a range is reported as the many small CIDR
+    /// blocks that cover it exactly.
     pub(crate) pod_network: bool,
     /// The ranges that `overlay-agent` has reserved for this host. With `None`, they are derived from the tunnel
     /// address.
@@ -232,10 +232,11 @@ fn subnets_of_range(first: IpAddr, last: IpAddr) -> Vec<IpNet> {
     }
 }
 
-/// Returns the subnet whose usable addresses are exactly `first` to `last`, if there is one.
+/// Returns the subnet whose usable addresses are exactly `first` to `last`, if there is one. For example, 10.42.1.1 to
+/// 10.42.1.254 gives 10.42.1.0/24.
 ///
-/// This lets the agent advertise such a range as a single subnet. [`subnets_of_range`] is unsuitable for that: the
-/// usable addresses of a /64 lack the subnet's first address, so it would split them into 64 CIDR blocks.
+/// This lets `overlay-agent` advertise the range as a single subnet. [`subnets_of_range`] would return 14 CIDR blocks
+/// for this example, and 64 for the usable addresses of an IPv6 /64.
 fn subnet_with_addresses(first: IpAddr, last: IpAddr) -> Option<IpNet> {
     let mut subnets = (0..=128).map_while(|prefix| IpNet::new(first, prefix).ok()).map(|subnet| subnet.trunc());
     subnets.find(|subnet| first_address(*subnet) == Some(first) && last_address(*subnet) == last)

@@ -84,19 +84,20 @@ impl Firewall for HostFirewall {
         let intents = &self.resolve_auto_backends(intents);
         let result = self.install_intents(owner, intents);
         if has_accept_rules(intents) {
-            // Fail if `cnm-firewall.json` is invalid, but only after `install_intents` has run. The rules that isolate
-            // networks from each other do not depend on that file, and a repair must restore them in any case.
+            // Fail if `cnm-firewall.json` is invalid. This check comes after `install_intents` on purpose: even with an
+            // invalid file, `cnm repair` must be able to restore the rules that isolate networks from each other.
             FirewallSettings::read()?;
         }
 
-        // If the network's configuration has changed, chains from its earlier configuration may contradict the new
-        // rules, and must be deleted. Searching for them is slow: cnm must dump the nftables map `chain_users`, which
-        // records who uses each chain. So search only if there is a sign that such chains exist:
-        // - The new rules conflict with existing rules.
-        // - The network or container has started to use a chain that it did not use before.
-        // - `nft -f` has loaded the chains from a saved ruleset.
-        // - An earlier call of `compare` has found missing or changed rules.
-        // - The existing rules were created with a different value of the setting `acceptPublishedPorts`.
+        // Delete chains that are left from an earlier configuration of the network and contradict the new rules.
+        //
+        // Finding them is slow, because it needs a dump of the whole nftables map `chain_users`, which lists the
+        // networks and containers that use each chain. So search only after one of these signs of an outdated chain:
+        // - `install_intents` has run into a conflicting rule.
+        // - `install_intents` has added this network or container to a chain's users.
+        // - The existing rules seem to come from a saved ruleset that `nft -f` has loaded.
+        // - This call is part of a repair, and the preceding `compare` has found missing or changed rules.
+        // - The key `acceptPublishedPorts` has changed since the existing rules were created.
         let is_conflict = result.as_ref().is_err_and(|error| error.errno == EEXIST);
         let may_contradict = is_conflict
             || self.has_new_owners
@@ -132,8 +133,9 @@ impl Firewall for HostFirewall {
         let intents = self.resolve_auto_backends(intents);
         let contradictions = self.find_contradictions(owner, &intents)?;
 
-        // Compare masquerading, forwarding and published ports separately. For each of them, the reference plugins'
-        // rules also count as correct, because the container may have started before cnm was installed.
+        // Masquerading, forwarding and published ports each get a comparison of their own below. For these three, rules
+        // in the format of the CNI reference plugins also count as correct, because the container may have started
+        // before cnm was installed.
         let (masquerading, other_intents): (Vec<Intent>, Vec<Intent>) =
             intents.into_iter().partition(|intent| matches!(intent, Intent::Masquerade { .. }));
         let (forwarding, mut other_intents): (Vec<Intent>, Vec<Intent>) =
@@ -245,8 +247,8 @@ impl HostFirewall {
 
     /// COMPAT(0.1.0-beta): upgrades the nftables rules and sets that cnm 0.1.0-beta has created for overlays.
     ///
-    /// Only the new `overlay-agent` calls this function, when it starts. The sets cannot be upgraded sooner, because
-    /// the old agent keeps writing to them for as long as it runs.
+    /// Only the new `overlay-agent` calls this function, when it starts. If an overlay uses the agent, the sets cannot
+    /// be upgraded sooner, because the old agent keeps writing to them for as long as it runs.
     pub fn upgrade_overlays(&mut self) -> Result<(), KernelError> {
         self.upgrade()?;
         self.nft()?.map_or(Ok(()), |nft| overlays::upgrade(nft, overlays::Caller::OverlayAgent))

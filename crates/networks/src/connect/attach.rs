@@ -17,18 +17,19 @@ use model::{Kernel, Link, LockMode, Netns};
 
 use crate::connect::gateway_order::GatewayOrder;
 
-/// Holds the locks of a network and a sandbox. While a `Connector` exists, no other cnm process removes the network, or
-/// connects or disconnects the sandbox.
+/// Connects a container to a network, while it holds the locks of the network and of the container's network namespace
+/// (the sandbox). As long as a `Connector` exists, no other cnm process removes the network, or connects or disconnects
+/// the container.
 pub struct Connector<'a> {
     runtime: &'a Runtime,
-    /// The attachments from the CNI result cache. The list is complete for the locked sandbox, and may also have
-    /// attachments of other containers.
+    /// Saved attachments from the CNI result cache. The list has all attachments of the container that is being
+    /// connected. It may also have attachments of other containers.
     pub attachments: Vec<Attachment>,
     _locks: (File, Option<File>),
 }
 
 impl<'a> Connector<'a> {
-    /// Locks a network, and the sandbox at the path `netns`.
+    /// Locks `network` and the container's network namespace at the path `netns`. Then reads all saved attachments.
     ///
     /// # Errors
     /// If another process holds a lock for too long, or the saved attachments cannot be read.
@@ -37,22 +38,21 @@ impl<'a> Connector<'a> {
         Ok(Self { runtime, attachments: runtime.attachments()?, _locks: locks })
     }
 
-    /// Locks the network (shared) and the sandbox of `attachment`. This is a faster variant of [`Connector::lock`] for
-    /// Docker and podman.
+    /// A faster variant of [`Connector::lock`] for podman's driver. Takes a shared lock on the network of `attachment`,
+    /// and locks the container's network namespace.
     ///
-    /// It is faster because it usually reads only this container's attachments from the result cache. Docker and podman
-    /// choose the interface name and the addresses themselves, so cnm does not need the other containers' attachments.
+    /// It is faster because it usually reads only this container's attachments from the result cache. podman chooses
+    /// the interface name and the addresses itself, so cnm does not need the other containers' attachments.
     pub fn lock_for(runtime: &'a Runtime, attachment: &Attachment) -> Result<Self, Error> {
         let locks = (lock_network(&attachment.network, LockMode::Shared)?, sandbox::lock(&attachment.netns)?);
         let sandbox = Sandbox::from_argument(&attachment.netns)?;
-        // List all links in the sandbox. The argument 0 means that the list is not limited to the ports of one master,
-        // such as a bridge.
+        // List the container's links. The second argument can select the ports of one bridge; 0 selects all links.
         let links = sandbox.open()?.links(Netns::Sandbox, 0)?;
         let interfaces: Vec<&Link> = links.iter().filter(|link| link.up && link.name != "lo").collect();
 
-        // For speed, first read only the attachments that are cached under this container id. If the sandbox has an
-        // interface that belongs to none of them, read the whole cache: `cnm connect` may have added the interface
-        // under another container id.
+        // For speed, first read only the attachments that are saved under this container id. If they do not account for
+        // all of the container's interfaces, read the whole cache: `cnm connect` may have added an interface under
+        // another container id.
         let mut attachments = Vec::new();
         if !interfaces.is_empty() {
             attachments = runtime.cache.read_container(&attachment.container_id)?.attachments;
@@ -81,7 +81,8 @@ impl<'a> Connector<'a> {
         attachment: &Attachment,
         finish: impl FnOnce(Object) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        // If ADD fails and is undone, an interface that already had this name must not be deleted.
+        // Find out whether the container already has an interface with the requested name. If so, `attach` must not
+        // delete that interface when it cleans up after a failed ADD.
         let has_interface = Sandbox::at(&attachment.netns).has_interface(&attachment.ifname)?;
         let ifname_state = if has_interface { IfnameState::Taken } else { IfnameState::Free };
         let result = attach(self.runtime, network, attachment, ifname_state)?;

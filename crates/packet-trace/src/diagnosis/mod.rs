@@ -1,5 +1,8 @@
 //! Finds out why a test packet (probe) of `cnm trace` or `cnm status`, or its reply, was lost.
 //!
+//! A probe is normally sent through a socket. To simulate a client on another machine, cnm instead *injects* the probe
+//! at one of the host's links, with that machine's source address.
+//!
 //! The trace reports a packet at the beginning and at the end of each netfilter hook. Each such sighting is a *hop*.
 //! The last hop of a lost packet shows which part of the kernel got the packet next: a firewall, routing, a link or a
 //! server's socket. The submodules `firewall`, `routing`, `link` and `server` then search that part for the cause.
@@ -27,7 +30,8 @@ use crate::steps::format_address;
 pub(crate) struct Diagnosis<'a> {
     /// The traced namespaces. The first is the host.
     pub(crate) namespaces: &'a [&'a Namespace],
-    /// The namespace that has sent the probe. It is the host if the probe imitates another machine's packet.
+    /// The network namespace in which the probe starts. If the probe simulates a client on another machine, this is the
+    /// host's namespace.
     pub(crate) origin: &'a Namespace,
     /// The link at which the probe was injected, as if it had arrived from another machine. `None` if the probe was
     /// sent through a socket.
@@ -78,9 +82,9 @@ impl<'a> Diagnosis<'a> {
 
     /// Checks that the reply returns to the client, with the addresses that the client expects.
     fn examine_reply(&self) -> Result<Option<Cause>, Error> {
-        // The reply has got through if it was delivered, or if the trace has dropped it on purpose (`is_stopped`). When
-        // a probe only pretends to come from another machine, its reply must not leave the host, so the trace drops the
-        // reply on its way out.
+        // Find the hop that shows that the reply got through. For a client on this host, that is the delivery. For a
+        // simulated client on another machine, it is the hop at which the reply was about to leave the host: the tracer
+        // drops the reply there (`is_stopped`), so that the real machine does not get it.
         let Some(last) = self.reply_hops.iter().rfind(|hop| hop.is_delivered() || hop.checkpoint.is_stopped) else {
             return self.explain_loss(&self.reply_hops).map(Some);
         };
@@ -127,6 +131,7 @@ impl<'a> Diagnosis<'a> {
         if hop.dropping_rule().is_some() {
             return firewall::explain(path, hop, self.probe.protocol);
         }
+        // An ICMP error "packet too big" explains the loss, wherever the packet was last seen.
         if let Some(cause) = self.explain_icmp_error().filter(|cause| cause.kind == CauseKind::Mtu) {
             return Ok(cause);
         }
@@ -141,8 +146,8 @@ impl<'a> Diagnosis<'a> {
             (Layer::Ip, HookPoint::Prerouting) | (Layer::Bridge, HookPoint::Input) => {
                 routing::explain(hop, self.origin)
             }
-            // A plain packet that has passed the input hook counts as delivered, and does not get here. So this is a
-            // VXLAN packet that has reached the host, but was not decapsulated.
+            // The packet has passed the input hook, yet was not delivered. That happens only to a VXLAN packet, which
+            // has reached the host but was not decapsulated.
             (Layer::Ip, HookPoint::Input) => {
                 Ok(Cause::new(CauseKind::Link, "no VXLAN device of the host accepts the packet from the tunnel")
                     .with_advice("compare the VNI and UDP port on both hosts: ip -details link show type vxlan"))

@@ -17,8 +17,10 @@ use crate::wire::{DataType, Element, Key, Nft, Reply, Request, Set, Step};
 /// The chain in which cnm 0.1.0-beta filters the VXLAN packets of all overlays.
 const OLD_CHAIN: &str = "vxlan";
 
-/// The set in which cnm 0.1.0-beta lists its overlays by UDP port and VNI. That release's sets store the 24-bit VNI in
-/// the first three bytes of a `DataType::Mark` field.
+/// The nftables set in which cnm 0.1.0-beta lists its overlays. The key is `port . vni`.
+///
+/// The VNI field is declared as `DataType::Mark` here and in that release's other sets, but it is not a packet mark.
+/// The first three of its four bytes hold the VNI.
 static NETWORKS: Set = set("vxlan_networks", &[DataType::Port, DataType::Mark]);
 static HOSTS4: Set = set("vxlan_hosts4", &[DataType::Port, DataType::Mark, DataType::Ipv4]);
 static HOSTS6: Set = set("vxlan_hosts6", &[DataType::Port, DataType::Mark, DataType::Ipv6]);
@@ -42,7 +44,7 @@ pub(crate) fn uses_old_rules(nft: &mut Nft, network: &str) -> Result<bool, Kerne
 /// The order matters. As long as the network is listed in `NETWORKS`, a running `overlay-agent` may add the network's
 /// hosts to the `SENDERS` sets again. So the network is deleted from `NETWORKS` first.
 pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
-    // The comments of the network's elements contain this tag, which is derived from the network's name.
+    // Each set element names its network in its nftables comment, by a tag that is derived from the network's name.
     let shared = OwnerTag::shared(network);
     delete_elements(nft, &[&NETWORKS], &|tag| *tag == shared)?;
     delete_elements(nft, &SENDERS, &|tag| *tag == shared)
@@ -66,6 +68,7 @@ pub(crate) enum Caller {
 /// If any overlay uses `overlay-agent`, only the agent may do this. A call from another program then changes nothing.
 pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> {
     nft.transact(|nft| {
+        // Ask the kernel whether the old chain exists, and whether the objects that the new rules need exist.
         let required = RequiredObjects { bases: vec![&vxlan::BASE], ..RequiredObjects::default() };
         let snapshot = look_up(nft, &required, &[Request::Chain(INET, OLD_CHAIN)])?;
         let overlays = nft.elements(&[&NETWORKS])?;
@@ -97,7 +100,8 @@ pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> 
                     }
                 }
             }
-            // List the overlay in the set that replaces `NETWORKS`, with the old element's comment.
+            // Add the overlay to the current set of all overlays (`vxlan::OVERLAYS`). Copy the old element's comment,
+            // which identifies the overlay's network and control plane.
             steps.push(Step::AddElement(overlay.registration(comment)));
         }
 

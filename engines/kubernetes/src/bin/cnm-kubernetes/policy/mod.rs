@@ -43,6 +43,7 @@ const MAX_SILENCE: Duration = Duration::from_secs(120);
 /// The data about the nodes that the daemon's main loop passes to the thread that enforces NetworkPolicies.
 #[derive(Clone, Default, PartialEq)]
 pub(crate) struct NodeState {
+    /// Whether this node enforces NetworkPolicies.
     pub(crate) enforcement: Enforcement,
     /// Maps each node's gateway address (the first address of its `podCIDR`) to the node's own addresses.
     ///
@@ -81,7 +82,7 @@ impl PolicyThread {
         }
     }
 
-    /// Returns the thread's latest report.
+    /// Returns the thread's latest report on the state of the enforcement, for `cnm status` and the metrics.
     ///
     /// # Errors
     /// If the thread has ended or hangs.
