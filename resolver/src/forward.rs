@@ -1,12 +1,16 @@
-//! Decides when to query each upstream server, and which response the client gets.
+//! Forwards a client's DNS query to the upstream servers: decides when to query each server, and which response the
+//! client gets.
 //!
-//! The servers are queried in order. When a server has been unresponsive for one second, the next server is queried in
-//! parallel. That second is counted from the server's oldest unanswered query, not from the current query. So once a
-//! server has been dead for a while, each new query also goes to the next server at once.
+//! The servers are queried in order. Once a server has been unresponsive for one second, the next server is queried in
+//! parallel. A server is *unresponsive* for as long as its oldest unanswered query has been waiting, even if that query
+//! was for another name. So if the first server has been down for a while, a new query goes to the first and the second
+//! server at once.
 //!
-//! The client gets the first response that is neither NXDOMAIN nor an error. An NXDOMAIN is held back for a while if an
-//! earlier server in the list has not responded yet, because that server may know the name. An error is held back
-//! likewise if any other server has not responded yet.
+//! The client gets the first response that is neither NXDOMAIN nor an error such as SERVFAIL. NXDOMAIN and errors are
+//! only *fallbacks*. The resolver holds them back for a few seconds at most, while it waits for a better response:
+//!
+//! - After NXDOMAIN, it waits for the servers that come earlier in the list, because they may know the name.
+//! - After an error, it waits for all other servers.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -25,13 +29,16 @@ use crate::message::Rcode;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an upstream server may be unresponsive before the next server is queried, too.
 const NEXT_SERVER_DELAY: Duration = Duration::from_secs(1);
-/// How long an upstream server may be unresponsive before NXDOMAIN from a later server in the list is accepted. The
-/// earlier server may belong to a VPN, and know more names. Docker waits equally long.
-const PREFERRED_SERVER_WAIT: Duration = Duration::from_secs(4);
-/// The minimum time that each query waits for an unresponsive server before it accepts NXDOMAIN from a later server.
+/// How long the resolver waits for an unresponsive server when a later server in the list has already responded with
+/// NXDOMAIN. The time counts from the unresponsive server's oldest unanswered query.
 ///
-/// A single unanswered query makes a server count as unresponsive, although the server may still answer queries for
-/// other names. This wait gives it a chance to do so.
+/// The wait is needed because the unresponsive server may know more names, for example if it belongs to a VPN. Docker
+/// waits equally long.
+const PREFERRED_SERVER_WAIT: Duration = Duration::from_secs(4);
+/// The time that an upstream server always gets to answer a query, before the client gets a later server's NXDOMAIN.
+///
+/// This minimum matters once a server has been unresponsive for longer than [`PREFERRED_SERVER_WAIT`]. Such a server
+/// may have ignored just one query, and may still answer queries for other names.
 const MIN_PREFERRED_SERVER_WAIT: Duration = Duration::from_millis(100);
 
 /// A future that sends a query to one upstream server when it is first polled, and returns the response.
@@ -49,8 +56,8 @@ pub(crate) struct Health {
     is_probed: Cell<bool>,
     /// Whether the server has ever responded to a query from the network namespace that this `Health` describes.
     ///
-    /// A container may have no route to the server. While this flag is false for a container, the resolver may
-    /// therefore send the container's queries from the host's namespace as a fallback.
+    /// A container may have no route to the server. So until the server has responded in the container's namespace, the
+    /// resolver may repeat the container's queries from the host's namespace.
     pub(crate) is_reachable: Cell<bool>,
 }
 
@@ -80,10 +87,11 @@ struct Pending {
 /// An NXDOMAIN or error response, which the client gets only if no other server has a better response.
 struct Fallback {
     response: Vec<u8>,
-    /// Before it uses this response, the resolver waits for the servers whose [`Attempt::rank`] is below this number.
+    /// Selects the servers that may still send a better response: all whose [`Attempt::rank`] is lower than this
+    /// number. The resolver waits for them before it gives `response` to the client.
     ///
-    /// For NXDOMAIN, the number is the responding server's rank. For an error, it is `usize::MAX`, so that the
-    /// resolver waits for all servers.
+    /// - For NXDOMAIN, this is the responding server's rank, which selects the servers before it in the list.
+    /// - For an error, this is `usize::MAX`, which selects all servers.
     rank: usize,
 }
 
@@ -109,20 +117,20 @@ async fn ask(attempts: Vec<Attempt>, pending: &mut Vec<Pending>) -> Option<Vec<u
         // Once a server has responded with NXDOMAIN, query no further servers. A response to a query that was already
         // sent can still replace the NXDOMAIN.
         let asks_next = nxdomain.is_none() && unsent.peek().is_some();
-        // Choose how long to wait for the pending servers:
-        // - If another server can be queried, until that query is due.
-        // - If an NXDOMAIN or error response is held back, until the client should get that response.
-        // - Otherwise, until all queries have timed out.
         let deadline = if asks_next {
+            // Wait until it is time to query the next server.
             pending.iter().map(|server| server.silent_since + NEXT_SERVER_DELAY).max()
         } else if let Some(Fallback { rank, .. }) = nxdomain.as_ref().or(failure.as_ref()) {
+            // There is only an NXDOMAIN or error so far. Wait for the servers that may still send a better response.
             pending.iter().filter(|server| server.attempt.rank < *rank).map(Pending::fallback_deadline).max()
         } else {
+            // All servers were queried, and none has responded. Wait until all queries have timed out.
             pending.iter().map(|server| server.sent_at + TIMEOUT).max()
         };
 
         match next_result(pending, deadline).await {
             Some((rank, Ok(response))) => match Rcode::of(&response) {
+                // Of two NXDOMAIN responses, keep the one from the server that comes earlier in the list.
                 Rcode::NXDOMAIN if nxdomain.as_ref().is_some_and(|earlier| earlier.rank < rank) => {}
                 Rcode::NXDOMAIN => nxdomain = Some(Fallback { response, rank }),
                 rcode if rcode.is_failure() => failure = Some(Fallback { response, rank: usize::MAX }),

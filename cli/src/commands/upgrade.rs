@@ -24,8 +24,8 @@ use crate::output::{Output, Style};
 /// intact".
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// The command `cnm install`. If the host has neither containers nor published ports, its output omits the summary
-    /// line, like "3 connections are intact".
+    /// The command `cnm install`. It omits the summary line ("3 connections are intact") if the host has neither
+    /// containers nor published ports.
     Install,
     /// The command `cnm upgrade`. Its output has a summary line, like "3 connections are intact", even if the host has
     /// no containers.
@@ -84,9 +84,9 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
         ),
     }
 
-    // Report how the upgrade has affected published ports, even if no container is running. The upgrade may have
-    // enabled the host setting `acceptPublishedPorts`, which keeps published ports open despite ufw. This setting also
-    // applies to containers that start later.
+    // Report which published ports the upgrade has opened or closed, and whether it has enabled the host setting
+    // `acceptPublishedPorts`, which keeps published ports open despite ufw. Do so even if no container is running,
+    // because the setting also applies to containers that start later.
     text.push_str(&firewall.describe(&chains));
     if !chains.is_empty() {
         json["droppingChains"] = json!(chains);

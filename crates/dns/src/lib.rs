@@ -48,10 +48,11 @@ pub struct HostDns {
     sandbox: Option<String>,
     /// The cookie (`SO_NETNS_COOKIE`) of the sandbox's network namespace, if the kernel supports cookies.
     netns_cookie: Option<u64>,
-    /// Whether to ignore `sandbox` if an earlier ADD has already saved the path of the container's network namespace.
+    /// Whether to keep the namespace path that an earlier ADD has saved for the resolver, instead of replacing that
+    /// path with `sandbox`.
     ///
-    /// True if the plugin is asked to repair only the host's side of an attachment, as by `cnm repair --watch`. Such a
-    /// repair must not change the namespace in which the resolver listens.
+    /// True during a repair that must leave the container alone, such as `cnm repair --watch`. The resolver listens in
+    /// the namespace at the saved path, so a new path could move the resolver's sockets to another namespace.
     prefers_saved_path: bool,
 }
 
@@ -93,9 +94,9 @@ impl DnsServer for HostDns {
             let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
             let sandbox = match directory.read_sandbox(&tag)? {
                 Some(saved) if self.prefers_saved_path => saved,
-                // If the saved path and the new path lead to the same namespace, keep the saved path. `cnm repair` also
-                // runs this code, and may pass `/proc/PID/ns/net`. That path breaks if the process exits while the
-                // container keeps running.
+                // If both paths lead to the same namespace, keep the saved path, because the new one may be less
+                // durable. `cnm repair` may pass `/proc/PID/ns/net`, which disappears when that process exits, even if
+                // the container keeps running.
                 Some(saved) if saved.cookie.is_some() && saved.has_same_netns(&sandbox) => saved,
                 _ => sandbox,
             };
@@ -125,15 +126,16 @@ impl DnsServer for HostDns {
         }
 
         let tag = owner.tag().to_string();
-        let has_sockets = directory.read_sandbox(&tag)?.is_some();
-        // `check TAG` asks the resolver to verify its sockets in the container. Without a tag, the resolver verifies
-        // only that it listens on the networks' gateway addresses.
-        let check = if has_sockets { format!("check {tag}") } else { "check".into() };
+        let has_sandbox_file = directory.read_sandbox(&tag)?.is_some();
+        // If the attachment has a sandbox file, the resolver should be listening inside the container. The request
+        // `check TAG` verifies that; `TAG` identifies the attachment. A plain `check` verifies only that the resolver
+        // listens on the networks' gateway addresses.
+        let check = if has_sandbox_file { format!("check {tag}") } else { "check".into() };
         let response = request::ask(&directory, &check)?;
         // COMPAT(0.1.0): containers that 0.1.0 or 0.1.0-beta connected may send their DNS queries to the gateway
         // address, and have no sandbox file. Their DNS works as long as the old release's server still listens on that
         // address.
-        if !has_sockets && upgrade::serves_gateways(&directory, response.as_deref())? {
+        if !has_sandbox_file && upgrade::serves_gateways(&directory, response.as_deref())? {
             return Ok(None);
         }
         Ok(match response.as_deref() {
@@ -237,9 +239,11 @@ fn remove_entries(
         let before = network.file.clone();
         remove(&mut network.file);
         if network.file == before && !before.is_unused() {
-            // Do not rewrite an unchanged file, because the resolver would then read all networks again. Only delete
-            // the network's outdated file, if there is one: a change of the option `internal` switches the file name
-            // between `NAME` and `NAME%int`, and can leave the old file behind.
+            // Do not rewrite an unchanged file, because the resolver would then read all networks again.
+            //
+            // The network may still have a second, stale file, which must be deleted. The file is called `NAME%int` for
+            // an internal network and `NAME` otherwise, so a change of the option `internal` can leave the old file
+            // behind.
             directory.remove_stale_network_file(name, network)?;
         } else {
             directory.write(name, network)?;

@@ -1,12 +1,15 @@
 //! Keeps container DNS working after an upgrade, while the DNS server or the files of an earlier release still exist.
 //!
 //! cnm's DNS server is `cnm-resolver` (the resolver). It reads a network's local containers from the *network file*,
-//! and the containers of other hosts from one file per host. The earlier releases differ as follows:
+//! and the containers of other hosts from one file per host. Plugins send it one-line requests through a control
+//! socket; the module `request` lists them.
+//!
+//! The earlier releases differ as follows:
 //!
 //! - 0.1.0-beta ran aardvark-dns instead of the resolver. The network files have the same format for both servers, so
 //!   no name is lost when aardvark-dns is stopped.
-//! - The resolver of 0.1.0 is called *outdated* here. Its control socket rejects the requests `catch-up`, `add` and
-//!   `version`. It accepts the request `check` only with an argument.
+//! - 0.1.0 has an *outdated* resolver, which knows fewer requests. It responds with `unknown request` to `catch-up`,
+//!   `add`, `version`, and to `check` without an argument.
 //! - Neither release saved the DNS domain of a network.
 
 use std::collections::BTreeMap;
@@ -36,8 +39,8 @@ pub(crate) fn update_outdated(directory: &Directory) -> Result<bool, KernelError
 /// Some containers depend on that, because they send their DNS queries only to the gateway address: all containers that
 /// 0.1.0-beta has connected, and the Docker containers that 0.1.0 has connected.
 ///
-/// The caller must first send the request `check`, without an argument, to the resolver's control socket, and pass the
-/// result as `response`. The response `unknown request` identifies the resolver of 0.1.0.
+/// `response` must be the resolver's response to the request `check` without an argument. The resolver of 0.1.0 does
+/// not know that request, so the response `unknown request` shows that this resolver is running.
 pub(crate) fn serves_gateways(directory: &Directory, response: Option<&str>) -> Result<bool, KernelError> {
     Ok(response.is_some_and(|response| response.starts_with(UNKNOWN_REQUEST)) || is_aardvark_running(directory)?)
 }
@@ -59,11 +62,13 @@ pub(crate) fn is_aardvark_running(directory: &Directory) -> Result<bool, KernelE
     Ok(aardvark_lock_file(directory).exists() && !find_aardvark_processes(directory)?.is_empty())
 }
 
-/// Copies the DNS entries of other hosts' containers from the per-host files into the network's own file. aardvark-dns,
-/// the DNS server of cnm 0.1.0-beta, reads only the latter.
+/// Lets aardvark-dns, the DNS server of cnm 0.1.0-beta, resolve the names of containers on other hosts.
 ///
-/// If aardvark-dns is not running, removes all such entries from the network's own file instead. That includes the
-/// entries that the `overlay-agent` of 0.1.0-beta wrote there.
+/// These names are stored in one file per host, but aardvark-dns reads only the network file, which lists the local
+/// containers. So while aardvark-dns is running, this function copies the remote names into the network file.
+///
+/// Once aardvark-dns has stopped, this function removes all remote names from the network file, including the names
+/// that the `overlay-agent` of 0.1.0-beta wrote there.
 pub(crate) fn copy_remote_for_aardvark(directory: &Directory, network: &str) -> Result<(), KernelError> {
     let lines = if is_aardvark_running(directory)? { directory.remote_lines(network) } else { String::new() };
     let lines: Vec<String> = lines.lines().map(str::to_owned).collect();

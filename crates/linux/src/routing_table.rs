@@ -80,6 +80,7 @@ pub struct ChosenRoute {
     /// The gateway of the first next hop.
     pub gateway: Option<IpAddr>,
     table: u32,
+    /// The route's type (`RTN_*`), such as `RTN_BLACKHOLE`.
     kind: u8,
 }
 
@@ -94,6 +95,7 @@ struct Rule {
     mark: u32,
     mark_mask: u32,
     is_inverted: bool,
+    /// What the rule does (`FR_ACT_*`): for example, look up `table`, or reject the packet.
     action: u8,
     table: u32,
 }
@@ -215,11 +217,13 @@ impl RoutingTable {
         Ok(None)
     }
 
-    /// Returns the policy routing rules whose addresses, fwmark and input interface match a packet, in their order.
+    /// Returns the policy routing rules that may apply to a packet, in their order.
     ///
-    /// The result also has every inverted rule (`ip rule add not …`) of the packet's address family. An inverted rule
-    /// applies as soon as one of its selectors does not match. This cannot be ruled out here, because cnm does not
-    /// parse all selectors; it ignores ports, for example.
+    /// A normal rule is included if its addresses, fwmark and input interface match the packet. Other selectors, such
+    /// as ports, are not parsed.
+    ///
+    /// An inverted rule (`ip rule add not …`) of the packet's address family is always included. Even if all parsed
+    /// selectors match, an unparsed selector may differ, and the rule would then apply.
     fn rules_for(&mut self, Packet { to, from, mark }: Packet<'_>) -> Result<Vec<Rule>, KernelError> {
         let list = |batch: &mut Batch| batch.list(RTM_GETRULE, &[0; HEADER]);
         let mut rules = self.0.dump(Netns::Host, "list routing rules", list, parse_rule)?;

@@ -53,7 +53,8 @@ pub(crate) struct Ack {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reply {
     Accepted(Ack),
-    /// The server has sent a DHCPNAK: the client must not use the address.
+    /// The client must not use the address: the server has sent a DHCPNAK, or has answered a renewal with a different
+    /// address.
     Refused,
     /// No server has replied in time.
     TimedOut,

@@ -42,6 +42,7 @@ pub(super) fn assign(
     let mut assigned = BTreeMap::new();
 
     for target @ (vni, address) in targets {
+        // A network has no range if this host has no host subnet in it.
         let Some(Some(subnet)) = subnets.get(vni) else { continue };
         let family = Family::of(*address);
         if let Some(kept) = existing.get(target).filter(|address| ingress_subnet(family, *subnet).contains(*address)) {

@@ -62,6 +62,7 @@ impl Overlay<'_> {
         changes
     }
 
+    /// Returns all entries that the other hosts and their endpoints need, each with the index of its interface.
     fn entries_for_remote(&self, remote: &RemoteNetwork) -> Vec<(u32, Entry)> {
         let devices = self.devices();
         let mut wanted_entries: Vec<(u32, Entry)> =
@@ -74,6 +75,7 @@ impl Overlay<'_> {
         wanted_entries
     }
 
+    /// Returns the MAC addresses on this host: the bridge's static FDB entries that do not lead to the VXLAN device.
     fn local_macs(&self) -> HashSet<Mac> {
         let macs = self.entries.iter().filter_map(|listed| match listed.entry {
             Entry::Port { mac } if listed.is_static() && listed.link != self.device.index => Some(mac),
@@ -83,18 +85,17 @@ impl Overlay<'_> {
     }
 
     /// Whether an FDB or neighbour entry leads to another host, and was written by the agent or by a similar daemon.
+    /// Such entries normally have the flag `extern_learn`.
     ///
-    /// Such entries have the flag `extern_learn`, but the flag is unreliable in two cases:
-    ///
-    /// - When a container moves to this host, ADD points the container's FDB entry to a local veth, but the entry keeps
-    ///   the flag. So a flagged entry counts as remote only if it is on the VXLAN device or on the bridge itself.
-    /// - For each remote host, an FDB entry with the all-zero MAC address floods broadcasts to that host. The kernel
-    ///   reports the flags of the first such entry for all of them. The agent's entries may therefore appear without
-    ///   `extern_learn`. So an all-zero entry also counts as remote if it leads to one of `previous_hosts`, the hosts
-    ///   that were in the network at the previous update.
+    /// `previous_hosts` has the tunnel addresses of the hosts that were in the network at the previous update.
     fn is_remote(&self, listed: &ListedEntry, previous_hosts: &BTreeSet<IpAddr>) -> bool {
         match listed.entry {
+            // Recognise a broadcast entry by its host, because the flag `extern_learn` is unreliable here. All
+            // broadcast entries share the all-zero MAC address, and the kernel lists them all with the flags of the
+            // first one.
             Entry::Tunnel { mac: BROADCAST, vtep } if previous_hosts.contains(&vtep) => true,
+            // Check the link as well as the flag. When a container moves to this host, ADD points the container's FDB
+            // entry to a local veth, but the entry keeps the flag.
             _ => listed.is_external() && [self.device.index, self.bridge.index].contains(&listed.link),
         }
     }
@@ -147,10 +148,11 @@ pub(super) fn endpoint_entries(
     forwarding.into_iter().chain(neighbours)
 }
 
-/// Whether the agent must write `entry`, an FDB or neighbour entry for another host, to the kernel.
+/// Whether the agent must write `entry`, an FDB or neighbour entry for another host, to the kernel. `link` is the index
+/// of the interface to which the entry belongs.
 ///
-/// The agent does not overwrite a static entry that another program or an administrator has created, unless that entry
-/// is unused.
+/// The agent leaves static entries alone, because ADD, another program or an administrator has created them. The only
+/// exception is a static neighbour entry that is left from a deleted container.
 fn needs_write(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
     let Some(current) = existing.get(&entry.into()) else { return true };
     let is_right = current.link == link && current.entry == entry;

@@ -77,8 +77,8 @@ Keys and values that the CNI reference plugin does not have:
             resources.push(SharedResource::Link(host_access::link(&self.host_macvlan(), self)));
         }
 
-        // If ADD may create links on the host, the DEL of the last container must delete them. The only resource that
-        // ADD never creates is a parent like `eth0`, which must already exist (`created_as: None`).
+        // If ADD may create links on the host, the DEL of the last container must delete them. ADD can create every
+        // link in `resources`, except a parent like `eth0` that must already exist (`created_as: None`).
         let creates_links =
             resources.iter().any(|resource| !matches!(resource, SharedResource::Parent { created_as: None, .. }));
         Network {
@@ -121,6 +121,7 @@ Keys and values that the CNI reference plugin does not have:
         if let Some(ipam) = &self.ipam {
             assign_interface(&mut result, Some(ipam), SANDBOX_INTERFACE)?;
             if self.uplink == Uplink::Internal {
+                // An internal network must not reach other networks, so drop default routes and routes via the gateway.
                 result.routes.retain(|route| !leaves_network(route, &result.ips));
             }
             // Configure the link's addresses and routes, and let the kernel announce the addresses (gratuitous ARP) as
@@ -137,6 +138,7 @@ Keys and values that the CNI reference plugin does not have:
                 )?;
             }
         } else {
+            // Without an IPAM plugin, the link gets no addresses. Only bring it up.
             join.endpoint.push(Resource::Up { netns: Netns::Sandbox, link: link.clone() });
         }
         Ok(Join { result, ..join })

@@ -44,7 +44,7 @@ pub(super) fn write_local(data: &mut Batch, address: IpAddr) {
     data.ip(if address.is_ipv4() { IFLA_VXLAN_LOCAL } else { IFLA_VXLAN_LOCAL6 }, address);
 }
 
-/// Parses the settings of a VXLAN device. The local address is 0.0.0.0 if it has none.
+/// Parses the settings of a VXLAN device. If the device has no local address, `local` is 0.0.0.0.
 pub(super) fn parse(data: Attributes<'_>) -> Vxlan {
     let address = |v4, v6| data.find(v4).or_else(|| data.find(v6)).and_then(parse_ip);
     let port = data.find(IFLA_VXLAN_PORT).and_then(|value| value.try_into().ok());

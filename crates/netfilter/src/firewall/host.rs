@@ -1,16 +1,18 @@
-//! Defines [`HostFirewall`], and its methods that install and compare nftables rules.
-//!
-//! - An *intent* is a plugin's request, such as "masquerade this subnet".
-//! - The parameter `owner` identifies the container's interface (the *endpoint*) for which the plugin runs.
-//! - *Accept rules* are rules that cnm adds to other programs' firewalls, to let containers' packets through.
-//! - A *shared chain* has cnm's rules for one bridge or subnet. cnm records which networks and endpoints need the
-//!   chain, and deletes the chain when the last of them is gone. `has_new_owners` refers to these networks and
-//!   endpoints, not to the parameter `owner`.
-//! - A *layout* is a version of the chains and sets in cnm's nftables tables.
+//! Defines [`HostFirewall`], which manages cnm's firewall rules on the host, and its methods that install and compare
+//! nftables rules.
 //!
 //! The entry points are in the parent module: ADD calls `install`, and CHECK calls `compare`. To repair damaged rules,
 //! cnm calls `compare` and then `install` on the same `HostFirewall`. Fields such as `has_differences` pass the
 //! findings from one step to the next.
+//!
+//! Terms:
+//!
+//! - An *intent* is a plugin's request, such as "masquerade this subnet".
+//! - The parameter `owner` identifies the container's interface (the *endpoint*) for which the plugin runs.
+//! - *Accept rules* are rules that cnm adds to other programs' firewalls, to let containers' packets through.
+//! - A *shared chain* has cnm's rules for one bridge or subnet. The networks and endpoints that need the chain are the
+//!   *chain's owners*. cnm lists them in an nftables map, and deletes the chain when its last owner is gone.
+//! - A *layout* is a version of the chains and sets in cnm's nftables tables.
 
 use firewall_settings::FirewallSettings;
 use model::errno::{EAFNOSUPPORT, EINVAL, ENOENT, EOPNOTSUPP};
@@ -36,11 +38,12 @@ use crate::wire::{Nft, Reply, cache};
 /// in that namespace.
 #[derive(Debug)]
 pub struct HostFirewall {
-    /// The names of the overlays that are known to use `overlay-agent`. Such an overlay has a VXLAN filter: rules that
-    /// drop VXLAN packets from unknown senders.
+    /// The names of the overlays whose VXLAN filter `restore_vxlan_filter` has found intact. The filter consists of
+    /// rules that drop VXLAN packets from unknown senders.
     ///
-    /// `restore_vxlan_filter` adds an overlay to this list when it finds the overlay's filter intact. If another
-    /// program deletes the filter later, the next call knows from this list that it must restore the filter.
+    /// If another program deletes a filter, `restore_vxlan_filter` may restore it only for an overlay that uses
+    /// `overlay-agent`, not for one that uses EVPN. The overlays in this list are known to use the agent, because they
+    /// have had the agent's filter.
     pub(super) agent_overlays: Vec<String>,
     /// The socket for nf_tables, opened on first use.
     nft: Option<Result<Nft, KernelError>>,
@@ -61,16 +64,19 @@ pub struct HostFirewall {
     /// that ADD normally skips: it repairs cnm's rules in other programs' nftables tables, and it searches for chains
     /// from the network's earlier configuration.
     pub(crate) has_differences: bool,
-    /// Whether `install` has found rules that `nft -f` may have restored from a saved ruleset. Such rules can belong to
-    /// deleted containers.
+    /// Whether `install` has found rules that may have been restored from a saved ruleset, for example by `nft -f`.
+    /// Such rules can belong to deleted containers.
     pub(crate) has_found_restored_rules: bool,
-    /// Whether `install` has registered a network or endpoint as a new user of a per-bridge or per-subnet chain. This
-    /// can mean that the network's configuration has changed, so `install` then searches for chains that are left from
-    /// the earlier configuration.
+    /// Whether `install` has found that the network or endpoint needs a shared chain (the chain for a bridge or subnet)
+    /// that it did not use before.
+    ///
+    /// One possible cause is a changed configuration, such as a new subnet. So if this flag is set, `install` searches
+    /// for stale chains from the earlier configuration.
     pub(crate) has_new_owners: bool,
     /// Whether `install` has found that the setting `acceptPublishedPorts` has changed since the network's rules were
     /// created. If so, `install` searches for chains that are left from the earlier setting.
     pub(crate) has_changed_accept_setting: bool,
+    /// Tests whether an address belongs to the host. This is needed to find the conntrack entries of published ports.
     pub(crate) is_own_address: IsOwnAddress,
     /// Whether firewalld is running. `None` until the first check.
     pub(crate) has_firewalld: Option<bool>,
@@ -132,8 +138,9 @@ impl HostFirewall {
             let (mut nft, view) = Nft::open(&requests)?;
             nft.has_cache = cache::is_enabled();
             *layout_replies = view.replies;
-            // The last replies say whether cnm's NAT chains exist. If one exists, the kernel evidently has the modules
-            // that cnm's rules need. `check_backend` can then skip its test for these modules, which takes about 10 ms.
+            // The replies to `modules::REQUESTS` say whether cnm's NAT chains exist. If one exists, the kernel
+            // evidently has the modules that cnm's rules need. `check_backend` can then skip its test for these
+            // modules, which takes about 10 ms.
             let nat_chains = layout_replies.split_off(upgrade::REQUESTS.len());
             *has_modules = nat_chains.iter().any(Reply::exists).then_some(Ok(()));
             Ok(nft)
@@ -214,11 +221,11 @@ impl HostFirewall {
             requests.push(FIREWALLD_REQUEST);
         }
 
-        // cnm's own rules and the accept rules in iptables-nft are created together. `install_with` sends `requests` to
-        // the kernel and passes the replies to this closure, which returns the changes that create the accept rules.
-        // The closure also saves the replies for `has_other_accept_setting` and `plan_zone` below.
+        // Create cnm's own rules and the accept rules in iptables-nft in one transaction. `install_with` plans cnm's
+        // own rules. For the accept rules, it sends `requests` to the kernel, and calls the closure with the replies.
         let mut last_replies = Vec::new();
         let mut plan_iptables_accepts = |nft: &mut Nft, replies: &[Reply]| {
+            // Keep the replies for `has_other_accept_setting` and `plan_zone` below.
             last_replies = replies.to_vec();
             iptables_accept::create(nft, &accepts, replies, admin_chain)
         };
@@ -236,11 +243,11 @@ impl HostFirewall {
         self.has_changed_accept_setting |= is_firewall_plugin && has_other_accept_setting(&accepts, &last_replies);
         self.restore_in_other_tables(&accepts)?;
 
-        // The host may also use iptables-legacy, where a new subnet has no accept rules yet. So tell `create_in_legacy`
-        // whether the subnet is new. A subnet counts as new in two cases:
-        // - Its nftables chains were just created.
-        // - `nft -f` has restored its chains from a saved ruleset (`had_loaded_owners`). Such a ruleset does not
-        //   include iptables-legacy.
+        // The host may also need accept rules in iptables-legacy. `create_in_legacy` must know whether an earlier ADD
+        // has already added them. Assume that they are missing (`SubnetState::New`) in two cases:
+        // - The subnet's nftables chains were just created.
+        // - `nft -f` has restored these chains from a saved ruleset (`had_loaded_owners`). That command does not
+        //   restore the rules of iptables-legacy.
         let is_new = findings.has_new_chains || findings.had_loaded_owners;
         let state = if is_new { iptables_accept::SubnetState::New } else { iptables_accept::SubnetState::Known };
         iptables_accept::create_in_legacy(self.required_nft()?, &accepts, admin_chain, state)?;
@@ -290,10 +297,11 @@ impl HostFirewall {
         self.remember_findings(findings);
     }
 
-    /// Remembers the findings of `ruleset::install` that call for a later search for stale chains:
+    /// Remembers whether `ruleset::install` has found signs of stale chains, so that cnm searches for such chains
+    /// afterwards. There are two signs:
     ///
-    /// - A network or endpoint needs a chain that it did not use before. If its configuration has changed, the chains
-    ///   of the earlier configuration are stale.
+    /// - The network or endpoint has started to use another chain, perhaps because its configuration has changed. The
+    ///   chains of the earlier configuration would then be stale.
     /// - `nft -f` has restored a saved ruleset, which may contain the chains of deleted containers.
     pub(crate) const fn remember_findings(&mut self, findings: InstallFindings) {
         self.has_new_owners |= findings.has_new_owners;

@@ -28,6 +28,7 @@ pub fn ask<T: DeserializeOwned>(request: &Request) -> Result<T, Error> {
     let response: Value = serde_json::from_str(&response).map_err(invalid_response)?;
     match serde_json::from_value::<ProblemJson>(response["error"].clone()).map(Problem::from) {
         Ok(Problem { msg, details, .. }) => Err(Error::config(msg).with_details(details)),
+        // The response has no valid field `error`, so the request has succeeded.
         Err(_) => serde_json::from_value(response).map_err(invalid_response),
     }
 }
@@ -37,8 +38,8 @@ pub fn require<T: DeserializeOwned>(request: &Request) -> Result<T, Error> {
     ask(request).map_err(|error| if error.code == Code::NotAvailable { error.with_details(diagnose()) } else { error })
 }
 
-/// Returns the agent's view of the cluster, without sending test packets to other hosts. If the agent does not answer,
-/// the error says how to start it.
+/// Returns the agent's view of the cluster. The agent pings the other hosts for this, but does not test their VXLAN
+/// ports. If the agent does not answer, the error says how to start it.
 pub fn status() -> Result<Status, Error> {
     let (status, _) = status_with_json()?;
     Ok(status)
@@ -49,7 +50,7 @@ pub fn status_with_json() -> Result<(Status, Value), Error> {
     parse_status(require(&Request::Status {})?)
 }
 
-/// Like [`status`], but the agent first sends test packets to the other hosts' UDP ports. Falls back to the plain
+/// Like [`status`], but the agent also sends test packets to the other hosts' VXLAN ports. Falls back to the plain
 /// status if that request fails.
 pub fn examine_hosts() -> Result<Status, Error> {
     let Ok(json) = ask(&Request::Examine {}) else { return status() };

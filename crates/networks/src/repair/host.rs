@@ -37,8 +37,9 @@ pub(crate) fn find_stale_rules() -> Result<Option<String>, Error> {
 /// Deletes the stale firewall rules whose owner (a container or network) passes `is_selected`. Returns a message for
 /// the user, or `None` if there were no such rules.
 pub(crate) fn delete_stale_rules(is_selected: &dyn Fn(&RuleOwnerId) -> bool) -> Result<Option<String>, Error> {
-    // `GatewayRedirection` is the nftables table that redirects DNS queries for gateway addresses to `cnm-resolver`.
-    // Delete it only if the resolver's socket does not exist: a running resolver replaces the table itself.
+    // `GatewayRedirection` is the nftables table that redirects DNS queries for gateway addresses to `cnm-resolver`. If
+    // the resolver's control socket does not exist, no resolver is running, so the table is stale. A running resolver
+    // keeps the table up to date itself.
     if matches!(Listener::at(&dns::Directory::unlocked().socket()), Listener::Absent) {
         GatewayRedirection::delete()?;
     }

@@ -26,10 +26,11 @@ use crate::redirection::{HostPort, Redirection};
 /// How many ports the match `multiport` accepts.
 const MAX_MULTIPORT_PORTS: usize = 15;
 
-/// The comment on a rule in a container's DNAT chain if the chain's network gives the container no default route.
+/// An iptables comment in a container's DNAT chain. It records that the container has no default route through the
+/// chain's network.
 ///
-/// When the container publishes the same port on a further network, ADD looks for this comment to decide which network
-/// serves outside clients.
+/// ADD looks for this comment when the container publishes the same port on several networks, because outside clients
+/// should be forwarded through a network that has a default route.
 pub(super) const NO_DEFAULT_ROUTE: &str = "CNI portfwd no default route";
 
 /// Plans the iptables rules for the published ports of one container address.
@@ -101,9 +102,10 @@ impl<'a> Planner<'a> {
         let mut rules = Vec::new();
         let mut has_loopback_rule = false;
         for port in self.ports() {
-            // `loopback_rule` returns from the chain for destinations like 127.0.0.53, so that they get no DNAT. But a
-            // port whose `hostIP` is such an address must still work. The ports with a `hostIP` come first in the list,
-            // so insert the rule after them, before the first port without a `hostIP`.
+            // `loopback_rule` exempts destinations like 127.0.0.53 from DNAT. It must not affect a port that is
+            // explicitly published at such an address with `hostIP`. So the chain has this order: the ports with a
+            // `hostIP`, then `loopback_rule`, then the other ports. `self.ports()` yields the ports with a `hostIP`
+            // first.
             if port.address().is_none() && !has_loopback_rule {
                 rules.push(self.loopback_rule());
                 has_loopback_rule = true;
@@ -114,9 +116,9 @@ impl<'a> Planner<'a> {
             let target = SocketAddr::new(target.addr(), port.target_port);
             rules.push(format!("{packets} -j DNAT --to-destination {target}"));
         }
-        // If this network gives the container no default route, the chain must record that: when the container joins a
-        // further network, ADD needs to know which network should serve outside clients. The record is the comment
-        // `NO_DEFAULT_ROUTE` on `loopback_rule`. So add that rule even if all ports have a `hostIP`.
+        // If all ports have a `hostIP`, the loop has not added `loopback_rule`. A network without a default route needs
+        // that rule anyway, because the rule carries the comment `NO_DEFAULT_ROUTE`. A later ADD reads this comment to
+        // choose the network that serves outside clients.
         if !self.publication.has_default_route && !has_loopback_rule {
             rules.push(self.loopback_rule());
         }
@@ -139,8 +141,8 @@ impl<'a> Planner<'a> {
     /// Returns the rules in `CNI-HOSTPORT-DNAT` that jump to the container's chain. Each rule matches up to 15 host
     /// ports of one protocol.
     ///
-    /// As with the reference plugin, the rules list all of the container's host ports, including ports whose `hostIP`
-    /// is of the other address family.
+    /// As with the reference plugin, the rules list all of the container's host ports, regardless of address family.
+    /// For example, the IPv6 rules also list a port whose `hostIP` is an IPv4 address.
     fn jumps(&self) -> Vec<RequiredRule> {
         let comment = comment_with_ellipsis(&format!("dnat {}", self.owner.iptables_comment()));
         // The conditions are the iptables arguments from `conditionsV4` or `conditionsV6`. Quote those that contain
@@ -198,10 +200,12 @@ impl<'a> Planner<'a> {
         let mut rules = tables.missing(self.shared_rules())?;
         rules.extend(self.container_rules());
         // If the container publishes a port on several networks, outside clients should reach it through the network
-        // that has the container's default route, because the responses leave that way. The first matching jump in
-        // `CNI-HOSTPORT-DNAT` wins. So put this network's jumps first if it is the only one of these networks with a
-        // default route. Do not do so if another container also publishes the port: that container would lose its
-        // clients.
+        // that has its default route, because the responses leave that way. The first matching jump wins, so this
+        // network's jumps go to the top of `CNI-HOSTPORT-DNAT` if all of these conditions hold:
+        // - This network gives the container a default route.
+        // - No other container publishes the port. Such a container would lose its clients.
+        // - The container already publishes the port on other networks.
+        // - None of those networks gives the container a default route.
         let takes_precedence = has_default_route
             && !existing.is_used_by_other_container
             && !existing.redirections.is_empty()
@@ -217,14 +221,15 @@ impl<'a> Planner<'a> {
             }
         }
 
-        // Suppose that the container publishes a port on the networks A and B. A client in A must be forwarded to the
-        // container's address in A, and a client in B to its address in B. So add copies of this network's jumps at the
-        // top of `CNI-HOSTPORT-DNAT`, restricted to packets from this network's host interface (`-i <interface>`).
-        // There are two special cases:
-        // - If this network has no default route, add the copies even while it is the container's only network. A
-        //   network that is connected later may put its jumps first, and would then capture this network's clients.
-        // - If another container also publishes the port, add no copies: they would capture that container's clients.
+        // If the container publishes a port on the networks A and B, a client in A must be forwarded to the container's
+        // address in A, and a client in B to its address in B. So each network gets extra jumps at the top of
+        // `CNI-HOSTPORT-DNAT`. They match only packets from that network's host interface (`-i <interface>`).
+        //
+        // A network without a default route gets the extra jumps even while it is the container's only network, because
+        // a network that is connected later may put its own jumps first.
         let is_one_of_several = !existing.redirections.is_empty() || !has_default_route;
+        // If another container also publishes the port, add no extra jumps: they would capture that container's
+        // clients.
         if let Some(device) = &self.publication.device
             && is_one_of_several
             && !existing.is_used_by_other_container
@@ -283,6 +288,8 @@ impl<'a> Planner<'a> {
             for redirection in rules.iter().filter_map(|listed| parse_redirection(&listed.rule)) {
                 let mut same_port = wanted.get(&redirection.host_port()).into_iter().flatten();
                 let Some(port) = same_port.find(|port| share_host_address(&redirection, port)) else { continue };
+                // The chain forwards a requested host port. It belongs either to another network of this container, or
+                // to another container.
                 if owner_comment.ends_with(&container_suffix) {
                     existing.redirections.push(redirection);
                     is_same_container_and_port = true;

@@ -1,7 +1,10 @@
-//! Removes deleted Kubernetes nodes from the list of hosts that `overlay-agent` (the agent) keeps. This is necessary
-//! because Kubernetes gives a deleted node's `podCIDR` to another node.
+//! Removes deleted Kubernetes nodes from the list of hosts that `overlay-agent` (the agent) keeps.
 //!
-//! A *stale host* is a host that the agent still lists, although no Kubernetes node matches it any more.
+//! As long as the agent lists a host, that host's `podCIDR` stays reserved for it. But Kubernetes gives a deleted
+//! node's `podCIDR` to another node, so the reservation must be freed.
+//!
+//! A *stale host* is a host that the agent still lists, although no Kubernetes node matches its name, address and
+//! `podCIDR`.
 
 use std::time::Duration;
 
@@ -30,8 +33,8 @@ const LONG_PAUSE: Duration = Duration::from_secs(60);
 /// How long the search for deleted nodes is repeated at short intervals. The period begins when this process starts,
 /// and again whenever the nodes change.
 ///
-/// One search would not be enough, because a deleted node can appear in `overlay-agent`'s list of hosts with a delay. A
-/// newly started agent must first learn from the other agents which stopped hosts exist.
+/// One search could miss a deleted node, because `overlay-agent`'s list of hosts is incomplete just after the agent has
+/// started. The agent learns of hosts that are down only later, from the other agents.
 const SETTLING_TIME: Duration = Duration::from_secs(15);
 
 /// Removes deleted Kubernetes nodes from `overlay-agent`'s list of hosts. Does so periodically, and whenever the nodes
