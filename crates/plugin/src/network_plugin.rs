@@ -106,7 +106,8 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
 
     fn del(&self, request: &Request) -> Result<(), Error> {
         let mut failures = Failures::default();
-        // If `CNI_NETNS` wrongly names the host's namespace, clean up without a sandbox, and fail afterwards.
+        // `open_sandbox_for_del` fails if `CNI_NETNS` is the host's network namespace instead of a container's. In that
+        // case, continue with `sandbox` set to `None`, and return the error after the clean-up.
         let sandbox = failures.or_default(call::open_sandbox_for_del(request, D::ISOLATION));
         let (mut linux, driver) = open::<D>(request, sandbox)?;
 
@@ -121,7 +122,7 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         failures.add(repaired::clean_up(&mut linux, &owner));
 
         let previous = request.prev_result().unwrap_or_default();
-        // If the IPAM plugin is missing, everything else is deleted nevertheless.
+        // If the IPAM plugin cannot be found, do not fail yet. First delete everything else, and then report the error.
         let ipam = self.ipam(&driver, request);
         let usable = ipam.as_ref().ok().and_then(Option::as_ref);
         failures.add(verbs(&driver, usable).del(&mut linux, &owner, previous.as_ref()));

@@ -4,10 +4,14 @@
 //! plugin uses the same files and the same lock as the reference plugin, so both can work on one directory at the same
 //! time.
 //!
-//! The modules `conf` and `range` read the configuration, and `allocate` chooses an address. `store` and `locked_store`
-//! read and write a network's reservations. `index` keeps an index of them, which makes ADD and DEL fast with many
-//! reservations. `holders` remembers each address's *holder*, the container that has it or had it last, so that a
-//! restarted container can get its address back.
+//! The main modules are:
+//!
+//! - `conf` and `range` read the configuration.
+//! - `allocate` chooses an address.
+//! - `store` and `locked_store` read and write a network's reservations.
+//! - `index` caches the reservations in one file, so that ADD and DEL stay fast in a large network.
+//! - `holders` remembers each address's *holder*: the container that has the address or had it last. This lets a
+//!   restarted container get its address back.
 //!
 //! The public functions let other parts of cnm, such as its Docker driver, use the reservations directly.
 
@@ -120,8 +124,8 @@ pub fn forget_ipv6_holders(network: &str, containers: &[&Identity]) -> Result<()
 /// Executes ADD, and gives the container its earlier addresses back if they are free. `identity` is the container's id
 /// and name, by which its earlier addresses are found.
 ///
-/// `request_kind` says whether the runtime has named the container, has asked for a static address, or has done
-/// neither. It is saved with each address. cnm's Docker driver reads it when it has to guess which container is
+/// `request_kind` is saved with each address. It says how the runtime has requested the address: for a known container,
+/// as a static address, or anonymously. cnm's Docker driver uses this later, when it has to guess which container is
 /// starting.
 pub fn add_for(request: &Request, identity: &Identity, request_kind: RequestKind) -> Result<AddResult, Error> {
     add_with(request, |store, conf, owner| {
@@ -208,7 +212,8 @@ impl Plugin for HostLocal {
         let Some(mut store) = store.lock_existing()? else { return Ok(()) };
         let owner = Owner::new(&request.container_id, &request.ifname);
         let owned = store.owned_by(&owner)?;
-        // Before version 0.7, the reference plugin wrote reservations without an interface name.
+        // If no reservation names this interface, release the container's reservations that name no interface. The
+        // reference plugin wrote such reservations before version 0.7.
         let addresses = if owned.with_ifname.is_empty() { owned.without_ifname } else { owned.with_ifname };
         if has_stable_addresses(request) && !addresses.is_empty() {
             let identity = Identity::of_request(request);
@@ -239,7 +244,7 @@ impl Plugin for HostLocal {
         }
         let ips = request.prev_result()?.unwrap_or_default().ips;
         let mut expected = ips.into_iter().map(|ip| Address::from(ip.address.addr()));
-        // Addresses outside of the configured subnets come from another IPAM plugin.
+        // Check only the addresses in the configured subnets. Any other address comes from another IPAM plugin.
         let is_in_subnets = |address: &Address| range::find(&conf.sets, *address).is_some();
         match expected.find(|address| is_in_subnets(address) && !addresses.contains(address)) {
             Some(address) => Err(missing().with_details(format!(
@@ -286,7 +291,7 @@ impl Plugin for HostLocal {
         // administrator's note.
         store.retain(&mut |reservation, _| match reservation {
             Reservation::Incomplete => false,
-            // Old versions of the reference plugin store no interface name.
+            // Before version 0.7, the reference plugin stored no interface name, so compare only the container id.
             Reservation::Container { id, ifname: "" } => valid_ids.contains(id),
             Reservation::Container { id, ifname } => valid.contains(&(id, ifname)),
             Reservation::Other => true,
@@ -308,9 +313,9 @@ impl Plugin for HostLocal {
 
 /// Returns the `Store` with the address reservations of a CNI request's network.
 fn open(request: &Request) -> Result<Store<HostFiles>, Error> {
-    // The callback `find_lan_user` detects addresses that have no reservation but are in use, for example by the host
-    // or its router. Pass a stub that detects nothing. Only ADD and STATUS need the real callback, and they replace the
-    // stub.
+    // `find_lan_user` checks whether the host or its router uses an address, so that no container gets that address.
+    // Only ADD and STATUS need this check, and they set the field themselves. For the other commands, a stub that finds
+    // nothing is enough.
     Ok(Store { files: HostFiles, paths: paths(request)?, boot: Boot::of_this_host(), find_lan_user: |_| Ok(None) })
 }
 

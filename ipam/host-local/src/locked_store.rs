@@ -4,7 +4,11 @@
 //! *owner*: the container id and interface name that have the address.
 //!
 //! The *index* is a cache of all reservations, so that a call need not read every file. It stores the directory's
-//! modification time, and is valid only while the directory still has that time.
+//! modification time, and is valid only while the directory still has that time. An invalid index is rebuilt from the
+//! files.
+//!
+//! The files survive a reboot, but the containers do not. So the reservations from before the last boot are released
+//! when the network is first locked after the boot.
 //!
 //! A *range set* is one entry of `ipam.ranges`. A container gets one address from each range set.
 
@@ -44,8 +48,8 @@ pub(crate) struct LockedStore<'a, F: FileSystem> {
     store: &'a Store<F>,
     directory: Stat,
     pub(crate) index: Index<'a, F>,
-    /// The errors from reading or deleting reservation files. After any error, the index (the cache of these files) is
-    /// not saved, so that the next process reads all files again.
+    /// The errors from reading or deleting reservation files. If there is any error, `index` is not saved, so the next
+    /// process has to read all reservation files again.
     pub(crate) errors: Vec<Error>,
     _lock: File,
 }
@@ -55,11 +59,12 @@ impl<F: FileSystem> Store<F> {
     /// files). This always happens when a network is first locked after a boot, because an index from an earlier boot
     /// is invalid.
     ///
-    /// Normally, the timestamp of a reservation's file shows whether it predates the boot. But if the clock went back
-    /// at boot, old files look new. So the index from the earlier boot is consulted, too:
+    /// Normally, a file predates the boot if its timestamp is older than the boot. But if the clock was set back at
+    /// boot, old files look new. The index file from the earlier boot reveals such files in two cases:
     ///
-    /// - If the directory has not changed since that index was written, all reservations predate the boot.
-    /// - Otherwise, a reservation with a timestamp in the future predates the boot if that index lists the container.
+    /// - The directory has not changed since that index was written. Then all files predate the boot.
+    /// - A file's timestamp is in the future, and that index already lists the file's container. Then this file
+    ///   predates the boot.
     fn release_earlier_boot(&self, directory: &Stat) -> Result<(Index<'_, F>, Vec<Error>), Error> {
         let Self { files, paths, boot, .. } = self;
         let cutoff = boot.stale_cutoff();
@@ -120,9 +125,9 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         let (index, errors) = match Index::open(files, &paths.index, &directory, boot) {
             Some(index) => (index, Vec::new()),
             None => {
-                // Delete the temporary file that a process may have left if it was killed in `replace`. Creating that
-                // file changes the directory and so invalidates the index. With a valid index, there is therefore
-                // nothing to delete.
+                // A process that was killed in `replace` may have left its temporary file, so delete that file. This is
+                // needed only if the index is invalid: creating the temporary file changes the directory's modification
+                // time, which always invalidates the index.
                 let _missing = files.delete(&paths.temporary);
                 store.release_earlier_boot(&directory)?
             }
@@ -153,9 +158,9 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
                     Reservation::Incomplete | Reservation::Other => contradicts_index = true,
                 }
             }
-            // If the index (the cache) contradicts a reservation file or is damaged, rebuild it once and retry. A
-            // contradiction arises when another program overwrites a file: that leaves the directory's modification
-            // time unchanged, so the index still looks valid.
+            // `index` caches the reservation files, but it can be wrong. For example, another program may overwrite a
+            // file. That does not change the directory's modification time, so the index still looks valid. If the
+            // index disagrees with a file or is damaged, rebuild it and search again, but only once.
             let is_index_reliable = !contradicts_index && !self.index.is_damaged;
             if is_index_reliable || self.index.is_rebuilt() {
                 return Ok(owned);
@@ -215,8 +220,10 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         self.retain(&mut |_, _| true)
     }
 
-    /// Reads all reservation files, deletes the reservations for which `keep` returns false, and rebuilds the cache
-    /// (the index). The second argument of `keep` is the file's modification time, in nanoseconds since 1970.
+    /// Reads all reservation files, and deletes the reservations for which `keep` returns false. Also rebuilds the
+    /// index, which caches these files.
+    ///
+    /// The second argument of `keep` is the file's modification time, in nanoseconds since 1970.
     pub(crate) fn retain(&mut self, keep: &mut dyn FnMut(Reservation<'_>, i64) -> bool) -> Result<(), Error> {
         (self.index, self.errors) = self.store.retain(keep).inspect_err(|_| self.index.is_damaged = true)?;
         Ok(())
@@ -225,8 +232,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
     /// Tries to free addresses in an exhausted range: reads all reservation files, and deletes the reservations from
     /// before the last boot. Returns whether it has read the files.
     ///
-    /// The files are not read if that is unlikely to help: they were read less than a minute ago, and all remaining
-    /// reservations were made after the boot.
+    /// Does nothing if the files were read less than a minute ago and no reservation predates the boot, because reading
+    /// them again is then unlikely to help.
     pub(crate) fn release_old_reservations(&mut self) -> Result<bool, Error> {
         let cutoff = self.store.boot.stale_cutoff();
         if self.index.oldest_mtime >= cutoff && wall_clock().abs_diff(self.index.built_at) < REREAD_INTERVAL {
@@ -291,12 +298,12 @@ impl<F: FileSystem> Drop for LockedStore<'_, F> {
         if !self.index.is_changed || self.index.is_damaged || !self.errors.is_empty() {
             return;
         }
-        // Give the directory a new modification time, and save the same time in the index. The index is valid only
-        // while the two times are equal.
+        // Give the directory a new modification time, and save the same time in the index. The next process trusts the
+        // index only if the two times are still equal.
         //
-        // That test is unsafe on a file system with coarse timestamps: a later change of the directory could get the
-        // same time and go unnoticed. So `| 1` makes the number of nanoseconds odd. Such a file system rounds an odd
-        // time, so the two times differ, and the index is never trusted there.
+        // The `| 1` protects against a file system with coarse timestamps, where the directory can change without
+        // getting a different time. It makes the number of nanoseconds odd, so such a file system has to round the
+        // directory's time. The two times then differ, and the index is never trusted there.
         let directory = Stat { modified: wall_clock() | 1, ..self.directory };
         // Ignore errors: if the index is not saved, the next process rebuilds it from the reservation files.
         let _unwritten = files

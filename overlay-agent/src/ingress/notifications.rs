@@ -50,7 +50,8 @@ impl PortChanges {
     pub(super) async fn next(&mut self) -> io::Result<()> {
         if self.burst.is_none() {
             let received = self.notifications.changed().await?;
-            // Report a small change at once. Otherwise a burst begins: the notifications are large, or some were lost.
+            // Report a small change at once. If the notifications are large, or have overflowed the socket's buffer
+            // (`lost`), assume that they are the beginning of a burst.
             if !received.lost && received.datagrams.iter().map(Vec::len).sum::<usize>() < RANGE_BYTES {
                 return Ok(());
             }

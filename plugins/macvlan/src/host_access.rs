@@ -26,6 +26,7 @@ pub(crate) fn link(name: &str, network: &Macvlan) -> LinkSpec {
     let initial_sysctls = vec![
         sysctl("net/ipv4/conf/LINK/arp_ignore", "1"),
         sysctl("net/ipv4/conf/LINK/arp_announce", "2"),
+        // Ignore router advertisements on this macvlan, so that they cannot change the host's routes.
         sysctl("net/ipv6/conf/LINK/accept_ra", "0"),
     ];
     let kind = LinkKind::Macvlan { mode: MacvlanMode::Bridge, broadcast_queue: None, broadcast_cutoff: None };

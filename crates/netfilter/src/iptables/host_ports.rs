@@ -19,9 +19,13 @@
 //!
 //! - It drops packets from outside whose source or destination is a loopback address.
 //! - It does not redirect loopback addresses other than 127.0.0.1.
-//! - It lets a container publish the same host port in several networks. A client in one of these networks reaches the
-//!   container's address in that network. Outside clients reach the container's address in the first network that gives
-//!   it a default route, because the replies follow that route.
+//! - It lets a container publish the same host port in several networks.
+//!
+//! In that last case, the container has one address in each network, and DNAT must choose among them:
+//!
+//! - A client in one of these networks is sent to the container's address in the same network.
+//! - Any other client is sent through the network that provides the container's default route, because the replies
+//!   leave that way. If several networks provide a default route, the first of them is used.
 
 mod chains;
 mod planner;
@@ -81,8 +85,9 @@ fn find_stale_owners(
 
 /// Publishes a container's ports in one network.
 ///
-/// The container may already publish the same host ports in its other networks. Returns the DNAT rules that these ports
-/// have in those networks. The caller needs them to keep the conntrack entries of their connections.
+/// The container may already publish the same host ports in its other networks. If so, the function returns the DNAT
+/// rules for these ports in the other networks. The caller needs the rules when it deletes outdated conntrack entries:
+/// a connection that matches one of them is still valid.
 pub(crate) fn install(
     nft: Option<&mut Nft>,
     owner: &Owner,
@@ -132,9 +137,9 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
     let mut owners = Vec::new();
     for owner in jumps.iter().filter_map(|jump| owner(&jump.rule)).collect::<HashSet<_>>() {
         let rules = tables.rules(NAT, &dnat_chain(&owner), &|_| true)?;
-        // A RETURN rule proves that cnm has created the container's chain, because the reference plugin adds no such
-        // rule. With this proof (`is_traceable`), cnm may delete the chain as stale once the container has no link on
-        // the host.
+        // Once a container has no link on the host, cnm may delete the container's chain as stale, but only if cnm has
+        // certainly created that chain (`is_traceable`). A RETURN rule in the chain proves this, because the reference
+        // plugin never adds one.
         let is_created_by_cnm = rules.iter().any(|listed| listed.rule.target == Some(Target::Return));
         let target = rules.iter().find_map(|listed| parse_redirection(&listed.rule));
         owners.extend(target.map(|redirection| RuleOwner {
@@ -145,8 +150,10 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
     Ok(owners)
 }
 
-/// Deletes the rules of an attachment's published ports. Appends a `Redirection` to `deleted` for each deleted DNAT
-/// rule, possibly more than once.
+/// Deletes the rules of an attachment's published ports.
+///
+/// Appends a `Redirection` to `deleted` for each deleted DNAT rule. If the deletion has to be retried, `deleted` gets
+/// duplicates.
 pub(crate) fn remove(
     mut nft: Option<&mut Nft>,
     owner: &Owner,
@@ -159,7 +166,8 @@ pub(crate) fn remove(
 /// Deletes the rules of published ports for the stale containers of `network`. `keep` gets a container id, and returns
 /// true if that container is still valid.
 ///
-/// Appends a `Redirection` to `deleted` for each deleted DNAT rule, possibly more than once.
+/// Appends a `Redirection` to `deleted` for each deleted DNAT rule. If the deletion has to be retried, `deleted` gets
+/// duplicates.
 pub(crate) fn remove_invalid(
     mut nft: Option<&mut Nft>,
     network: &str,

@@ -1,17 +1,17 @@
 //! Lists the networks and endpoints that use cnm's nftables tables, and finds the stale chains of a network.
 //!
 //! Several networks or endpoints can need the same chain, such as the chain for a bridge or subnet. They are the
-//! chain's *owners*, and the chain is deleted when its last owner is removed. The owners are recorded in the verdict
-//! map `chain_users` ([`CHAIN_OWNERS`]), in which a chain has one element per owner. The element's comment names the
-//! owner, and its value refers to the chain. A variable `chain_owner` holds one such element.
+//! chain's *owners*, and the chain is deleted when its last owner is removed. The nftables map `chain_users` (in the
+//! code: [`CHAIN_OWNERS`]) has one element for each owner of each chain. The element's comment names the owner, and its
+//! value refers to the chain. Variables named `chain_owner` hold one such element.
 //!
-//! Some hosts load a saved ruleset at boot with `nft -f`. This can bring back stale chains, such as the chain for
-//! `"internal": true` after the option was removed. Such a chain *contradicts* the plugin's current requests to the
-//! firewall (its *intents*).
+//! A plugin describes the firewall rules that it needs as a list of *intents*, such as "masquerade this subnet". A
+//! chain is *stale* if it was created for an earlier configuration of the network, and contradicts the current intents.
 //!
-//! To recognise the elements that were loaded in this way, cnm (since 0.3.0) attaches private user data to the elements
-//! that it writes: the [writer mark](Element::has_writer_mark). nft(8) does not save that data, so a loaded element
-//! lacks the mark.
+//! Stale chains appear mainly on hosts that load a saved ruleset at boot with `nft -f`. For example, the ruleset was
+//! saved while a network had `"internal": true`, and the user has since removed that option. Loading the ruleset brings
+//! back the chain that cuts the network off. [`is_loaded`] recognises the elements of `chain_users` that come from such
+//! a ruleset.
 
 use std::ptr;
 
@@ -26,12 +26,16 @@ use crate::nftables::required::{ENDPOINT_SETS, KINDS, RequiredObjects};
 use crate::nftables::vxlan::OVERLAYS;
 use crate::wire::{Element, Nft};
 
-/// Lists the networks and endpoints that own any of these objects in cnm's nftables tables: a chain for a bridge or
-/// subnet, an overlay's VXLAN rules, or set elements for the option `macspoofchk`.
+/// Lists the networks and endpoints that have objects in cnm's nftables tables. Three kinds of objects count:
+///
+/// - a chain for a bridge or a subnet
+/// - an overlay's VXLAN rules
+/// - the set elements of the MAC spoofing filter (`macspoofchk`)
 pub(crate) fn list(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
     let parse_chain_owner = |chain_owner: &Element| {
-        // The interface and the subnet come from the chain's name. They stay empty for an element of `OVERLAYS`, which
-        // refers to no chain, and for a chain name in an older release's format, which cannot be parsed.
+        // Read the interface and the subnet from the chain's name. Leave them empty in two cases:
+        // - The element is from the set `OVERLAYS`, so it refers to no chain.
+        // - The chain's name cannot be parsed, because it has the format of an older release.
         let (device, subnet) =
             chain_of(chain_owner).map_or_else(Default::default, |chain| (chain.device, chain.subnet));
         RuleOwner::of_comment(&chain_owner.comment, &device, subnet.map(|subnet| subnet.addr()))
@@ -45,13 +49,14 @@ pub(crate) fn list(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
     Ok(owners)
 }
 
-/// Returns the chain to which an element of `chain_users` refers. `None` if the chain's name cannot be parsed.
+/// Returns the chain that `chain_owner` refers to. `chain_owner` is an element of the map that records who needs each
+/// chain ([`CHAIN_OWNERS`]). Returns `None` if the chain's name cannot be parsed.
 fn chain_of(chain_owner: &Element) -> Option<SharedChain> {
     SharedChain::parse(chain_owner.target()?, &KINDS)
 }
 
-/// Whether `chain_owner` seems to come from a saved ruleset that `nft -f` has loaded. Always false unless it is an
-/// element of `chain_users`, the map that records who needs each chain.
+/// Whether an element of the map `chain_users` seems to come from a saved ruleset that `nft -f` has loaded. That map
+/// records who needs each chain. For an element of any other set or map, the result is false.
 ///
 /// cnm attaches private user data, the [writer mark](Element::has_writer_mark), to the elements that it writes. nft(8)
 /// does not save that data, so a loaded element lacks the mark. Releases before 0.3.0 set no mark, so their elements
@@ -60,18 +65,17 @@ pub(crate) fn is_loaded(chain_owner: &Element) -> bool {
     chain_owner.set.name == CHAIN_OWNERS.name && !chain_owner.has_writer_mark
 }
 
-/// Finds the stale chains of the endpoint `owner` and of its network. A chain is stale if it contradicts `intents`, the
-/// rules that the current configuration requests.
-///
-/// `chain_owners` holds all elements of the map that records who needs each chain ([`CHAIN_OWNERS`]). The function
-/// returns the elements that refer to stale chains.
-///
-/// A chain becomes stale in two ways:
+/// Finds the stale chains of the endpoint `owner` and of its network. These are chains from an earlier configuration
+/// that contradict `intents`, the firewall rules that the current configuration needs. There are two causes:
 ///
 /// - `nft -f` has [loaded](is_loaded) a ruleset that was saved before the network's options or subnet changed.
 /// - The option `acceptPublishedPorts` has changed.
+///
+/// `chain_owners` are elements of the map that records who needs each chain ([`CHAIN_OWNERS`]). The function returns
+/// the elements that refer to stale chains.
 pub(crate) fn find_contradicting(chain_owners: &[Element], owner: &Owner, intents: &[Intent]) -> Vec<Element> {
-    // Start with the elements of this endpoint and of its network, and drop those that `intents` still require.
+    // An element of `chain_owners` is stale if it meets three conditions: it belongs to this endpoint or to its
+    // network, no intent requires it, and some intent contradicts its chain.
     let tags = [OwnerTag::shared(&owner.network), owner.tag()];
     let required_elements = RequiredObjects::for_intents(owner, intents).elements;
     let mut contradicting = Vec::from_iter(
@@ -85,32 +89,34 @@ pub(crate) fn find_contradicting(chain_owners: &[Element], owner: &Owner, intent
     contradicting
 }
 
-/// Whether `intent`, one of the running plugin's requests to the firewall, shows that a chain is stale. `chain_owner`
-/// is the map element that refers to the chain.
+/// Whether `intent` shows that a chain is stale. An intent describes firewall rules that the running plugin needs.
+/// `chain_owner` is the map element that refers to the chain.
 ///
-/// The caller has checked that the running plugin does not need the chain. But another plugin or another subnet of the
-/// network may still need it. So the chain is stale only if it implements an option that the running plugin is
-/// responsible for:
+/// The caller has already found that the running plugin does not need the chain. That alone does not make the chain
+/// stale, because it may serve another plugin or another subnet of the network. So each plugin judges only its own
+/// chains:
 ///
-/// - The plugin `firewall` is responsible for `acceptPublishedPorts` and `ingressPolicy`.
-/// - The main plugin, such as `bridge`, is responsible for masquerading, isolation and the gateway mode.
+/// - The plugin `firewall` judges the chains for its options `acceptPublishedPorts` and `ingressPolicy`.
+/// - The main plugin, such as `bridge`, judges the chains for masquerading, isolation and the gateway mode.
 ///
-/// A chain for `acceptPublishedPorts` is stale whenever it records a different value than `intent` has. A chain for any
-/// other option is stale only if `nft -f` has loaded it from a saved ruleset.
+/// In addition, the chain must come from a saved ruleset that `nft -f` has loaded. The one exception is a chain that
+/// stores an outdated value of `acceptPublishedPorts`: such a chain is always stale.
 fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
     let Some(chain) = &chain_of(chain_owner) else { return false };
     let overlaps = |address: &IpNet| chain.subnet.is_some_and(|net| net.contains(address) || address.contains(&net));
-    // Find out which plugin the chain belongs to. The chains for `ingressPolicy` belong to `firewall`. All other chains
-    // that apply to an interface, rather than to a subnet, belong to the main plugin.
+    // A chain applies either to a whole interface or to a subnet. Of the per-interface chains, the ones for
+    // `ingressPolicy` belong to the plugin `firewall`, and all others belong to the main plugin.
     let is_policy = ptr::eq(chain.kind.base, &ingress_policy::POLICY_BASE);
     let is_main_option = chain.kind.scope == Scope::Interface && !is_policy;
-    // When cnm adds accept rules to other programs' firewalls, it notes this in an empty *marker chain* with a name
-    // like `accept-cni0-10.1.2.0/24`. For a marker chain, `inbound` says which new connections those rules accept: all,
-    // or only the connections that the host has redirected by DNAT. For other chains, it is `None`.
+    // Some chains are *marker chains*: empty chains with a name like `accept-cni0-10.1.2.0/24`. The name records that
+    // cnm has added accept rules for this subnet to other programs' firewalls. `inbound` says whether those rules
+    // accept all new inbound connections, or only the ones that DNAT has redirected. It is `None` if the chain is not a
+    // marker chain.
     let inbound = marker_chains::accept_of(chain).map(|accept| accept.inbound);
     match intent {
         Intent::Forward(forwarding) => {
-            // A marker chain's name can also record the value of `acceptPublishedPorts`.
+            // `firewall` stores the value of `acceptPublishedPorts` in the name of an empty chain. For example, the
+            // suffix `//outbound` means false. `recorded` is `None` if this chain's name stores no value.
             let recorded = marker_chains::accept_of(chain).and_then(|accept| accept.accepts_published);
             let has_other_accept_setting = recorded.is_some() && recorded != forwarding.accepts_published;
             has_other_accept_setting
@@ -118,8 +124,10 @@ fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
         }
         _ if !is_loaded(chain_owner) => false,
         Intent::Masquerade { device, address, .. } | Intent::Inbound { device, address, .. } => {
-            // The main plugin is responsible for two kinds of per-subnet chains. One kind masquerades. The other kind
-            // is the marker chain of a subnet that accepts all inbound connections, as in the gateway mode `routed`.
+            // Two kinds of per-subnet chains belong to the main plugin:
+            // - the chain that masquerades the subnet
+            // - the empty chain `acceptall-…`, which records that other programs' firewalls must accept all inbound
+            //   connections to the subnet, as in the gateway mode `routed`
             let is_subnet_option = masquerade::is_masquerading_chain(chain) || inbound == Some(InboundConnections::All);
             *device == chain.device && (is_main_option || (is_subnet_option && overlaps(address)))
         }

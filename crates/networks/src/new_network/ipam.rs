@@ -186,8 +186,11 @@ impl NewNetwork {
     /// Reserves the addresses of `--aux-address` in the network's `conflist`, so that no container gets them.
     ///
     /// # Errors
-    /// If an address is outside the network's subnets, if a host uses it as the containers' gateway, or if two
-    /// addresses have the same name.
+    /// Fails in these cases:
+    ///
+    /// - An address is outside the network's subnets.
+    /// - An address is a gateway address that belongs to this host, or to any host of an overlay.
+    /// - Two addresses have the same name.
     pub(crate) fn exclude_addresses(
         &self,
         conflist: &mut Conflist,
@@ -228,11 +231,11 @@ impl NewNetwork {
 }
 
 impl NewSubnet {
-    /// Checks whether the option `hostPrefix`, whose value is `requested`, applies to this subnet. If so, returns that
-    /// value.
+    /// Returns `requested`, the value of the option `hostPrefix`, if that option applies to this subnet.
     ///
-    /// The option divides an overlay's subnet into one host subnet per host. It does not apply if the subnet cannot be
-    /// divided with this prefix length, or if the subnet has an `--ip-range`.
+    /// In an overlay, each host gets its own range of the subnet, and the option sets the prefix length of these
+    /// ranges. The option does not apply if the subnet cannot be divided into ranges of that size, or if it has an
+    /// `--ip-range`.
     fn host_prefix(&self, requested: Option<u8>) -> Option<u8> {
         // Each host's range must be smaller than the whole subnet, and have at least four addresses.
         let is_valid = |prefix: &u8| *prefix > self.subnet.prefix_len() && *prefix <= self.subnet.max_prefix_len() - 2;
@@ -241,15 +244,18 @@ impl NewSubnet {
 
     /// Returns the gateway that an overlay container with `address` would have.
     ///
-    /// Each host of an overlay assigns addresses from its own range, the host subnet, whose first address is the
-    /// gateway. `--ip-range` sets the host subnet explicitly. Without that flag, the host subnet is
-    /// `address/host_prefix`. For example, 10.1.2.7 with `host_prefix` 24 has the gateway 10.1.2.1. If `host_prefix` is
-    /// `None` or does not fit the subnet, the default prefix length is used.
+    /// Each host of an overlay assigns addresses from its own range, the host subnet. The first address of that range
+    /// is the gateway.
+    ///
+    /// - With `--ip-range`, that flag gives the host subnet.
+    /// - Otherwise, the host subnet is the subnet around `address` that has the prefix length `host_prefix`. For
+    ///   example, 10.1.2.7 with the prefix length 24 has the gateway 10.1.2.1. If `host_prefix` is `None` or does not
+    ///   fit this subnet, the default prefix length is used.
     fn overlay_gateway(&self, address: IpAddr, host_prefix: Option<u8>) -> Option<IpAddr> {
         match self.range {
             Some((first, _)) if first != self.subnet.network() => Some(first),
-            // `--ip-range` begins with the subnet's network address, such as 10.1.0.0, which cannot be a gateway. The
-            // gateway is then the subnet's first usable address, 10.1.0.1.
+            // In this case, `--ip-range` begins with the subnet's network address, such as 10.1.0.0. That address
+            // cannot be a gateway, so use the next one, 10.1.0.1.
             Some((_, last)) if last != self.subnet.broadcast() => first_address(self.subnet),
             // There is no `--ip-range`, or it covers the whole subnet, which has the same effect.
             _ => {
@@ -285,10 +291,11 @@ impl Conflist {
         }
 
         for (key, value) in options {
-            // Record the option as the user has typed it.
+            // Record the option in `args`, exactly as the user has typed it.
             self.json["args"][IPAM_OPTIONS][key] = json!(value);
-            // The configuration of an `IpamDriver::Plugin` was built from these options, so it has them already.
-            // Setting the option `routes` again would overwrite the default routes that cnm has added.
+            // Copy the option into the `ipam` object. Skip this for an `IpamDriver::Plugin`, because `plugin_conf` has
+            // already copied its options. A second copy of the option `routes` would overwrite the default routes that
+            // cnm has added in the meantime.
             if !matches!(driver, IpamDriver::Plugin(_)) {
                 self.main_plugin_mut()["ipam"][key] = parsed_options::json_or_text(value);
             }

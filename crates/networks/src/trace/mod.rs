@@ -102,6 +102,7 @@ struct ArgumentResolver<'a> {
 }
 
 impl ArgumentResolver<'_> {
+    /// Resolves the argument `FROM` to the client: this host, one of its containers, or another machine.
     fn find_source(&mut self) -> Result<Source, Error> {
         let TraceOptions { from, interface, .. } = self.options;
         let source = match from.trim_matches(['[', ']']).parse::<IpAddr>().map(|address| address.to_canonical()) {
@@ -131,6 +132,7 @@ impl ArgumentResolver<'_> {
         self.host.link_with(address).is_some() || linux::is_own_address(address).unwrap_or(false)
     }
 
+    /// Resolves the argument `TO` to the server's addresses, as the client `source` sees them.
     fn find_server(&mut self, source: &Source) -> Result<Server, Error> {
         let name = &self.options.to.name;
         if let Ok(address) = name.parse::<IpAddr>() {
@@ -140,8 +142,9 @@ impl ArgumentResolver<'_> {
             return Ok(Server::At(self.host_addresses_for(source), None));
         }
 
-        // If the client is a container, first resolve the name as that container would, through its DNS server. DNS may
-        // also know aliases, and containers on other hosts. Only if that fails, search this host's containers by name.
+        // If the client is a container, first resolve the name through that container's DNS server, which may also know
+        // aliases and the containers of other hosts. If DNS cannot resolve the name, look for a container with this
+        // name on this host.
         let client = if let Source::Container(client, _) = source { Some(client) } else { None };
         let mut dns_failure = None;
         // A name with a slash is a path or a pod's `NAMESPACE/NAME`, which DNS cannot resolve.
@@ -192,6 +195,7 @@ impl ArgumentResolver<'_> {
         let client_families = Vec::from_iter(addresses_of(source).into_iter().map(Family::of));
         let is_client_given_by_address = !matches!(source, Source::Host(None) | Source::Container(_, None));
         addresses.retain(|address| family.is_none_or(|family| family == Family::of(*address)));
+        // If `FROM` is an IP address, the server's address must have the same family.
         addresses.retain(|address| !is_client_given_by_address || client_families.contains(&Family::of(*address)));
 
         let client = if let Source::Container(client, _) = source { Some(Namespace::of(client)?) } else { None };
@@ -217,6 +221,7 @@ impl ArgumentResolver<'_> {
     }
 }
 
+/// Resolves `name` as the container `client` would, or as the host would if `client` is `None`.
 fn resolve_name(client: Option<&Container>, name: &str) -> Result<Server, Error> {
     Ok(match resolve(client, name)? {
         Resolution::Found { addresses, source } => {
@@ -241,6 +246,7 @@ fn addresses_of(source: &Source) -> Vec<IpAddr> {
     }
 }
 
+/// Returns `address` if it can be traced: it must be a unicast address, and not an IPv6 link-local address.
 fn check_unicast(address: IpAddr) -> Result<IpAddr, Error> {
     let is_special = match address {
         IpAddr::V4(address) => address.is_broadcast(),

@@ -14,11 +14,13 @@ use crate::clock::ticks;
 
 /// How often the heartbeats of all hosts are checked.
 pub(in crate::cluster) const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// How often the data that the live hosts advertise is copied to the list of known hosts. That list remembers a host
-/// while it is down.
+/// How often the agent updates its list of known hosts, which includes the hosts that are down. The list is updated
+/// from what the running hosts advertise. At the same interval, the agent tries to contact hosts that are down.
 pub(in crate::cluster) const REMEMBER_INTERVAL: Duration = Duration::from_secs(1);
-/// The normal minimum pause between two gossip messages with this host's changes. The pauses before and after a message
-/// with a container's new address are shorter.
+/// The minimum pause between two gossip messages with this host's changes.
+///
+/// A message with a container's new address is an exception. The pause before it is only [`ADDRESS_INTERVAL`], and the
+/// pause after it is only [`CHAINED_PLUGINS_DELAY`].
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// The minimum pause before a gossip message that announces a new container address. The pause is short, because the
 /// container's packets get no answer until the other hosts know the address.
@@ -43,6 +45,7 @@ pub(in crate::cluster) struct Schedule {
     pub(in crate::cluster) needs_write: bool,
     /// The earliest time at which this host may send its changes.
     next_write: Instant,
+    /// When this host last sent its changes.
     last_write: Instant,
     /// Whether the unsent changes include a container's new address.
     is_urgent: bool,
@@ -65,8 +68,14 @@ impl Schedule {
         }
     }
 
-    /// Waits until the next heartbeat check is due, unsent changes are due to be sent, or `wake` is notified. Returns
-    /// at once if `last_full_read` is `None`. Cancel safe.
+    /// Waits until the agent has work to do. Cancel safe.
+    ///
+    /// Returns as soon as one of these conditions holds:
+    ///
+    /// - The heartbeats are due to be checked.
+    /// - This host's unsent changes are due to be sent.
+    /// - A full read of the gossip state was requested before the call (`last_full_read` is `None`).
+    /// - [`Schedule::wake`] has been notified.
     pub(in crate::cluster) async fn wait(&mut self) {
         if self.last_full_read.is_some() {
             tokio::select! {
@@ -77,6 +86,7 @@ impl Schedule {
         }
     }
 
+    /// Records that this host has changes to send, and wakes [`Schedule::wait`].
     pub(in crate::cluster) fn request_write(&mut self) {
         self.needs_write = true;
         self.wake.notify_one();

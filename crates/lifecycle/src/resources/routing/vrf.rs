@@ -33,9 +33,10 @@ pub(crate) fn join(session: &mut Session<'_>, config: &VrfPort) -> Result<(), Er
             .with_details("in `plugins`, put the `vrf` plugin after the plugin that creates the interface"));
     };
 
-    // Joining a VRF deletes the link's routes and IPv6 addresses, so read them from the kernel first, and add them
-    // again below. If the link has already joined a VRF, for example in an earlier ADD, its routes and addresses may be
-    // gone. In that case, take them from `config`.
+    // Joining a VRF deletes the link's routes and IPv6 addresses. Collect them here, to add them again below:
+    // - If the link has no master yet, it still has them, so read them from the kernel.
+    // - If an earlier ADD has put the link into the VRF, they may be gone already, so take them from `config`. This
+    //   also applies if `delete_outdated_vrf` has just deleted that VRF.
     let (addresses, routes) = if was_in_deleted_vrf || link.master == vrf {
         (config.addresses.clone(), config.routes.clone())
     } else if link.master == 0 {
@@ -64,9 +65,9 @@ pub(crate) fn join(session: &mut Session<'_>, config: &VrfPort) -> Result<(), Er
 /// VRF's `table` instead. Any other route keeps its table.
 fn move_route(session: &mut Session<'_>, mut route: Route, table: u32) -> Result<(), Error> {
     if route.table.is_none_or(|table| table == TABLE_MAIN) {
-        // When a link joins a VRF, the kernel removes the link's routes from `main`, except for the next hops of IPv6
-        // multipath routes. Any IPv6 route with a gateway may be such a next hop, so delete it explicitly. ESRCH means
-        // that the kernel has already removed it.
+        // Usually the kernel has removed the route from `main` when the link joined the VRF. But it keeps a route that
+        // is one next hop of an IPv6 multipath route. To be safe, delete every IPv6 route that has a gateway. Ignore
+        // ESRCH: the kernel has already removed the route.
         if route.dst.addr().is_ipv6() && route.gateway.is_some() {
             apply_all(session.kernel, Netns::Sandbox, &[Change::DeleteRoute(route.clone())], &[ESRCH])?;
         }
@@ -84,10 +85,11 @@ fn move_route(session: &mut Session<'_>, mut route: Route, table: u32) -> Result
     }
 }
 
-/// Deletes the VRF if an earlier ADD for this link created it with a routing table other than `config.table`. Returns
-/// whether the VRF was deleted.
+/// Deletes the VRF if its routing table differs from `config.table`, so that the caller can create the VRF again.
+/// Returns whether the VRF was deleted.
 ///
-/// A VRF counts as created for this link if the link is its only port.
+/// The VRF is deleted only if `config.link` is its only interface. In that case, an earlier ADD for this link is
+/// assumed to have created the VRF.
 fn delete_outdated_vrf(session: &mut Session<'_>, config: &VrfPort) -> Result<bool, Error> {
     let Some(vrf) = session.link(Netns::Sandbox, &config.vrf)? else { return Ok(false) };
     if !matches!((&vrf.kind, config.table), (LinkKind::Vrf { table }, Some(wanted)) if *table != wanted) {

@@ -72,7 +72,8 @@ struct SampleAdd<'a> {
     owner: &'a Owner,
     network: &'a Network,
     endpoint: &'a Endpoint,
-    /// Calls `Driver::join`, which describes the gateway, routes and firewall rules for an IPAM result (a lease).
+    /// Calls `Driver::join`. It takes the result of the IPAM plugin (the *lease*), and returns the gateway, routes and
+    /// firewall rules that ADD would set up for these addresses.
     join: &'a dyn Fn(AddResult) -> Result<Join, Error>,
     request: Option<&'a Request>,
     /// The `ipam` object that the driver passes to the IPAM plugin instead of the configured one, if any.
@@ -95,10 +96,11 @@ impl SampleAdd<'_> {
         let is_lease_known = !lease.ips.is_empty();
         let join = match (self.join)(lease) {
             Err(error) if is_lease_known && problems == Problems::All => return Err(into_not_available(error)),
-            // Ignore an error of `join` if the error may be caused by the guessed `lease`, because a real ADD may then
-            // still succeed. There are two such cases:
-            // - The addresses cannot be predicted, as with DHCP, so `lease` is empty.
-            // - The caller is a runtime (`Problems::OfAdd`), which may pass more address ranges to ADD than to STATUS.
+            // `lease` is only a guess, so `join` may fail here although a real ADD would succeed. Ignore its error in
+            // two cases:
+            // - `lease` is empty, because the addresses cannot be predicted, as with DHCP.
+            // - The caller is a runtime (`Problems::OfAdd`). A runtime may give ADD address ranges that it does not
+            //   give STATUS.
             join => join.unwrap_or_default(),
         };
 
@@ -145,6 +147,7 @@ fn filter_problem(problems: Problems, checked: Result<(), Error>) -> Result<(), 
     }
 }
 
+/// Checks one requirement of a plugin, such as a kernel module or a usable firewall backend.
 fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
     match need {
         Need::Firewall(backend) => kernel.firewall().usable(backend).map_err(not_available),
@@ -243,9 +246,10 @@ fn check_links(
         // Check the parent interface of a link such as a macvlan. STATUS has no container, so it can check only a
         // parent on the host, and skips a parent in the container's network namespace.
         if let SharedResource::Parent { netns: Netns::Host, name, mtu, created_as } = resource {
-            // A passthru macvlan uses its parent exclusively, so the network has room for only one container. While
-            // that container runs, the parent is occupied. Report this only to `cnm status` (`Problems::All`), because
-            // a runtime would conclude that the network is broken.
+            // A passthru macvlan needs its parent for itself, so a second container cannot start while the first one
+            // runs. Only `cnm status` (`Problems::All`) should report this: a runtime would conclude that the network
+            // is broken. So for a runtime, pass `None` as `endpoint`, which makes `check_parent` skip the check for an
+            // occupied parent.
             let is_passthru =
                 |link: &LinkSpec| matches!(link.kind, LinkKind::Macvlan { mode: MacvlanMode::Passthru, .. });
             let endpoint = endpoint.filter(|link| problems == Problems::All || !is_passthru(link));
@@ -261,8 +265,9 @@ fn check_links(
     Ok(())
 }
 
-/// Checks whether the host link `name` can be the parent of the link `endpoint`. `created_as` describes the VLAN
-/// interface that ADD creates if the parent is missing.
+/// Checks whether the host link `name` can be the parent of the link `endpoint`. `mtu` is the configured MTU, which
+/// must not exceed the parent's MTU. `created_as` describes the VLAN interface that ADD creates if the parent is
+/// missing.
 fn check_parent(
     kernel: &mut dyn Kernel,
     name: &str,
@@ -272,8 +277,9 @@ fn check_parent(
 ) -> Result<(), Error> {
     let is_missing = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.is_none();
     if is_missing && let Some(vlan) = created_as {
-        // The missing parent is a VLAN interface, such as `eth0.100` on the trunk `eth0`. ADD creates it with the
-        // trunk's MTU, and cannot bring it up while the trunk is down.
+        // ADD would create the missing parent as a VLAN interface, such as `eth0.100` on the trunk `eth0`. So check the
+        // trunk instead: the VLAN interface would inherit the trunk's MTU, and could not come up while the trunk is
+        // down.
         check_kernel_features(kernel, KernelFeature::of_link(&vlan.kind))?;
         let trunk = find_parent(kernel, vlan.attached_to().unwrap_or_default())?;
         return check_mtu(mtu, trunk.mtu).and_then(|()| refuse_down(&trunk)).map_err(into_not_available);
