@@ -46,6 +46,7 @@ const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// If the configuration is not valid, another agent runs on this host, or the agent may not change the network.
 pub async fn run(config: &Path, socket: &Path, state: &Path, signals: Signals) -> anyhow::Result<()> {
     let process = Process::start(Box::new(RealMachine), config, socket, signals).await?;
+    // The fallback directory for state files is next to the socket, by default `/run/overlay-agent.state`.
     run_process(process, state, &socket.with_extension("state")).await
 }
 
@@ -108,9 +109,9 @@ async fn wait_for_address(process: &mut Process) -> Option<SocketAddr> {
 ///
 /// Requests on the agent's socket are handled during the pause:
 ///
-/// - A status request gets a status that lists one problem: the text `reason`, which says why the host has no address.
-/// - Any other request gets no response. If the request came from an ADD of the plugin `vxlan-overlay`, the plugin then
-///   reads the agent's state files instead.
+/// - A request for the agent's status is answered with one error, whose text is `reason`: why the host has no address.
+/// - Any other request gets no response. An ADD of the plugin `vxlan-overlay` copes with that by reading the agent's
+///   state files.
 async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Signal> {
     let end = Instant::now() + ADDRESS_INTERVAL;
     loop {
@@ -124,9 +125,9 @@ async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Si
                 );
                 pending.respond(Response::Status(status::without_cluster(vec![problem])));
             } else {
-                // If the request is for a network with a routing mesh (`ingress`), save it. The mesh needs an address
-                // range that is reserved for this host, but the agent cannot reserve one yet. The main loop will do so
-                // from the saved request. It has no other way to find such networks, because the kernel does not show
+                // A network with a routing mesh (`ingress`) needs an address range that is reserved for this host, and
+                // the agent cannot reserve one yet. So save a request for such a network, and let the main loop reserve
+                // the range later. The main loop could not find the network by itself, because the kernel does not show
                 // which networks have `ingress`.
                 process.remember_ingress_request(&pending.request);
             },

@@ -116,8 +116,9 @@ impl OldDaemon {
             // Of other users' daemons, replace only the resolver, which rootless users run for their containers.
             kind == DaemonKind::Resolver
         };
-        // The daemon must also be in the host's PID namespace. And the new binary must be cnm's, because another
-        // project may have installed a file at the same path.
+        // Two more conditions apply to every daemon:
+        // - It runs in the host's PID namespace.
+        // - Its new binary is cnm's. Another project may have installed its own program at the same path.
         let is_replaceable = has_same_binary
             && is_host_daemon_or_user_resolver
             && process.shares_namespace("pid")
@@ -136,12 +137,13 @@ impl OldDaemon {
     /// replaced. Newer daemons execute the new binary by themselves.
     fn replace(&self) -> io::Result<()> {
         let Self { kind, process, program } = self;
-        // Just start a new resolver. It takes over the old resolver's sockets, and then terminates the old process.
+        // Start the new resolver while the old one still runs. The new resolver takes over the sockets, and then
+        // terminates the old process.
         if *kind == DaemonKind::Resolver && process.shares_namespace("user") {
             return dns::start_resolver(program).map_err(io::Error::other);
         }
-        // The old resolver is in another user namespace, so it belongs to a rootless user. Start the new resolver as
-        // that user, and in the old resolver's namespaces.
+        // Here, the old resolver runs in a different user namespace than this process, so it belongs to a rootless
+        // user. Start the new resolver as that user, and in the old resolver's namespaces.
         if *kind == DaemonKind::Resolver {
             Relaunch::of(process, program)?.start()?;
             let has_ended = wait_until(TAKEOVER_TIMEOUT, POLL_INTERVAL, || !self.is_still_old());
@@ -160,8 +162,8 @@ impl OldDaemon {
         process.end(Signal::SIGTERM)?;
         let words: Vec<&str> = arguments.iter().filter_map(|word| word.to_str()).collect();
         if let ["daemon", "-socketpath", socket, "-listener", _] = words[..] {
-            // These are the arguments with which the `dhcp` plugin starts its daemon on demand. So start the new daemon
-            // in the same way as the plugin does.
+            // COMPAT(0.1.0): only that release's plugin `dhcp` passes `-listener`, when it starts its daemon on demand.
+            // Start the new daemon as the current plugin does, without that argument.
             return dhcp::start_daemon(program, Path::new(socket));
         }
 

@@ -36,7 +36,7 @@ pub(crate) fn check_version(command: Command, text: &str, supported: &[Version])
     }
 }
 
-/// Returns the first CNI version that has the command. `None` for commands whose version libcni does not check.
+/// Returns the first CNI version that has the command. `None` if libcni requires no minimum version for the command.
 fn available_since(command: Command) -> Option<Version> {
     match command {
         Command::Check => Some(Version::V0_4_0),

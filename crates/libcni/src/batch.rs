@@ -20,8 +20,10 @@ use crate::published_ports::CurrentNetworks;
 /// The state that is kept between plugin calls during one `cnm` command: running plugin processes, and cached lookups.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    /// The networks' current configurations. CHECK and cnm's own verb REPAIR take `acceptPublishedPorts` from them,
-    /// because that key may change while containers run. All other keys come from the configuration saved at ADD.
+    /// A cache of the networks' current configurations, for looking up the key `acceptPublishedPorts`.
+    ///
+    /// When cnm checks or repairs a container, it uses the configuration that was saved at the container's ADD. The one
+    /// exception is `acceptPublishedPorts`, because the administrator may change that key while containers run.
     pub(crate) networks: CurrentNetworks,
     /// The configuration keys that each plugin binary supports. `None` if the binary does not list its keys.
     pub(crate) keys: HashMap<PathBuf, Option<Vec<String>>>,

@@ -142,8 +142,9 @@ fn parse(message: &Message<'_>) -> Option<HostChange> {
         }
         // A default route was added.
         RTM_NEWROUTE if message.payload.get(offset::DST_LEN) == Some(&0) => Some(HostChange::LinkImproved),
-        // `rule::parse` accepts only `RTM_NEWRULE`, which has the same layout. It returns `None` for a rule that
-        // belongs neither to cnm nor to the kernel.
+        // Report a deleted rule only if it belongs to cnm or to the kernel: `rule::parse` returns `None` for other
+        // rules. That function accepts only `RTM_NEWRULE`. `RTM_DELRULE` has the same layout, so change the message
+        // type.
         RTM_DELRULE => rule::parse(&Message { kind: RTM_NEWRULE, ..*message }).map(|_| HostChange::RuleDeleted),
         RTM_NEWNETCONF => {
             let value = |attribute| message.attributes(NETCONF_HEADER).find(attribute).map(read_u32);

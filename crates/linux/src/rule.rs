@@ -76,7 +76,9 @@ pub(crate) fn list(sockets: &mut Sockets) -> Result<Vec<RoutingRule>, KernelErro
     }
 }
 
-/// Parses a policy routing rule. cnm labels its rules as `proto kernel`, so a rule without that label yields `None`.
+/// Parses an `RTM_NEWRULE` message that describes one of cnm's rules or one of the kernel's default rules.
+///
+/// Both kinds are labelled `proto kernel`. A rule without that label belongs to another program, and yields `None`.
 pub(crate) fn parse(message: &Message<'_>) -> Option<RoutingRule> {
     let (header, attributes) = message.parts(RTM_NEWRULE, HEADER)?;
     let unspecified = match header[offset::FAMILY] {

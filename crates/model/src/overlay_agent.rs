@@ -24,6 +24,7 @@ pub const ENCRYPTED_UNDERLAY: &str = "cnmwg";
 /// containers (its host subnets) in the overlay with that VNI.
 pub const OVERLAY_AGENT_DIRECTORY: &str = "/var/lib/cni/overlay-agent";
 
-/// The directory for state files that `overlay-agent` cannot write to [`OVERLAY_AGENT_DIRECTORY`]. If both directories
-/// have a file, the copy in this fallback directory is newer.
+/// The directory in which `overlay-agent` saves a state file if it cannot write the file to
+/// [`OVERLAY_AGENT_DIRECTORY`]. If the same file exists in both directories, the copy in this fallback directory is the
+/// newer one.
 pub const OVERLAY_AGENT_FALLBACK: &str = "/run/overlay-agent.state";

@@ -22,11 +22,11 @@ use wireguard::{KEY_SIZE, PublicKey, WireGuard};
 
 use crate::node::{Advertisement, Mode, Node, TUNNEL_ADDRESS_ANNOTATION};
 
-/// The pseudo network name with which cnm labels the tunnel device and the firewall rules that accept the pods'
-/// packets. cnm finds the device and the rules again by this label.
+/// The network name with which cnm labels the tunnel device and the firewall rules that accept pod traffic. It is not
+/// the name of a real network: cnm uses it only to find the device and the rules again.
 ///
-/// It must differ from the pod network's name. Otherwise the last pod's DEL would delete the device and the rules, as
-/// it deletes everything that is labelled with the pod network.
+/// The label must not be the pod network's name. The DEL of the node's last pod deletes everything that is labelled
+/// with that name, and would then also delete the device and the rules.
 pub(crate) const OWNER: &str = "cluster-nodes";
 pub(crate) const VXLAN_DEVICE: &str = "vxpods";
 pub(crate) const WIREGUARD_DEVICE: &str = "wgpods";
@@ -85,6 +85,7 @@ impl Uplink {
     /// `assigned` lists all addresses of the host, each with the index of its link.
     pub(crate) fn find(kernel: &mut Linux, node: &Node, assigned: &[(u32, IpNet)]) -> anyhow::Result<Self> {
         let mut assigned = assigned.to_vec();
+        // Consider only the addresses that the Node object lists.
         assigned.retain(|(_, net)| node.all_addresses().any(|address| address == net.addr()));
         // The operator can annotate the Node with the address at which the other nodes reach its tunnel.
         let source = match node.annotated_address() {
@@ -200,7 +201,10 @@ pub(crate) fn configure_wireguard(port: u16) -> anyhow::Result<PublicKey> {
     )
 }
 
-/// Brings the device up, with its MTU and the gateway addresses. Returns the number of changes.
+/// Configures the tunnel device `link`, and returns the number of changes made.
+///
+/// Sets the MTU, brings the device up, and gives it the node's gateway addresses: the first address of each subnet in
+/// `pod_cidrs`. A VXLAN device also gets the MAC address `mac`.
 pub(crate) fn configure(
     kernel: &mut Linux,
     link: &Link,
@@ -225,7 +229,8 @@ pub(crate) fn configure(
     // The kernel deletes the routes of a link together with its last address, so add addresses before deleting any.
     let missing = gateways.iter().filter(|gateway| !existing.contains(gateway));
     changes.extend(missing.map(|net| Change::AddAddress(name(), Address::without_dad(*net))));
-    // Gateway addresses are /32 or /128. Other addresses, such as the IPv6 link-local address, stay.
+    // Delete the gateway addresses of former pod subnets. They are recognised by their prefix length, /32 or /128, so
+    // other addresses, such as the IPv6 link-local address, stay.
     let stale = existing.iter().filter(|net| net.prefix_len() == net.max_prefix_len() && !gateways.contains(net));
     changes.extend(stale.map(|net| Change::DeleteAddress(name(), Address::without_dad(*net))));
     apply(kernel, &changes)

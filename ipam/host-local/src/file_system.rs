@@ -12,8 +12,8 @@ use nix::sys::time::{TimeSpec, TimeValLike};
 
 use crate::boot::nanoseconds;
 
-/// The read limit for a reservation's file, in bytes. Any container id fits, because it comes from the environment
-/// variable `CNI_CONTAINERID`, whose size the kernel limits.
+/// The limit for reading the file of a reserved address, in bytes. Such a file holds a container id and an interface
+/// name. Even the longest id fits, because the kernel limits the size of the environment variable `CNI_CONTAINERID`.
 const MAX_CONTENT: u64 = 256 * 1024;
 
 /// The result of stat(2) for a file or directory.

@@ -27,14 +27,15 @@ pub struct DnsName {
     /// 127.0.0.11, as Docker does. `cnm-resolver` then leaves that address to the runtime, and answers only at the
     /// gateway addresses and at 169.254.53.53.
     pub(crate) gateway_only: bool,
-    /// Whether the command is ADD. Only then can prevResult name the upstream DNS servers: other commands get a result
-    /// in which this plugin has already replaced them.
+    /// Whether the command is ADD. The plugin reads the upstream DNS servers from prevResult only during ADD. Later
+    /// commands get ADD's final result, in which this plugin has replaced those servers with `cnm-resolver`'s
+    /// addresses.
     pub(crate) is_add: bool,
 }
 
 pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
     if is_deleting(request.command) {
-        // DEL does not need the names. An invalid configuration must not prevent it.
+        // DEL and GC do not need the names, and an invalid configuration must not make them fail.
         return Ok(DnsName::default());
     }
     let conf = request.conf();
@@ -75,9 +76,8 @@ fn collect_names(request: &Request, domain: Option<&str>) -> Result<Vec<String>,
     names.extend(normalize_name(id));
     let mut names = with_domain(names, domain);
 
-    // COMPAT(0.2.0): that release did not register DNS names for a Nomad container's job, group and allocation id, so
-    // CHECK must not require them. ADD and a repair do register them. A repair arrives here as `Command::Check` with
-    // `is_repair` set.
+    // COMPAT(0.2.0): leave out the names from `nomad_names` during CHECK, because a container that was connected by
+    // that release does not have them. A repair is also a `Command::Check`, but it must register these names, like ADD.
     if request.command != Command::Check || request.is_repair {
         let allocation_names = nomad_names(request)?.iter().filter_map(|name| normalize_name(name)).collect();
         names.extend(with_domain(allocation_names, domain));
@@ -105,8 +105,8 @@ fn with_domain(mut names: Vec<String>, domain: Option<&str>) -> Vec<String> {
 /// - `JOB-GROUP`, which is also how Nomad names its services;
 /// - the short allocation id.
 fn nomad_names(request: &Request) -> Result<Vec<String>, Error> {
-    // `cni_args` also returns keys that are not listed here, such as `NOMAD_*`. The list is only for validation: an
-    // unlisted key is an error unless `CNI_ARGS` contains `IgnoreUnknown=1`.
+    // `cni_args` returns all keys of `CNI_ARGS`, including `NOMAD_*`. The keys that are passed here only affect
+    // validation: any other key is an error, unless `CNI_ARGS` also contains `IgnoreUnknown=1`.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_NAME"])?;
     let [Some(job), Some(group), Some(id)] =
         ["NOMAD_JOB_ID", "NOMAD_GROUP_NAME", "NOMAD_ALLOC_ID"].map(|key| arguments.get(key))
@@ -125,8 +125,10 @@ fn normalize_name(name: &str) -> Option<String> {
     is_domain_name(name).then(|| name.to_ascii_lowercase())
 }
 
-/// Returns the container's aliases in this network. `runtimeConfig.aliases` is a list, or an object with a list for
-/// each network, as podman and CRI-O pass it.
+/// Returns the container's aliases in this network. `runtimeConfig.aliases` has one of two forms:
+///
+/// - A list: `["db"]`.
+/// - An object with a list for each network: `{"mynet": ["db"]}`. podman and CRI-O pass this form.
 fn aliases(request: &Request) -> Result<Vec<Node<'_>>, Error> {
     let aliases = request.runtime_config()?.map(|node| node.get("aliases")).transpose()?.flatten();
     match aliases {

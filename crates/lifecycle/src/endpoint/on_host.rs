@@ -39,7 +39,8 @@ use crate::veth::host_end;
 /// 1. Move the host-side veth out of the network's link group (`IFLA_GROUP`). Step 3 looks for remaining endpoints in
 ///    that group, and must not find this one.
 /// 2. Disable the veth's bridge port, so that no packet passes unfiltered during the next steps.
-/// 3. Delete the endpoint's firewall rules. If no other endpoint remains, also delete the network's shared objects.
+/// 3. Delete the endpoint's firewall rules. If this is the network's last endpoint, also delete what its endpoints have
+///    shared, such as the network's firewall rules.
 /// 4. Delete the veth.
 ///
 /// `link` is the host-side veth, if it still exists. `known_intents` lists the firewall rules that ADD has requested,
@@ -87,9 +88,11 @@ pub(crate) fn find(
     }
     let on_host = previous.iter().flat_map(|result| &result.interfaces).filter(|link| link.sandbox.is_empty());
     for recorded in on_host.filter(|link| is_reference_name(&link.name)) {
-        // When `cnm upgrade` takes over a veth of the reference plugins, the veth gets cnm's alias but keeps its random
-        // name. DEL must find such a veth, because the network counts as in use while the veth exists. The lookup by
-        // the name in prevResult works even if the container's namespace is already deleted.
+        // Look for a veth of the reference plugins that `cnm upgrade` has taken over. Such a veth keeps its random
+        // name, but its alias has the tag that identifies this endpoint. If DEL missed the veth, the network would
+        // still count as in use.
+        //
+        // Try the name from prevResult before looking into the container's namespace, which may already be deleted.
         let link = kernel.link(Netns::Host, &LinkName::Name(recorded.name.clone()))?;
         if let Some(link) = link.filter(|link| OwnerTag::read(&link.alias) == Some(owner.tag())) {
             return Ok(Some(link));
@@ -141,7 +144,8 @@ pub(crate) fn remove_invalid(
 ) -> Result<(), Error> {
     let names: HashSet<String> = valid.iter().map(Owner::host_link).collect();
     let mut failures = Failures::default();
-    // A veth remains in the link group `leaving_group` if its DEL was killed halfway.
+    // Search the network's link group, and also the group to which DEL moves a veth before deleting it. A DEL that was
+    // killed halfway leaves its veth in that second group.
     let groups = [network_group(name), leaving_group(name)];
     let links = failures.or_default(kernel.select_links(&|link| groups.contains(&link.group)));
     let garbage: Vec<&Link> = links.iter().filter(|link| link.is_a(kind) && is_garbage(link, name, &names)).collect();
@@ -156,17 +160,17 @@ pub(crate) fn remove_invalid(
     failures.into_result()
 }
 
-/// Whether GC must delete `link`, which the caller has found in a link group (`IFLA_GROUP`) of `network`.
+/// Whether GC must delete `link`, which the caller has found in a link group (`IFLA_GROUP`) of `network`. GC deletes
+/// each veth that cnm has created for this network, unless the veth's name is in `valid_names`.
 ///
-/// True if cnm has created the link for an endpoint of `network`, and that endpoint is not valid. `valid` contains the
-/// veth names of the valid endpoints. The function identifies an endpoint by the veth's name and not by its alias,
-/// because a killed ADD may not have set the alias.
-fn is_garbage(link: &Link, network: &str, valid: &HashSet<String>) -> bool {
+/// `valid_names` has the veth names of the endpoints that GC must keep. The comparison uses names instead of aliases,
+/// because an ADD that was killed may have left a veth without an alias.
+fn is_garbage(link: &Link, network: &str, valid_names: &HashSet<String>) -> bool {
     // cnm's veth names have 15 characters, and the reference plugins' names have 12.
     let has_cnm_name = link.name.len() == 15 && link.name.starts_with("veth");
     // Link groups are hashes of network names, so another network's veth may be in the same group.
     let has_other_tag = OwnerTag::read(&link.alias).is_some_and(|tag| tag.network != OwnerTag::network_hash(network));
-    has_cnm_name && !has_other_tag && !valid.contains(&link.name)
+    has_cnm_name && !has_other_tag && !valid_names.contains(&link.name)
 }
 
 /// Compares both ends of the endpoint's veth pair with `spec`, and returns the name of the host's end. That name
@@ -238,14 +242,14 @@ pub(crate) fn repair(
     if let Some(mtu) = spec.mtu.filter(|mtu| link.mtu != *mtu) {
         session.queue(Netns::Host, Change::Mtu(index(), mtu));
     }
-    // Decide whether the veth's alias must be written. The alias contains a tag that identifies the endpoint, and a
-    // list of *foreign* links: links that the network uses but cnm has not created, such as an administrator's bridge.
-    // - If the tag is right, write the alias only if the list of foreign links has changed.
-    // - If the tag is missing or wrong, write the alias only if the veth has the name that cnm gives it. A veth with
-    //   another name comes from the reference plugins, and gets its alias from `cnm upgrade`.
+    // Decide whether the veth's alias must be rewritten. The alias begins with a tag that identifies the endpoint.
     let is_outdated = if OwnerTag::read(&link.alias) == Some(owner.tag()) {
+        // The tag is right. But the alias also lists the network's *foreign* links, and that list may have changed. A
+        // link is foreign if the network uses it but cnm has not created it, such as an administrator's bridge.
         !OwnerTag::foreign_links(&link.alias).eq(OwnerTag::foreign_links(&alias))
     } else {
+        // The tag is missing or wrong. Rewrite the alias only if the veth has the name that cnm gives it. A veth with
+        // another name comes from the reference plugins, and gets its alias from `cnm upgrade`.
         link.name == spec.name
     };
     if is_outdated {

@@ -6,7 +6,10 @@ use model::{Change, LinkName, Netns, Sysctl};
 use crate::errors::drift;
 use crate::session::Session;
 
-/// Writes a sysctl of a new link. It is not read first, because no other program can have set it.
+/// Applies the session's queued changes, and then writes a sysctl of a link that was just created.
+///
+/// Unlike [`ensure`], this function does not read the current value first, because no other program can have set a
+/// sysctl of the new link.
 pub(super) fn write(session: &mut Session<'_>, sysctl: &Sysctl) -> Result<(), Error> {
     session.flush()?;
     session.write_sysctl(sysctl)

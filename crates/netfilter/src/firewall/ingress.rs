@@ -32,8 +32,10 @@ impl HostFirewall {
     /// If a container has stopped serving a port since that call, also deletes the conntrack entries that still lead
     /// the port's clients to this container.
     pub fn set_ingress_ports(&mut self, earlier: &IngressPorts, wanted: &IngressPorts) -> Result<(), KernelError> {
+        // COMPAT(0.2.0): first convert the nftables tables, if that release or an older one has created them.
         self.upgrade()?;
-        // A port counts as changed if its rules had to be written, or if it differs between `earlier` and `wanted`.
+        // Write the rules, and collect the ports whose conntrack entries may be stale: first the ports whose rules were
+        // written or deleted, then the ports whose containers differ between `earlier` and `wanted`.
         let mut changed = ports::set(self.required_nft()?, earlier, wanted)?;
         changed.extend(earlier.keys().chain(wanted.keys()).filter(|port| earlier.get(port) != wanted.get(port)));
         conntrack::delete_without_target(&changed, earlier, wanted, self.is_own_address)
@@ -44,6 +46,7 @@ impl HostFirewall {
     /// A client may connect to host A while the container runs on host B. With these maps, the overlay's bridge on B
     /// sends the container's responses back to A, because only A can undo its DNAT.
     pub fn set_ingress_hosts(&mut self, hosts: &[IngressHost]) -> Result<(), KernelError> {
+        // COMPAT(0.2.0): first convert the nftables tables, if that release or an older one has created them.
         self.upgrade()?;
         hosts::set(self.required_nft()?, hosts)
     }

@@ -51,7 +51,8 @@ fn commit(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
 
 /// Returns the transaction steps that delete the reference plugin's masquerading rules for an attachment.
 fn plan_masquerade_deletion(nft: &mut Nft, owner: &Owner) -> Result<Vec<Step>, KernelError> {
-    // The tag is the attachment's hash, which the reference plugin writes into each rule's comment.
+    // The reference plugin begins each rule's comment with two hashes: one of the network's name, and one of the
+    // interface name and container id. `owner.tag()` computes the same hashes.
     let tag = owner.tag();
     plan_rule_deletions(nft, MASQUERADE_TABLE, MASQUERADE_CHAIN, |comment| {
         OwnerTag::read(comment).as_ref() == Some(&tag)

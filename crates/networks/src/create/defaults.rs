@@ -39,10 +39,12 @@ pub struct Choices {
 /// A function that decides whether a default option applies to a network, given the user's choices and all options.
 type Condition = fn(&Choices, &OptionValues) -> bool;
 
-/// The options from `/etc/cni/cnm.toml` that a new network gets only under a condition.
+/// The default options that do not suit every network, each with a function that says whether a new network gets it.
 ///
-/// For example, `host_ipv4` sets the source address for masquerading, so only a network that masquerades gets it. An
-/// option with aliases is listed under its first name in `options::OPTIONS`.
+/// For example, `com.docker.network.host_ipv4` sets the source address for masquerading. So a network gets this default
+/// only if it masquerades.
+///
+/// If an option has several names, this table must use the name that comes first in `options::OPTIONS`.
 const CONDITIONS: [(&str, Condition); 7] = [
     ("com.docker.network.host_ipv4", |choices, options| choices.masquerades(options, "gatewayModeIPv4")),
     ("com.docker.network.host_ipv6", |choices, options| choices.masquerades(options, "gatewayModeIPv6")),
@@ -50,7 +52,8 @@ const CONDITIONS: [(&str, Condition); 7] = [
     (ENABLE_IPV6, |choices, _| choices.is_undecided(Family::V6)),
     ("no_default_route", |choices, _| !choices.dhcp),
     ("metric", |choices, _| choices.has_default_route()),
-    // The option `ingress` (the routing mesh) is refused together with `--internal` or `icc=false`.
+    // Do not add `ingress` (the routing mesh) to a network with `--internal` or `icc=false`, because cnm would refuse
+    // to create that network.
     ("ingress", |choices, options| !choices.internal && choices.driver_key(options, "icc") != false),
 ];
 
@@ -81,8 +84,8 @@ impl Choices {
 
     /// Whether the IPAM configuration has a default route to which the option `metric` can apply.
     ///
-    /// Only a configuration that the user has supplied (`other_ipam`) is examined. For `host-local` and `dhcp`, cnm
-    /// generates the configuration itself, and the result is always `true`.
+    /// This is always true for `host-local` and `dhcp`, whose configurations cnm generates. For another IPAM plugin, it
+    /// depends on the configuration that the user has supplied (`other_ipam`).
     fn has_default_route(&self) -> bool {
         self.other_ipam.clone().is_none_or(|mut ipam| !complete_default_routes(self.driver, &mut ipam).is_empty())
     }
@@ -104,9 +107,9 @@ impl Defaults {
         let names_of = |name: &str| options::names_of(choices.driver, name);
         defaults.retain(|name, _| match names_of(name) {
             Some(names) => names.iter().all(|name| !options.contains_key(*name)),
-            // The driver does not support this option from `cnm.toml`. For a bridge with `mode=unmanaged`, drop the
-            // option: such a bridge shares the defaults of ordinary bridges, but supports fewer options. For other
-            // drivers, keep the option, so that validation reports it.
+            // The driver does not support this default. Keep it, so that validation reports the mistake in `cnm.toml`.
+            // The exception is a bridge with `mode=unmanaged`: it gets the defaults of ordinary bridges but supports
+            // only some of them, so the rest are dropped.
             None => choices.driver != Driver::UnmanagedBridge && !options.contains_key(name),
         });
 
@@ -123,10 +126,11 @@ impl Defaults {
 
     /// Reads a new network's default options from `/etc/cni/cnm.toml`.
     ///
-    /// If the network is an overlay whose `name` already exists in the cluster or on this host, the defaults must not
-    /// change the existing overlay's settings. In that case, all defaults are ignored except:
-    /// - options that may differ between hosts, such as `underlay`;
-    /// - `encrypted`, so that a host whose `cnm.toml` demands encryption fails to join an unencrypted overlay.
+    /// An overlay called `name` may already exist in the cluster or on this host. The defaults must not change its
+    /// settings, so in that case only these defaults are returned:
+    ///
+    /// - Options that may differ between hosts, such as `underlay`.
+    /// - `encrypted`. If this host's `cnm.toml` demands encryption, joining an unencrypted overlay must fail.
     pub fn read_options(runtime: &Runtime, name: &str, driver: Driver) -> Result<OptionValues, Error> {
         let mut defaults = CreateSettings::read()?.network_options(driver.name())?;
         let exists_on_host = || {

@@ -2,8 +2,10 @@
 //! packets leave through the link that has their source address.
 //!
 //! Each address of the link (a `Source`) gets its own routing table, and a rule that selects this table:
-//! `ip rule add from ADDRESS lookup TABLE`. The link's routes are moved from the table `main` into these tables. If the
-//! configuration names a table, all rules select that table, and no route is moved.
+//! `ip rule add from ADDRESS lookup TABLE`. The link's routes are copied from the table `main` into these tables. They
+//! are then deleted from `main`, unless the configuration says to keep them there (`KeptRoutes`).
+//!
+//! The configuration may instead name one table. All rules then select that table, and no route is copied or deleted.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -71,11 +73,10 @@ fn add_rule(session: &mut Session<'_>, rules: &[SourceRule], source: &Source, ta
     }
 }
 
-/// Finds the routing table that an earlier ADD has assigned to a source address.
+/// Finds the routing table that an earlier ADD has assigned to the address `source`. That is the table that the
+/// address's `ip rule` selects, if there is such a rule.
 ///
-/// Normally the address's `ip rule` names the table. But a failed ADD may have filled a table without leaving a rule.
-/// So if the address has no rule, this function looks for a table that no rule uses and that has the address's default
-/// route or subnet route. It skips `assigned_tables`, which the caller has just given to other addresses.
+/// `assigned_tables` has the tables that the current ADD has already given to the link's other addresses.
 fn find_assigned_table(
     rules: &[SourceRule],
     routes: &[Route],
@@ -85,6 +86,8 @@ fn find_assigned_table(
     if let Some(rule) = rules.iter().find(|rule| rule.source == source.address.addr()) {
         return Some(rule.table);
     }
+    // The address has no rule, but a failed ADD may have filled a table for it. Recognise that table by the address's
+    // default route or subnet route. Skip the kernel's tables, and the tables that belong to other addresses or rules.
     routes
         .iter()
         .filter(|route| is_default_of(route, source) || is_subnet_of(route, source))
@@ -133,8 +136,9 @@ fn stays_in_main(routing: &SourceRouting, route: &Route) -> bool {
 /// Returns the routes to copy from `main` into the routing table for the address `source`:
 ///
 /// - A route with a gateway is copied if the gateway is in `source`'s subnet.
-/// - A route with only a preferred source (`src`) is copied if `src` is in that subnet.
-/// - Any other route is copied, unless it leads to a different subnet of the same link.
+/// - A route without a gateway, but with a preferred source address (`src`), is copied if `src` is in `source`'s
+///   subnet.
+/// - A route with neither is copied, unless it is the route to the subnet of another address of the link.
 fn routes_to_copy(routing: &SourceRouting, source: &Source, routes: &[Route]) -> Vec<Route> {
     let subnet = source.address;
     let mut copies = Vec::new();

@@ -1,6 +1,6 @@
 //! The forward filter: cnm's base chain `firewall-forward`. It handles a forwarded packet in four steps:
 //!
-//! 1. It drops the packet if the source is a loopback address, which must be forged.
+//! 1. It drops the packet if the source is an IPv4 loopback address, because such a source can only be forged.
 //! 2. It jumps to the chain `admin`, which holds the administrator's own rules.
 //! 3. It drops a packet from a masqueraded subnet if conntrack considers the packet invalid.
 //! 4. It clamps the TCP MSS of a container's connection to the route's MTU.
@@ -22,27 +22,32 @@ use crate::wire::{DataType, Expression, Hook, Operator, Rule, Selector, Set, Ver
 const CHAIN: &str = "firewall-forward";
 /// The chain for the administrator's rules.
 pub(crate) const ADMIN: &str = "admin";
+/// The chain that drops packets from masqueraded subnets if they would leave without NAT (`ct state invalid`).
 const INVALID_CHAIN: &str = "masqueraded-invalid";
+/// The chain that gets the TCP packets with the SYN flag, and clamps their MSS.
 const SYN_CHAIN: &str = "masqueraded-syn";
 
-/// The endpoints that are individually listed as users of the `firewall` plugin's chains. Usually the whole network is
-/// listed instead. An endpoint is listed only if another project's plugin has created the container's interface.
+/// The endpoints for which DEL must search the map [`CHAIN_OWNERS`]. That map records who needs each chain. The search
+/// is slow, so DEL skips it for all other endpoints.
 ///
-/// DEL must release such an endpoint's chains. To find them, it searches the map [`CHAIN_OWNERS`], which lists the
-/// users of each chain. That search is slow, so DEL skips it if the endpoint is not in this set.
+/// The plugin `firewall` usually records the whole network as the owner of its chains. But if another project's plugin
+/// has created the container's interface, `firewall` records the endpoint as the owner, and adds it to this set. The
+/// endpoint's DEL must then remove the endpoint from the map.
 pub(crate) static FIREWALL_OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataType::Mark]);
-/// The subnets that cnm has added to a firewalld zone since firewalld's last reload.
+/// Records the subnets and interfaces that cnm has added to a firewalld zone, so that later ADDs can skip that step.
 ///
-/// A reload makes firewalld forget the subnets, and also changes the handle of firewalld's table. An element's key
-/// consists of that handle and a hash of the subnet. So after a reload, cnm finds no element for the subnet, and knows
-/// that it must add the subnet to the zone again.
+/// A reload makes firewalld forget what cnm has added. The reload also gives firewalld's nftables table a new handle.
+///
+/// So each element's key contains the table's handle, followed by a hash of the subnet or interface. After a reload,
+/// ADD finds no element with the new handle, and adds the subnet or interface to the zone again.
 pub(crate) static FIREWALLD_SUBNETS: Set = set("firewalld_subnets", &[DataType::Mark; 3]);
 /// The masqueraded subnets, each with the host interface that leads to it.
 static MASQUERADED4: Set = Set { intervals: true, ..set("ipmasq_subnets4", &[DataType::Ifname, DataType::Ipv4]) };
 static MASQUERADED6: Set = Set { intervals: true, ..set("ipmasq_subnets6", &[DataType::Ifname, DataType::Ipv6]) };
 
-/// A minimal form of the chain `firewall-forward`, which only jumps to the administrator's chain. It is all that the
-/// plugin `firewall` needs, and works on every kernel that has nf_tables.
+/// A reduced form of [`BASE`], in which the chain `firewall-forward` has only one rule: the jump to the chain `admin`.
+///
+/// The plugin `firewall` needs no other rule in that chain. This form works on every kernel that has nf_tables.
 pub(crate) static MINIMAL_BASE: Base = Base {
     table: INET,
     sets: &[&CHAIN_OWNERS, &FIREWALL_OWNERS, &FIREWALLD_SUBNETS],
@@ -112,9 +117,11 @@ fn invalid_rules() -> Vec<Rule> {
 
 /// Returns the rules that clamp the TCP MSS of containers' outgoing connections to the route's MTU.
 ///
-/// The rules recognise a container's packet by the link group of the input interface, if cnm has created that
-/// interface. Another program's bridge does not have cnm's link group, so further rules look up the packet's source in
-/// the set of masqueraded subnets. That lookup costs each connection 1 % more CPU time.
+/// The rules recognise a packet from a container in two ways:
+///
+/// 1. The input interface is in one of cnm's link groups. This works for the interfaces that cnm has created.
+/// 2. The packet comes from a masqueraded subnet. This also works for a bridge that another program has created. This
+///    test comes last, and its set lookup costs each connection 1 % more CPU time.
 fn syn_rules() -> Vec<Rule> {
     // This value and mask match the link groups (`IFLA_GROUP`) that cnm gives to its endpoints and bridges. See
     // `model::network_group` and `model::shared_group`.

@@ -1,14 +1,17 @@
 //! Deletes a network's or an endpoint's chains and set elements from cnm's nftables tables, for DEL and GC.
 //!
-//! A *shared chain* has the rules for one interface or subnet. Its *owners* are the networks and endpoints that need
-//! it, and the map `CHAIN_OWNERS` (`chain_users` in the kernel) lists them. When the last owner is removed, the chain
-//! is deleted together with its *accept rules*: cnm's rules for the chain's subnet in other programs' firewalls.
+//! A *shared chain* has the rules for one interface or subnet. Several networks or endpoints may need the same chain.
+//! They are the chain's *owners*, and the map `CHAIN_OWNERS` (`chain_users` in the kernel) lists them. A chain is
+//! deleted when its last owner is removed from that map.
+//!
+//! cnm also adds *accept rules* to other programs' firewalls, to let a subnet's packets through. An empty shared chain,
+//! the *marker chain*, records that a subnet has such rules. The accept rules are deleted together with that chain.
 //!
 //! A set element's comment begins with an [`OwnerTag`], which identifies the element's network or endpoint.
 //!
-//! A [`Step`] is one change in an nf_tables transaction. The functions that delete chains read the ruleset's
-//! *generation* (its version counter) before they plan the steps. If another program changes the ruleset meanwhile,
-//! `Nft::transact` notices the new generation, and has the steps planned again.
+//! The functions first read the ruleset and plan a list of changes (each a [`Step`]). `Nft::transact` then commits the
+//! list as one nf_tables transaction. A plan that deletes chains includes the ruleset's *generation* (its version
+//! counter). If another program has changed the ruleset since that generation, `Nft::transact` starts over.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -28,45 +31,48 @@ pub(crate) type OwnerFilter<'a> = &'a dyn Fn(&OwnerTag) -> bool;
 
 /// Deletes the set elements that restrict a container to its MAC address (the option `macspoofchk`).
 ///
-/// `known` describes the rules that ADD has installed, if the caller knows them. The elements can then usually be
-/// looked up by key, instead of listing all elements of the sets.
+/// `known` lists the firewall rules that the endpoint's ADD has requested. From this list, the function can usually
+/// compute the elements' keys. If `known` is `None`, the function must search the whole sets.
 pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Intent]>) -> Result<(), KernelError> {
     let tag = owner.tag();
     let is_endpoint_tag = |other: &OwnerTag| *other == tag;
     if let Some(intents) = known {
-        // Compute the expected `elements`, and look them up by key. That can miss an element, for example if ADD has
-        // stored a different MAC address than the one in `intents`. So also look up `port`, the element that turns on
-        // the MAC check for the container's veth: its key is just the veth's name. There are three outcomes:
-        // - No element exists: there is nothing to delete.
-        // - All elements exist: delete them by key.
-        // - Only some exist: `delete_elements` below lists the sets, and finds the elements by their comments.
+        // Look up the elements that ADD should have created. A lookup may miss, because one key contains the MAC
+        // address, and ADD may have stored a different address than the one in `intents`. So also look up `port`, whose
+        // key is only the veth's name. That element exists whenever the MAC check is on for this container.
         let port = port_element(owner, &owner.host_link());
         let elements = endpoint_elements(owner, intents);
         let requests: Vec<Request<'_>> = std::iter::once(&port).chain(&elements).map(Request::Element).collect();
         let replies = nft.ask(&requests)?.replies;
 
+        // If no element exists, there is nothing to delete.
         if !replies.iter().any(Reply::exists) {
             return Ok(());
         }
+        // If all expected elements exist, delete them by key.
         if !elements.is_empty() && replies.iter().all(Reply::exists) {
             return delete_existing(nft, &elements, &is_endpoint_tag);
         }
     }
+    // The keys are unknown, or only some of them were found. Read the whole sets, and find the elements by their
+    // comments.
     delete_elements(nft, &ENDPOINT_SETS, &is_endpoint_tag)
 }
 
-/// A callback that cleans up iptables and firewalld when subnets are not used any more. It gets a description of the
-/// rules that cnm has added there to accept the subnets' packets.
+/// A callback that removes subnets from iptables and firewalld, where cnm has added rules to accept their packets. Each
+/// [`ForwardAccept`] describes the rules for one subnet.
 ///
-/// The callback deletes these rules from `iptables-legacy` at once. It returns the remaining work as steps for the
-/// caller's nf_tables transaction. The steps delete the rules from `iptables-nft`, and add the subnets to a queue for
-/// later removal from their firewalld zone.
+/// The caller must add the returned steps to its nf_tables transaction. The work is divided like this:
+///
+/// - `iptables-legacy`: the callback itself deletes the rules.
+/// - `iptables-nft`: the returned steps delete the rules.
+/// - firewalld: the returned steps only record that the subnets must be removed from their zone later.
 pub(crate) type DeleteAccepts<'a> = &'a dyn Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError>;
 
 /// Cleans up for the CNI command GC:
 /// - Deletes the set elements that restrict `network`'s containers to their MAC addresses (the option `macspoofchk`),
 ///   except for the endpoints in `valid`.
-/// - Deletes cnm's per-interface and per-subnet chains that no network uses.
+/// - Deletes cnm's per-interface and per-subnet chains that no network or endpoint needs.
 pub(crate) fn remove_invalid(
     nft: &mut Nft,
     network: &str,
@@ -80,7 +86,7 @@ pub(crate) fn remove_invalid(
     nft.once_per_generation("delete unused chains", |nft| delete_unused_chains(nft, delete_accepts))
 }
 
-/// Deletes the shared chains that no network uses.
+/// Deletes the shared chains that no network or endpoint needs.
 fn delete_unused_chains(nft: &mut Nft, delete_accepts: DeleteAccepts<'_>) -> Result<(), KernelError> {
     let mut is_complete = false;
     while !is_complete {
@@ -168,23 +174,24 @@ pub(crate) fn delete_owner_elements(
     Ok(())
 }
 
-/// Returns the shared chains among `names` that no network or endpoint in `owners` needs.
+/// Returns the shared chains among `names` that no network or endpoint needs. `owners` has the elements of the map
+/// [`CHAIN_OWNERS`], each of which says that one network or endpoint needs one chain.
 ///
-/// The kernel's use count of a chain cannot show whether the chain is needed. The count includes the chain's own rules,
-/// and cnm does not know how many there are, because the administrator may have added or deleted some.
+/// It would be simpler to check the kernel's use count of each chain, but that is unreliable. The count includes the
+/// chain's own rules, and the administrator may have added or deleted some.
 fn unused_chains<'a>(names: impl Iterator<Item = &'a str>, owners: &[Element]) -> Vec<SharedChain> {
     let used: HashSet<&str> = owners.iter().filter_map(Element::target).collect();
-    // Remove duplicates: a chain occurs several times in `names` if several of its owners are removed at once. Deleting
-    // the chain twice would fail the transaction.
+    // Collect into a set, because deleting a chain twice would fail the transaction. `names` repeats a chain if the
+    // caller removes several networks or endpoints that all needed that chain.
     let unused: BTreeSet<&str> = names.filter(|name| !used.contains(name)).collect();
     unused.into_iter().filter_map(|name| SharedChain::parse(name, &KINDS)).collect()
 }
 
-/// Returns the steps that delete:
+/// Returns the transaction steps that delete:
 ///
-/// - `owners` from the map `CHAIN_OWNERS`
+/// - the elements `owners` from the map `CHAIN_OWNERS`
 /// - the unused `chains`, and the map elements that jump to them
-/// - the corresponding accept rules in other programs' firewalls
+/// - the rules that cnm has added to other programs' firewalls to accept the packets of these chains' subnets
 fn plan_deletion(
     nft: &mut Nft,
     owners: Vec<Element>,
@@ -194,9 +201,9 @@ fn plan_deletion(
     // A transaction must fit into the socket's buffer, so limit the number of chains. The loop in
     // `delete_unused_chains` deletes the remaining chains in further transactions.
     chains.truncate(MAX_STEPS);
-    // Some of the chains may be empty marker chains with a name like `accept-cni0-10.1.2.0/24`. The name says that cnm
-    // has added accept rules for this interface and subnet to other programs' firewalls. These rules must be deleted
-    // together with the marker chain.
+    // Find out which of cnm's accept rules must be deleted from other programs' firewalls. cnm records such rules by
+    // creating an empty *marker chain* that is named after their interface and subnet, like `accept-cni0-10.1.2.0/24`.
+    // So each marker chain in `chains` stands for rules to delete.
     let accepts = marker_chains::accepts(&chains);
     // Look up the chains in the kernel, together with the map elements that jump to them.
     let snapshot = look_up(nft, &RequiredObjects { chains, ..RequiredObjects::default() }, &[])?;
