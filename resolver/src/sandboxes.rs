@@ -7,7 +7,7 @@
 //!
 //! In each sandbox, the resolver opens sockets, and installs nftables rules that redirect DNS queries to these sockets.
 //! It normally answers at 127.0.0.11. If another DNS server (a *foreign resolver*, such as Docker's) uses that address,
-//! the resolver leaves the address to that server.
+//! cnm's resolver answers at 169.254.53.53 instead.
 //!
 //! The resolver also listens on the *gateways*, the host's own addresses in the container networks. These sockets serve
 //! clients outside the sandboxes, such as the host itself (module `gateways`).
@@ -67,8 +67,10 @@ struct ServedSandbox {
     scans_without_process: u32,
     /// The handler that all sockets of the sandbox share.
     handler: Rc<Handler>,
-    /// The resolver's listening sockets in this sandbox, by address. There are none if another DNS server occupies
-    /// 127.0.0.11 on a kernel that cannot redirect queries.
+    /// The resolver's listening sockets in this sandbox, by address.
+    ///
+    /// Empty if the resolver has no way to receive queries: the kernel cannot redirect them, and another DNS server
+    /// occupies 127.0.0.11.
     listeners: BTreeMap<SocketAddr, Listener>,
     /// Which destination addresses are redirected to the listeners.
     redirection: Redirection,
@@ -100,8 +102,9 @@ impl Sandboxes {
             && self.directory.list_networks().is_ok_and(|all| all.is_empty())
     }
 
-    /// Calls [`Self::update_all`] if the directory `networks` or `sandboxes` in `/run/cnm-dns` has changed since the
-    /// last call. This must be cheap, because CNI's GC triggers it once per network. Returns the error messages.
+    /// Calls [`Self::update_all`] and returns its error messages, but only if the directory `networks` or `sandboxes`
+    /// in `/run/cnm-dns` has changed since the last call. Skipping needless updates matters, because CNI's GC triggers
+    /// this function once per network.
     pub(crate) fn catch_up(&mut self) -> Vec<String> {
         // Do not trust a very recent modification time, because a further change could get the same time.
         let settled = |path: PathBuf| FileVersion::of(&path).filter(|version| version.is_settled());
@@ -128,6 +131,7 @@ impl Sandboxes {
         let tags: BTreeSet<String> = removed.chain(listed.iter().filter(|tag| !is_served(tag))).cloned().collect();
         let errors = tags.iter().filter_map(|tag| self.update_attachment(tag, None).err()).collect();
         self.update_gateways();
+        // Close the sockets from the previous resolver process that were not reused.
         self.inherited = InheritedSockets::default();
         errors
     }
@@ -164,8 +168,8 @@ impl Sandboxes {
         if plugin_pid.is_some() { self.remove_earlier_attachments(&file) } else { Ok(()) }
     }
 
-    /// Removes the attachments that have the same inode as `file`, but describe a different network namespace. The
-    /// kernel reuses an inode only after its namespace is deleted, so these attachments are stale.
+    /// Removes the stale attachments of a deleted network namespace whose inode the kernel has reused. `file` describes
+    /// the new namespace that has this inode.
     ///
     /// This deletes the attachments' sandbox files, which requires the lock `/run/cnm-dns.lock`. So call this only
     /// during a request from a plugin, which holds that lock.
@@ -178,9 +182,11 @@ impl Sandboxes {
     /// Updates the sandbox that `file` describes. If any attachment still connects the sandbox to a network, sets up
     /// the sandbox's sockets and redirection rules. Otherwise closes the sockets and deletes the rules.
     fn update_sandbox(&mut self, file: &SandboxFile, plugin_pid: Option<i32>) -> Result<(), String> {
-        // Fail if `file` describes a deleted namespace whose inode the kernel has reused. This is the case if the
-        // resolver has sockets in a namespace with the same inode but a different cookie: the sockets keep that
-        // namespace alive, and two live namespaces never share an inode.
+        // Fail if the namespace in `file` has been deleted, and the kernel has given its inode to a newer namespace.
+        //
+        // The sign of this is a served sandbox with the same inode but another cookie. If the resolver has sockets in
+        // that sandbox, they keep it alive. Two live namespaces never share an inode, so the one in `file` must be
+        // gone.
         let sandbox = self.served.get(&file.inode);
         if sandbox.is_some_and(|sandbox| !sandbox.listeners.is_empty() && sandbox.file.has_other_cookie(file.cookie)) {
             return Err(format!("the network namespace {} does not exist any more", file.path));
@@ -211,8 +217,8 @@ impl Sandboxes {
         };
         // If the resolver already has sockets in the sandbox, keep them.
         //
-        // A sandbox can also be in `served` without sockets, if another DNS server occupied 127.0.0.11. That server may
-        // have exited since, so such a sandbox skips this block and is set up like a new one.
+        // A sandbox without sockets is set up like a new one, even if it is in `served`. It got no sockets because
+        // another DNS server occupied 127.0.0.11, and that server may have exited since.
         if let Some(sandbox) = self.served.get_mut(&file.inode).filter(|sandbox| !sandbox.listeners.is_empty()) {
             sandbox.handler.set_networks(networks);
             // Install the DNS redirection rules even if nothing has changed, so that `cnm repair` restores rules that
@@ -232,16 +238,17 @@ impl Sandboxes {
         Ok(())
     }
 
-    /// Whether 127.0.0.11 belongs to another DNS server in a sandbox.
+    /// Whether a DNS server other than cnm's uses 127.0.0.11 in the sandbox that `file` describes. `path` opens the
+    /// sandbox's network namespace.
     ///
-    /// Some runtimes, like Docker, run their own DNS server in the sandbox, and may start it only after the plugins
-    /// have run. The sandbox file announces such a server (`has_own_resolver`). The result is then true even if nothing
-    /// listens yet.
+    /// Some runtimes, like Docker, may start their own DNS server only after the plugins have run. The sandbox file
+    /// then announces that server with `has_own_resolver`, and the result is true even if nothing listens yet.
     fn has_foreign_resolver(&self, file: &SandboxFile, path: &str) -> Result<bool, String> {
         if self.attachments.values().any(|other| other.has_own_resolver && other.has_same_netns(file)) {
             return Ok(true);
         }
-        // If cnm's resolver already answers at 127.0.0.11, it keeps the address, so do not look for another server.
+        // Once cnm's resolver answers at 127.0.0.11, it does not give up that address. So do not look for another
+        // server.
         if self.served.get(&file.inode).is_some_and(|sandbox| !sandbox.redirection.has_foreign_resolver) {
             return Ok(false);
         }
@@ -288,7 +295,8 @@ impl Sandboxes {
     /// Closes the sockets in each network namespace whose file, such as `/run/netns/NAME`, has been removed. The
     /// sockets would otherwise keep the namespace alive.
     ///
-    /// Skips a namespace if the resolver could not see its file in the first place, as with rootless podman.
+    /// With rootless podman, a namespace's file may never have been visible to the resolver. Such a namespace is left
+    /// to [`Self::close_abandoned`].
     pub(crate) fn close_deleted(&mut self) {
         self.served.retain(|_, sandbox| !sandbox.is_visible || sandbox.file.is_at(&sandbox.file.path));
     }

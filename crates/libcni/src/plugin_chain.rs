@@ -83,9 +83,9 @@ impl<'a> PluginChain<'a> {
         if let Some(result) = prev_result {
             request["prevResult"] = json!(result);
         }
-        // Nomad kills a container whose CHECK fails. So for a container of Nomad, cnm's plugins normally check only the
-        // essentials. But this request comes from cnm and not from Nomad, so a failure kills nothing. Ask for the full
-        // check with `ALL_PROBLEMS`.
+        // Ask for a full CHECK of a Nomad container. By default, cnm's plugins check only the essentials of such a
+        // container, because Nomad kills it if CHECK fails. That caution is not needed here: the caller is cnm, not
+        // Nomad.
         if self.attachment.args.iter().any(|(key, _)| key == "NOMAD_ALLOC_ID") {
             request[ALL_PROBLEMS] = true.into();
         }
@@ -97,12 +97,13 @@ impl<'a> PluginChain<'a> {
         request
     }
 
-    /// Returns the request for ADD: [`PluginChain::request`] plus cnm-specific keys.
+    /// Returns the request for ADD: [`PluginChain::request`] plus these cnm-specific keys.
     ///
     /// - `STRICT_PORTS` makes `portmap` fail if it cannot publish a port.
-    /// - `KEEP_NEXT_ADDRESS` is added in Docker's and podman's networks. `host-local` assigns addresses round-robin,
-    ///   and normally continues after the last address that it has assigned, even if that was a static address. With
-    ///   this key, static addresses do not affect where it continues.
+    /// - `KEEP_NEXT_ADDRESS`, in Docker's and podman's networks, keeps a static address from affecting which address
+    ///   `host-local` assigns next. Without the key, a request for 10.1.0.50 would make the search for the next free
+    ///   address start at 10.1.0.51.
+    ///
     fn add_request(&self, plugin: &Plugin, prev_result: Option<&Object>) -> Value {
         let mut request = self.request(plugin, prev_result);
         if plugin.kind() == PluginKind::Portmap {
@@ -111,10 +112,10 @@ impl<'a> PluginChain<'a> {
         if plugin.ipam().is_some() && matches!(self.network.metadata.origin, Origin::Podman | Origin::Docker) {
             request[KEEP_NEXT_ADDRESS] = true.into();
         }
-        // Ask `host-local` to give the container the same addresses after a restart. This is unnecessary in an ADD from
-        // cnm's Docker driver, which has already chosen the addresses and recorded that they belong to this container.
-        // Such an ADD is recognised by the key `STARTING_UNTIL`, which the driver sets while Docker is starting the
-        // container.
+        // Ask `host-local` to give the container the same addresses after a restart.
+        //
+        // Skip this for a container that Docker is starting, which cnm's Docker driver marks with `STARTING_UNTIL`. The
+        // driver has already chosen that container's addresses, and has recorded that they belong to it.
         if !self.attachment.capabilities.contains_key(STARTING_UNTIL) {
             self.enable_stable_addresses(&mut request);
         }
@@ -145,9 +146,9 @@ impl<'a> PluginChain<'a> {
             let added = self.send(Command::Add.as_str(), plugin, &self.add_request(plugin, result.as_ref()));
             match added.and_then(|stdout| self.parse_add_output(plugin, &stdout)) {
                 Ok(next) => result = Some(next),
-                // The main plugin (such as `bridge`) or an earlier one has failed, and the interface existed before
-                // this ADD. Skip DEL, because some plugins would delete that interface. A plugin whose ADD fails has to
-                // clean up after itself anyway.
+                // Skip the rollback if an interface named `CNI_IFNAME` existed before this ADD, and the main plugin
+                // (such as `bridge`) has not succeeded. The DEL of some plugins would delete that existing interface.
+                // The failed plugin has to clean up after itself even without a DEL.
                 Err(error) if index <= self.network.main_plugin_index() && ifname_state == IfnameState::Taken => {
                     return Err(error);
                 }
@@ -300,7 +301,7 @@ pub fn network_of(runtime: &Runtime, attachment: &Attachment) -> Result<NetworkC
     })
 }
 
-/// Parses a result of ADD. `default` is its version if it has no `cniVersion`.
+/// Parses a result of ADD. If the result has no `cniVersion`, it is parsed as the CNI version `default`.
 pub fn parse_result(result: &Object, default: Version) -> Result<AddResult, Error> {
     AddResult::parse(&Node::root(&Json::parse(json!(result).to_string().as_bytes())?), default)
 }

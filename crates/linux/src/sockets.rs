@@ -60,7 +60,8 @@ impl Sockets {
         self.sandbox_netns.as_ref().map(SandboxNetns::fd).ok_or_else(no_sandbox)
     }
 
-    /// Opens the host's network namespace, for requests that take its file descriptor.
+    /// Opens the host's network namespace as a file. Some netlink requests identify a namespace by a file descriptor,
+    /// for example the request that moves a link into that namespace.
     pub(crate) fn open_host_netns(&self) -> Result<File, KernelError> {
         netns::open_netns_of(&self.host).map_err(|error| KernelError::io("open the host's network namespace", &error))
     }

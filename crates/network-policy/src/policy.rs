@@ -37,7 +37,7 @@ pub(crate) struct Policy {
 
 /// The peers that a NetworkPolicy rule allows, parsed from one or more entries of its `from` or `to` list.
 enum PolicyPeer {
-    /// Every peer, because the list is empty.
+    /// Every peer. This is what a rule allows if its `from` or `to` list is empty or missing.
     Any,
     /// The addresses of all `ipBlock` entries. Each range is given by its first and last address.
     Ranges(Vec<(IpAddr, IpAddr)>),
@@ -47,9 +47,9 @@ enum PolicyPeer {
 
 /// The ports that a NetworkPolicy rule allows, parsed from one or more entries of its `ports` list.
 enum Ports {
-    /// Every port of every protocol, because the list is empty.
+    /// Every port of every protocol. This is what a rule allows if its `ports` list is empty or missing.
     Any,
-    /// All port numbers and port ranges of one protocol.
+    /// The port numbers and port ranges that the rule lists for one protocol, such as TCP 80 and 8000-8080.
     Numbered(Condition),
     /// A port name such as `http`, whose number may differ from pod to pod.
     Named(PortName),

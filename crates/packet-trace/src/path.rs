@@ -39,8 +39,8 @@ impl Hop<'_> {
         self.rules.last().filter(|rule| rule.action == Action::Drop)
     }
 
-    /// Whether the packet was dropped at this hop. Either a firewall's rule or policy has dropped it, or the tracer
-    /// itself has, to keep a test packet from reaching its destination.
+    /// Whether the packet was dropped at this hop, by a firewall's rule or policy, or by the tracer itself. The tracer
+    /// drops a test packet to keep it from reaching its destination.
     pub(crate) fn is_dropped(&self) -> bool {
         self.checkpoint.is_stopped || self.dropping_rule().is_some()
     }
@@ -58,8 +58,9 @@ pub(crate) fn record<'a>(hops: &mut Vec<Hop<'a>>, namespace: &'a Namespace, even
 
 /// Returns the hops at which the packet was routed rather than bridged.
 ///
-/// These are the hops in IP hooks, with one exception: `br_netfilter` also passes bridged frames through the IP hooks.
-/// So after the bridge's forward hook, hops are left out until the packet enters the IP prerouting or output hook.
+/// A hop in an IP hook normally means that the packet is routed. But `br_netfilter` also passes bridged frames through
+/// the IP hooks, and such hops must be left out. So the packet counts as bridged once it reaches the bridge's forward
+/// hook. It counts as routed again when it enters the IP prerouting or output hook.
 pub(crate) fn routed_hops<'a, 'n>(path: &'a [Hop<'n>]) -> Vec<&'a Hop<'n>> {
     let mut routed = Vec::new();
     let mut is_bridged = false;

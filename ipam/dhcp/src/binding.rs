@@ -74,7 +74,7 @@ impl Binding {
         self.value(SUBNET_MASK).len() == 4
     }
 
-    /// Returns the address with its prefix length.
+    /// Returns the address with its prefix length, which is 32 if the subnet mask is missing or invalid.
     pub(crate) fn net(&self) -> IpNet {
         let net = self.addresses(SUBNET_MASK).next().and_then(|mask| Ipv4Net::with_netmask(self.address, mask).ok());
         net.unwrap_or_else(|| self.address.into()).into()

@@ -16,8 +16,8 @@ use crate::probe::paths::Paths;
 use crate::probe::ping;
 use crate::probe::sockets::{Destination, ProbeSockets};
 
-/// How long a heartbeat must be missing before its host is pinged. Heartbeats are often this late, but a needless ping
-/// does less harm than noticing a failed host late.
+/// A host is pinged when its last heartbeat is at least this old. Healthy hosts often reach this limit too, but a
+/// needless ping does less harm than a delay in detecting a failed host.
 const PING_AFTER: Duration = Duration::from_millis(500);
 /// The ping timeout for a host with a short round-trip time. It exceeds one second, because the kernel waits that long
 /// before it repeats a lost ARP request.
@@ -45,9 +45,9 @@ impl Liveness {
         for member in members.others().filter(|member| members.heartbeat_age(member) >= PING_AFTER) {
             let host = member.address;
             if self.pinged.insert(host) {
-                // The host's underlay address may have changed, or be behind NAT or a firewall that drops ICMP. So if
-                // that address does not answer, also ping through the tunnels, where the pings travel as UDP: to the
-                // host's WireGuard address, and to its gateway addresses in the overlays.
+                // A ping to the underlay address can fail although the host is running: the address may have changed,
+                // or NAT or a firewall may drop ICMP. So fall back to the host's WireGuard address, and to its gateway
+                // addresses in the overlays. These pings go through tunnels, so the underlay sees them as UDP.
                 let tunnel = members.wireguard_address_of(member).map(Destination::from);
                 let fallbacks = tunnel.into_iter().chain(paths.gateways_of(host)).collect();
                 let timeout = ping::extend_timeout(PING_TIMEOUT, paths.longest_round_trip_to(host));
@@ -77,11 +77,11 @@ impl Liveness {
 impl PingResult {
     /// Whether the pinged host counts as down. If so, logs the reason.
     ///
-    /// A host that still sends no heartbeats is down in two cases: it has not answered the ping, or it has not proved
-    /// that it has the cluster's secret key.
+    /// A host whose heartbeats have resumed is never down. Any other host is down unless it has answered the ping and
+    /// is assumed to have the cluster's secret key ([`Members::may_have_key`]).
     pub(super) fn finds_host_down(&self, members: &Members) -> bool {
-        // A ping reply alone does not keep a host in the cluster: the host must also have a valid cluster key. An
-        // administrator rotates that key to lock out a stolen machine, and such a machine still answers pings.
+        // A ping reply is not enough, because a stolen machine still answers pings after the administrator has rotated
+        // the cluster key to lock it out. A host proves that it has a valid key by sending an authenticated datagram.
         let is_running = self.has_answered && members.may_have_key(self.host);
         let is_down = !is_running && members.others().any(|host| host.address == self.host && !members.is_alive(host));
         if is_down {

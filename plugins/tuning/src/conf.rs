@@ -23,12 +23,13 @@ pub struct Tuner {
     /// Paths below `/proc/sys`, and their values.
     pub(crate) sysctls: Vec<(String, String)>,
     pub(crate) attributes: Attributes,
-    /// `unreachable`: subnets to which the container cannot send packets.
+    /// `unreachable`: subnets that the container must not reach. It gets an `unreachable` route to each.
     pub(crate) unreachable: Vec<IpNet>,
     /// `dataDir`: the directory in which the link's original settings are saved.
     pub(crate) directory: String,
 }
 
+/// Parses and validates the configuration in `request`.
 pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
     let conf = request.conf();
     let directory = conf.text("dataDir")?.unwrap_or(DEFAULT_DATA_DIR).to_owned();
@@ -116,8 +117,8 @@ fn parse_sysctls(entries: &[SysctlEntry<'_>], ifname: &str) -> Result<Vec<(Strin
 fn parse_attributes(request: &Request, sources: &[&Node<'_>]) -> Result<Attributes, Error> {
     let mut attributes = Attributes { mac: wanted_mac(request, MAC_SOURCES)?, ..Attributes::default() };
     for node in sources {
-        // `"mtu": 0` means "leave the MTU unchanged", and `mtu()` returns `None` for it. Assign that `None`, too, so
-        // that a 0 in `args.cni` overrides a top-level MTU.
+        // Test whether the key is present, because `mtu()` returns `None` for both a missing key and `"mtu": 0`. The
+        // value 0 means "leave the MTU unchanged", and in `args.cni` it must override a top-level MTU.
         if node.get("mtu")?.is_some() {
             attributes.mtu = mtu(node)?;
         }

@@ -9,6 +9,8 @@
 //! - The link's alias (`IFLA_IFALIAS`) identifies the endpoint, which the code calls the link's `Owner`. The alias
 //!   contains the endpoint's *tag*: a hash of the network name, and a hash of the container id and interface name. ADD
 //!   sets the alias after it has created the link, so an ADD that is killed can leave a link without an alias.
+//!
+//! The *host lock* is a file lock that keeps one plugin call from deleting links that a concurrent call still needs.
 
 use std::collections::HashSet;
 
@@ -58,9 +60,12 @@ pub(crate) fn delete(
 
 /// Whether the host may have links that cnm has created for the network, such as a VLAN parent interface.
 ///
-/// If the network's configuration needs such links, their lifetime is `UntilLastEndpoint`. But the configuration may
-/// have changed since ADD. So this function also looks for the links that another configuration would have created
-/// (`optional_links`).
+/// The result is true in two cases:
+///
+/// - The current configuration makes ADD create such links. `network.lifetime` is then `UntilLastEndpoint`.
+/// - One of `network.optional_links` exists. For example, the option `hostAccess` was on during ADD, which created a
+///   macvlan for the host, but the option has been switched off since.
+///
 fn may_have_links(kernel: &mut dyn Kernel, network: &Network) -> Result<bool, Error> {
     if network.lifetime == LinkLifetime::UntilLastEndpoint {
         return Ok(true);
@@ -96,10 +101,12 @@ fn delete_in_sandbox(kernel: &mut dyn Kernel, owner: &Owner, spec: &LinkSpec) ->
     Ok(!links.is_empty())
 }
 
-/// Searches the other network namespaces for the endpoint's link and deletes it: the container may have moved the link.
+/// Searches the network namespaces other than the host's for the endpoint's link, and deletes it. This is needed if DEL
+/// has no path to the sandbox, or if the container has moved the link to another namespace.
 ///
-/// Also deletes the network's links that a killed ADD has left without an alias. A running ADD is not affected: it
-/// holds the host lock until it has set the alias, and this function waits for the lock.
+/// Also deletes each link that is in the network's link group but has no alias, because a killed ADD has left it
+/// behind. The link of a running ADD is safe: that ADD holds the host lock until it has set the alias, and this
+/// function waits for the lock.
 fn delete_in_other_netns(kernel: &mut dyn LockableKernel, owner: &Owner, spec: &LinkSpec) -> Result<(), Error> {
     let tag = owner.tag();
     let group = network_group(&owner.network);
@@ -110,7 +117,7 @@ fn delete_in_other_netns(kernel: &mut dyn LockableKernel, owner: &Owner, spec: &
     })
 }
 
-/// Deletes all links of `kind` in other namespaces for which `is_garbage` is true.
+/// Deletes the links of `kind` for which `is_garbage` is true, in the network namespaces other than the host's.
 fn delete_selected_in_other_netns(
     kernel: &mut dyn Kernel,
     kind: &str,

@@ -1,9 +1,15 @@
 //! The trait [`Firewall`], which turns *intents* (goals such as "masquerade this subnet") into rules.
 //! `netfilter::HostFirewall` implements the trait.
 //!
-//! A parameter `owner` names the attachment (network, container and interface name) for which a plugin was called.
-//! Docker calls an attachment an *endpoint*. A rule belongs either to one endpoint, or is *shared* by all endpoints of
-//! a network. A [`RuleOwner`] is more general than an `owner`: it can also be a network, a container or a subnet.
+//! An *attachment*, or *endpoint* in Docker's terms, is one container's connection to one network. A rule belongs
+//! either to one endpoint, or is *shared* by all endpoints of a network.
+//!
+//! Two types have similar names:
+//!
+//! - An [`Owner`] (the parameter `owner`) is the attachment for which a plugin was called. It consists of the network
+//!   name, the container id and the interface name.
+//! - A [`RuleOwner`] is the network, endpoint, container or subnet to which existing rules belong. cnm uses it to find
+//!   stale rules.
 //!
 //! The *host lock* is a file lock that protects shared rules and links from concurrent plugin calls.
 
@@ -61,8 +67,8 @@ pub trait Firewall {
     /// the requested rules (`intents`). Changes nothing.
     ///
     /// # Errors
-    /// When the existing rules cannot be read. Also when `intents` require accept rules in other programs' firewalls,
-    /// and `/etc/cni/cnm-firewall.json`, which configures those rules, is invalid ([`Firewall::check_settings`]).
+    /// If the existing rules cannot be read. If `intents` require accept rules in other programs' firewalls, an invalid
+    /// `/etc/cni/cnm-firewall.json` is an error, too ([`Firewall::check_settings`]).
     fn find_conflicts(&mut self, _owner: &Owner, _intents: &[Intent]) -> Result<Vec<RuleConflict>, KernelError> {
         Ok(Vec::new())
     }
@@ -76,9 +82,14 @@ pub trait Firewall {
         false
     }
 
-    /// Returns whether `network` may lack rules that this release expects. That is the case if 0.1.0-alpha or
-    /// 0.1.0-beta has created the network's rules, and neither ADD nor `cnm repair` has added the missing rules since.
-    /// CHECK then tolerates missing firewall rules, routing rules and `unreachable` routes.
+    /// Returns whether `network` may lack rules because an earlier release has set it up. CHECK then tolerates missing
+    /// firewall rules, routing rules and `unreachable` routes.
+    ///
+    /// The result is true in two cases:
+    ///
+    /// - One of cnm's nftables tables comes from an earlier release, and has not been upgraded yet.
+    /// - 0.1.0-alpha or 0.1.0-beta has created the network's rules, and no ADD or `cnm repair` has completed them.
+    ///
     // COMPAT(0.1.0-beta): later releases create complete rules.
     fn has_outdated_rules(&mut self, _network: &str) -> Result<bool, KernelError> {
         Ok(false)
@@ -114,8 +125,9 @@ pub trait Firewall {
     /// The caller does not hold the [host lock](crate::HostLock). The network's shared rules stay. Missing rules are
     /// not an error.
     ///
-    /// In `known`, the caller passes the intents that ADD has installed for `owner`, if it can reconstruct them. They
-    /// contain the container's addresses, without which some rules of the reference plugins cannot be found.
+    /// `known` has the intents that ADD has installed for `owner`, or is `None` if the caller cannot reconstruct them.
+    /// These intents provide the container's addresses. Some rules of the reference plugins can only be found by those
+    /// addresses.
     ///
     /// # Errors
     /// Continues after a failure, then reports everything that could not be deleted.
@@ -148,8 +160,9 @@ pub trait Firewall {
     /// Continues after a failure, then reports everything that could not be deleted.
     fn remove_invalid(&mut self, plugin: PluginRules, network: &str, valid: &[Owner]) -> Result<(), KernelError>;
 
-    /// Returns whether [`Firewall::install`] has found rules that may have been restored from a saved ruleset
-    /// (`nft -f`). Such rules may belong to containers that were deleted after the ruleset was saved.
+    /// Returns whether an earlier call of [`Firewall::install`] has seen a reason to suspect that a saved ruleset was
+    /// restored, for example with `nft -f`. Such a ruleset may contain the rules of containers that were deleted after
+    /// it was saved, so the caller should search for stale rules.
     fn has_found_restored_rules(&self) -> bool {
         false
     }

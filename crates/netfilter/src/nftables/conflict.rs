@@ -34,12 +34,14 @@ pub(super) fn find_overlap(nft: &mut Nft, wanted: &Element, steps: &[Step]) -> R
 /// Builds the error for two elements of a verdict map that have the same key, but jump to different chains. `existing`
 /// is in the kernel, and `wanted` is the element that cnm needs to add.
 ///
-/// The error's message names the networks that use the chain to which `existing` jumps. Looking up these networks in
-/// the kernel can fail. So `Ok` contains the error for the conflict, and `Err` means that the lookup has failed.
+/// The message names the networks that use the existing element's chain.
+///
+/// The conflict's error is returned as `Ok`. An `Err` means that these networks could not be read from the kernel.
 pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element) -> Result<KernelError, KernelError> {
     let name = wanted.target().unwrap_or_default();
-    // The name of a chain for a bridge or subnet, like `ipmasq-cni0-10.1.2.0/24`, shows what kind of chain it is. Each
-    // kind has its own message templates, `purpose` and `conflict`. Other chains get a general message.
+    // Find out from the wanted chain's name what the chain is for. For example, `ipmasq-cni0-10.1.2.0/24` masquerades a
+    // subnet on the device `cni0`. The chain's `kind` provides the templates for the error message. If the name matches
+    // no known kind, use a general message.
     let Some(SharedChain { kind, device, .. }) = SharedChain::parse(name, &KINDS) else {
         return Ok(owner_conflict(wanted, existing));
     };

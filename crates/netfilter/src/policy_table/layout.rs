@@ -55,6 +55,7 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
     const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
     let rule = Rule::default;
     let accept = |rule: Rule, reason| rule.verdict(Verdict::Accept).comment(reason);
+    // Accept the packets of established connections: the policies were applied when each connection was opened.
     let established = accept(rule().established(), "policies decide only about new connections");
     // If the packet comes from a pod (the client) that has egress rules, jump to those rules.
     let egress = rule().lookup(&[Selector::IIFNAME], &EGRESS).comment("the client's policies");
@@ -82,8 +83,8 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
     let postrouting = vec![
         established,
         accept(rule().lookup(&[Selector::IIFNAME, Selector::OIFNAME], &SAME_POD), "a pod always reaches itself"),
-        // Accept the packets that the node itself sends. Except for neighbour discovery, they have no input interface
-        // (index 0).
+        // Accept the packets that the node itself sends: they have no input interface (index 0), and their source is
+        // one of the node's addresses. This rule misses neighbour discovery packets, which the previous rule accepts.
         accept(rule().is(Selector::IIF, [0; 4]).saddr_local(), "a node always reaches its pods"),
         egress,
         // If the packet goes to a pod (the server) that has ingress rules, jump to those rules.

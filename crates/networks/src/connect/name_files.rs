@@ -22,8 +22,8 @@ const DIRECTORY: &str = "/etc/netns";
 /// The first line of each generated file. cnm changes only files that start with this line.
 const HEADER: &str = "# Written by `cnm connect`. Delete this line to keep your changes.\n";
 const RESOLV_CONF: &str = "resolv.conf";
-/// A sandbox needs its own `nsswitch.conf`: with the host's file, glibc may ask systemd-resolved, which does not know
-/// the containers.
+/// The file that tells glibc where to look up host names. A sandbox needs its own copy: with the host's file, glibc may
+/// ask systemd-resolved, which does not know the containers' names.
 const NSSWITCH_CONF: &str = "nsswitch.conf";
 /// The address of `cnm-resolver` in each sandbox.
 const RESOLVER: &str = "127.0.0.11";

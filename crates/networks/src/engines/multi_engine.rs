@@ -21,8 +21,8 @@ use crate::store;
 /// their configurations is listed.
 pub fn descriptions(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let (visible, mut hidden) = store::read_with_hidden(runtime)?;
-    // If several networks have the same name, one is visible and the others are hidden. Keep a hidden network only if
-    // it is the same overlay as the visible one.
+    // If several networks have the same name, the first is in `visible`, and the others are in `hidden`. Keep a hidden
+    // network only if it is another engine's configuration of the same overlay.
     hidden.retain(|network| visible.networks.iter().any(|first| is_same_overlay(first, network)));
     Ok([visible.networks, hidden].concat())
 }
@@ -49,17 +49,16 @@ pub fn is_joinable(network: &NetworkConfig, engine: Origin) -> bool {
     ![engine, Origin::Other].contains(&network.metadata.origin) && definitions::is_agent_overlay(network)
 }
 
-/// Completes the settings of the network `new`, which `engine` is about to create, so that a user can join an existing
-/// overlay by its name alone.
+/// Lets a user join an existing overlay by its name alone. `new` is the network that `engine` is about to create, and
+/// its omitted settings are copied from the overlay with the same name.
 ///
-/// `networks` lists this host's networks. If one is an overlay with the same name, the omitted settings are copied from
-/// that overlay. If the name is not in use on this host, they are copied from the cluster's overlay with that name, if
-/// there is one.
+/// That overlay is looked up in two places:
 ///
-/// Returns this host's overlay with that name, if there is one.
+/// - In `networks`, the networks of this host. If the overlay is there, it is returned.
+/// - Otherwise among the overlays that the cluster knows. The result is then `None`, whether or not one is found.
 ///
 /// # Errors
-/// If the name belongs to a network that `engine` cannot join.
+/// If the name belongs to a network on this host that `engine` cannot join.
 pub fn inherit_options<'a>(
     new: &mut NewNetwork,
     engine: Origin,
@@ -88,7 +87,8 @@ pub fn check_same_overlay_settings(new: &NetworkConfig, existing: &NetworkConfig
     let existing_keys = network_wide_keys(existing)?;
     let definition_difference =
         definition(new).zip(definition(existing)).and_then(|(new, existing)| new.difference(&existing));
-    // "key" and "not set" go into the error message, as in "its key `mtu` is not set, not 1400".
+    // `of_maps` describes the first key that differs. Its two string arguments are the wording for the error message,
+    // as in "its key `mtu` is not set, not 1400".
     let difference = definition_difference.or_else(|| Difference::of_maps("key", "not set", &new_keys, &existing_keys));
 
     let Some(Difference { setting, here, there }) = difference else { return Ok(()) };

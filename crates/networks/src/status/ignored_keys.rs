@@ -44,8 +44,10 @@ pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, networ
     }
 }
 
-/// Reports the `running` containers that are not isolated, because another project's plugin has connected them. That
-/// plugin has ignored a key that restricts traffic (`Purpose::Safety`), like `internal` or `icc`.
+/// Reports the containers in `running` that should be isolated, but are not.
+///
+/// This happens if a network's configuration has a cnm-specific key that restricts traffic (`Purpose::Safety`), like
+/// `internal` or `icc`, but another project's plugin has connected the container and ignored the key.
 pub(super) fn examine_containers(findings: &mut Findings, runtime: &Runtime, running: &[Attachment]) {
     let locator = Locator::default();
     let mut exposed = Vec::new();

@@ -111,14 +111,16 @@ impl Prober<'_> {
             Observation::Passed { destination, redirection, output } => (destination.ip(), redirection, output),
             Observation::Lost(cause) => return Some(cause),
         };
-        // Accept any container as the receiver. An overlay with `ingress` load-balances a published port, so the test
-        // packet may go to a container other than `port.target`, even on another host.
+        // The probe may go to any container of this host, not only to `port.target`: an overlay with `ingress`
+        // load-balances a published port over several containers.
         if let Some(server) = self.attachments.iter().find(|server| server.ips().any(|ip| ip == address)) {
             // Check that the packet leaves through the link that leads to this container.
             return examine_output(self.host, server, output);
         }
-        // The probe has also passed if it was redirected to the port's target, or to a container on another host. The
-        // routing mesh reaches such containers through stand-in addresses in the range `ingress_addresses`.
+        // The destination is not a known container of this host. The probe still counts as a success in two cases:
+        // - It goes to the port's target.
+        // - It goes to a container on another host. The routing mesh (`ingress`) sends such packets to an address in
+        //   the reserved range `ingress_addresses`, instead of the container's own address.
         if address == port.target.ip() || ingress_addresses(Family::of(address)).contains(&address) {
             return None;
         }

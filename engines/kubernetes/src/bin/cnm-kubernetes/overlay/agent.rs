@@ -80,8 +80,8 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
         );
     };
 
-    // The overlay's settings come only from environment variables. `None` means that there are no existing settings to
-    // fall back on if a variable is not set.
+    // Read the overlay's settings from the environment variables alone. `None` says that there is no existing overlay
+    // whose settings could serve as defaults.
     let overlay = settings
         .overlay(None)
         .context("POD_SUBNETS is not set; set it to the cluster's --cluster-cidr in cnm's DaemonSet")?;
@@ -110,5 +110,6 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
     } else if old_config != new_config {
         agent.reload().await;
     }
+    // This does nothing if the agent is already running.
     agent.start()
 }
