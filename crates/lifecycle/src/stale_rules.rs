@@ -11,8 +11,8 @@
 //! - Other projects' plugins set neither mark. Their endpoints are assumed to exist as long as the host has a link that
 //!   could belong to them.
 //!
-//! Sometimes an owner seems to be gone, but cnm cannot prove it. [`DeleteUnproven`] decides whether such an owner's
-//! rules are deleted.
+//! Some rules seem stale, but cnm cannot prove it, for example because another project's plugin may have created them.
+//! [`DeleteUnproven`] decides whether such rules are deleted.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -25,14 +25,19 @@ use model::{
 
 use crate::errors::Failures;
 
-/// A firewall rule may look stale although cnm cannot prove it. This setting decides whether such a rule is deleted.
+/// Selects the networks in which cnm deletes *unproven* firewall rules: rules that seem stale, although cnm cannot be
+/// certain of that.
 ///
-/// There is no proof if a reference plugin may have created the rule, or if the rule does not record which host
-/// interface leads to its container.
+/// A rule that seems stale is unproven in either of two cases:
+/// - One of the CNI reference plugins may have created the rule.
+/// - The rule does not name the host interface that leads to its container.
+///
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DeleteUnproven {
-    /// If cnm is not certain that a rule is stale, it deletes the rule only under two conditions: cnm has created links
-    /// for the rule's network, and the bridge to which the rule's container was attached still exists.
+    /// If a rule seems stale but cnm cannot prove it, cnm deletes the rule only if both of these conditions hold:
+    /// - The rule's network has a link that cnm has created.
+    /// - The bridge to which the rule's container was attached still exists.
+    ///
     InCnmNetworks,
     /// cnm deletes every rule that seems stale, even if it is not certain. ADD uses this when existing rules conflict
     /// with the rules that it wants to install.
@@ -109,14 +114,13 @@ pub(crate) fn find(kernel: &mut dyn Kernel, delete_unproven: DeleteUnproven) -> 
         // `device` is the host link through which the rules' container or subnet was reached, usually a bridge.
         let device = find_device(kernel, &links, &rule_owner)?;
         let is_gone = device.is_none_or(|device| !may_be_attached_to(&links, device, &rule_owner));
-        // Be careful with rules that may belong to another project's plugin. Unless the caller asks for
-        // `InAllNetworks`, delete rules in only two cases:
-        // - cnm has certainly created them, and knows which link shows whether their owner exists (`is_traceable`).
-        // - `device` still exists, and cnm has created a link for the rules' network.
+        // Avoid deleting the rules of another project's plugin. The rules count as managed by cnm in two cases:
+        // - They are traceable: cnm has certainly created them, and knows where to look for their owner.
+        // - Their network has a link that cnm has created, and `device` still exists.
         let is_managed = rule_owner.is_traceable || (device.is_some() && live_owners.has_network_of(&rule_owner.id));
         let may_delete = is_managed || delete_unproven == DeleteUnproven::InAllNetworks;
-        // Keep rules that name neither an interface nor an address, because cnm does not know where to look for their
-        // owner. The rules of a whole network need neither: the network's name is enough to recognise its links.
+        // To look for a container or subnet, cnm needs an interface name or an IP address from the rules. Rules without
+        // either are kept. A network is an exception, because cnm finds its links by the network's name.
         let has_location = rule_owner.device.is_some()
             || rule_owner.address.is_some()
             || matches!(rule_owner.id, RuleOwnerId::Network(_));
@@ -130,8 +134,9 @@ pub(crate) fn find(kernel: &mut dyn Kernel, delete_unproven: DeleteUnproven) -> 
     // So far, only the host's links were examined. A macvlan or ipvlan container has no link on the host, so also
     // search the other network namespaces.
     //
-    // Ignore the veth, ifb and VXLAN devices there, because these are host-side devices. If one has cnm's alias or link
-    // group, assume that a second installation of cnm runs inside that namespace and has created the device.
+    // In those namespaces, ignore veth, ifb and VXLAN devices. cnm sets its alias or link group on such devices only on
+    // the host. So a marked device in another namespace is taken to belong to a second installation of cnm that runs
+    // inside that namespace.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         if !matches!(other.link.kind, LinkKind::Veth | LinkKind::Ifb | LinkKind::Vxlan(_)) {
             live_owners.add(&other.link);
@@ -139,7 +144,8 @@ pub(crate) fn find(kernel: &mut dyn Kernel, delete_unproven: DeleteUnproven) -> 
         // `false` continues the search, so that it visits every link.
         false
     })?;
-    // Report nothing as stale if a namespace could not be listed: it might hold any of the missing containers.
+    // If the links of a namespace could not be listed, a container that seems to be gone may still be in that
+    // namespace. So report nothing as stale.
     if searched == SearchResult::Unknown {
         return Ok(Vec::new());
     }
@@ -214,16 +220,18 @@ impl LiveOwners {
 ///
 /// If the owner's firewall rules name an interface, that interface is the result. Otherwise the link is found by the IP
 /// address in the rules.
+///
+/// Returns `None` if there is no host link on which the owner could be found.
 fn find_device<'a>(
     kernel: &mut dyn Kernel,
     links: &'a [Link],
     rule_owner: &RuleOwner,
 ) -> Result<Option<&'a Link>, Error> {
     Ok(match (&rule_owner.id, &rule_owner.device, rule_owner.address) {
-        // Return no link in these cases:
-        // - The rules belong to a whole network. The caller has already looked for the network's links.
-        // - The rules accept a subnet in another program's firewall, and cnm has since added other rules that accept
-        //   the same subnet (`is_replaced`). The old rules are redundant, whether or not the subnet is in use.
+        // In three cases, there is no link to examine:
+        // - The owner is a network. The caller has already searched for the network's links, and found none.
+        // - The owner is a subnet whose accept rules cnm has replaced with newer ones (`is_replaced`). The old rules
+        //   can be deleted even if the subnet is still in use.
         // - The rules name neither an interface nor an address.
         (RuleOwnerId::Network(_) | RuleOwnerId::Subnet { is_replaced: true, .. }, ..) | (_, None, None) => None,
         (_, Some(name), _) => links.iter().find(|link| link.name == *name),
@@ -255,9 +263,9 @@ fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> 
         ports().find(|port| OwnerTag::addresses(&port.alias).iter().any(|address| is_wanted(address.addr())))
     };
 
-    // cnm writes a container's IP addresses into the alias of its bridge port. Find the port that has the address from
-    // the firewall rules. That port may belong to a newer container that has reused the address, so the `match` below
-    // checks whose port it is.
+    // The firewall rules may name their container's IP address. Find the bridge port whose alias lists that address.
+    // Such a port does not prove that the rules' container exists, because a newer container may have reused the
+    // address. So the `match` below also checks which container the port belongs to.
     let port_alias = find_port(&|address| Some(address) == rule_owner.address).map(|port| port.alias.as_str());
     match (&rule_owner.id, port_alias) {
         // A subnet may be in use if the bridge has any of these ports:
@@ -282,27 +290,31 @@ fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> 
         (RuleOwnerId::Container(owner), Some(alias)) => {
             Owner::of_alias(alias).is_none_or(|port_owner| port_owner.container == owner.container)
         }
-        // The IP address from the firewall rules is not in any bridge port's alias, where cnm would have written it.
-        // But the container may be on a port that another project's plugin has created.
+        // None of cnm's bridge ports has the container's IP address in its alias. The container can still be attached
+        // through a port that another project's plugin has created, because such a port does not have cnm's alias.
         _ => ports().any(may_be_foreign_endpoint),
     }
 }
 
 /// Whether a bridge port may lead to a container that another project's CNI plugin has attached.
 fn may_be_foreign_endpoint(port: &Link) -> bool {
-    // cnm's own ports normally have cnm's alias. During ADD, however, a port briefly has only cnm's link group. Such a
-    // port cannot be the owner of any rules, because ADD sets the alias before it installs rules.
+    // Recognise cnm's own ports by their alias. A port that ADD has only just created has no alias yet, so recognise it
+    // by its link group. Ignoring such a new port is safe: it has no rules, because ADD installs them only after it has
+    // set the alias.
     let is_cnm_endpoint =
         OwnerTag::read(&port.alias).is_some() || (is_endpoint_group(port.group) && port.alias.is_empty());
     // A container's port is a veth whose peer is in another namespace (`parent_netns`), or a virtual machine's tap.
     !is_cnm_endpoint && (port.parent_netns.is_some() || matches!(port.kind, LinkKind::Tap(_)))
 }
 
-/// Returns the index of the link that leads to `address`, ignoring default routes. A link that is down has no routes,
-/// so the fallback is the link whose subnet contains the address.
+/// Returns the index of the host link that leads to `address`.
+///
+/// Normally, that is the link of the route to `address`. A default route does not count. If there is no other route,
+/// for example because the link is down, the result is the link whose own subnet contains `address`.
 fn find_link_to(kernel: &mut dyn Kernel, address: IpAddr) -> Result<Option<u32>, Error> {
     if let Some(route) = kernel.route_to(Netns::Host, address)? {
-        // `route_to` may have matched a default route. Recognise such a route by its link and gateway.
+        // Ignore `route` if it is a default route. To find that out, compare its link and gateway with each default
+        // route's link and gateway.
         let defaults = if route.gateway.is_some() { kernel.default_routes(Netns::Host)? } else { Vec::new() };
         if defaults.iter().all(|default| (default.link, default.gateway) != (route.link, route.gateway)) {
             return Ok(Some(route.link));

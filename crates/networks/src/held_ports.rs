@@ -1,7 +1,7 @@
 //! Finds out which container publishes each host port, to detect two containers that want the same port.
 //!
-//! The ports are read from `portmap`'s DNAT rules in nftables and iptables. A port's holder is the container to whose
-//! address the rule forwards.
+//! The published ports are read from the DNAT rules that the plugin `portmap` has created in nftables or iptables. A
+//! port's *holder* is the container to which the port's rule forwards.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -21,10 +21,12 @@ pub(crate) struct HeldPort<'a> {
 }
 
 impl HeldPort<'_> {
-    /// Whether this port prevents publishing the same port number at the host address `host`.
+    /// Whether this port would collide with another container's port that has the same number and protocol, and is
+    /// published at the host address `host`.
     ///
-    /// A wildcard address, in `host` or in this port, collides with every address of its IP family. A `host` of `None`
-    /// stands for all addresses, so it always collides.
+    /// The ports collide if their host addresses overlap. A wildcard address (`0.0.0.0` or `::`) overlaps with every
+    /// address of its IP family. If `host` is `None`, it stands for all addresses of both families, so the ports always
+    /// collide.
     pub(crate) fn collides_at(&self, host: Option<IpAddr>) -> bool {
         let Some(host) = host else { return true };
         let container_address = self.port.target.ip();

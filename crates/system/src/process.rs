@@ -1,11 +1,12 @@
 //! Runs child processes and collects their output: IPAM plugins, plugins called by `cnm`, iptables. Also has helpers
 //! for the current process: its path, user id, signal mask and inherited file descriptors.
 //!
-//! Unless [`Call::outlives_parent`] is set, a child is killed when its parent ends. A child inherits only the file
-//! descriptors 0 to 2.
+//! Unless [`Call::outlives_parent`] is set, a child is killed when its parent ends. On Linux 5.11 and later, a child
+//! inherits only the file descriptors 0 to 2.
 //!
-//! [`run`] blocks only until the child has ended, even if input is left unread, or a grandchild keeps the output pipes
-//! open. To notice the child's end, it polls a pidfd (pidfd_open(2)) together with the pipes.
+//! [`run`] returns as soon as the child has ended. It does not wait for the pipes to be closed, because a grandchild
+//! may keep them open. Input that the child has not read is discarded. To notice the child's end, `run` polls a pidfd
+//! (pidfd_open(2)) together with the pipes.
 
 use std::ffi::{CStr, OsStr, OsString};
 use std::io::{self, Read, Write};
@@ -23,8 +24,8 @@ use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 
-/// Pauses between attempts to start a binary that is open for writing (`ETXTBSY`), in milliseconds. Like the reference
-/// plugins, cnm tries six times in five seconds.
+/// A binary cannot be started while it is open for writing (`ETXTBSY`). These are the delays before each retry, in
+/// milliseconds. Like the reference plugins, cnm tries six times in five seconds.
 const BUSY_PAUSES: [u64; 5] = [20, 180, 800, 1500, 2500];
 
 /// Returns the path with which this process was executed (`AT_EXECFN`, getauxval(3)). It may be relative, and the file
@@ -195,7 +196,8 @@ pub(crate) fn prepare_child(parent: Option<u32>) -> io::Result<()> {
         if nix::unistd::getppid().as_raw().cast_unsigned() != parent {
             return Err(Errno::ESRCH.into());
         }
-        // Unblock all signals, because exec preserves the signal mask.
+        // The parent may have blocked signals (see `block_termination_signals`). Unblock them, because they would stay
+        // blocked after exec.
         SigSet::empty().thread_set_mask()?;
     }
     // Set FD_CLOEXEC on the descriptors that the runtime has leaked to this process; cnm's own have it already. Ignore
@@ -390,7 +392,8 @@ pub fn take_inherited_descriptors() -> Vec<OwnedFd> {
     numbers.filter_map(take).collect()
 }
 
-/// Opens a descriptor that becomes readable when the child with this process id ends.
+/// Opens a pidfd for the process `id`: a descriptor that becomes readable when the process ends. Returns `None` on any
+/// error, for example if the process does not exist or the kernel is older than 5.3.
 pub(crate) fn pidfd(id: u32) -> Option<OwnedFd> {
     // SAFETY: the call takes two integers; a result that is not negative is a new descriptor that nothing
     // else owns. The kernel sets close-on-exec on it.

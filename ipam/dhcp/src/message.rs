@@ -34,6 +34,7 @@ pub(crate) const CLIENT_ID: u8 = 61;
 pub(crate) const USER_CLASS: u8 = 77;
 pub(crate) const CLASSLESS_ROUTES: u8 = 121;
 
+/// The magic cookie, which precedes the options in every DHCP message.
 const MAGIC_NUMBER: u32 = 0x6382_5363;
 /// The length of a DHCP message before its options, including the magic cookie.
 const HEADER: usize = 240;
@@ -100,6 +101,7 @@ impl ClientMessage<'_> {
         packet
     }
 
+    /// Writes the DHCP message into `bytes`, the payload of the UDP datagram.
     fn write(&self, bytes: &mut [u8]) {
         let mut message = DhcpPacket::new_unchecked(bytes);
         message.set_opcode(DhcpOpCode::Request);
@@ -116,7 +118,8 @@ impl ClientMessage<'_> {
         let all = std::iter::once((MESSAGE_TYPE, &kind[..]))
             .chain(self.options.iter().map(|(kind, data)| (*kind, &data[..])));
         for (kind, data) in all {
-            // Cannot fail: the lengths are checked when the configuration is read, and the buffer has room for all
+            // `emit` fails only if a value is longer than 255 bytes, or the buffer is full. Neither can happen: the
+            // values' lengths are checked when the configuration is read, and `to_packet` has made room for all
             // options.
             let _ = options.emit(DhcpOption { kind, data });
         }

@@ -40,9 +40,9 @@ pub enum OtherHosts {
     Learn,
     /// A control plane, such as `overlay-agent`, advertises a container's MAC address to the other hosts.
     ///
-    /// In this mode, an IP address must always keep the same MAC address, because a change would not reach the ARP
-    /// caches on other hosts. Each host's bridge answers ARP requests for remote containers itself, and does not
-    /// forward gratuitous ARP.
+    /// Each host's bridge answers ARP requests for remote containers itself, and does not forward gratuitous ARP. The
+    /// ARP caches on other hosts would therefore miss a change of a MAC address. So in this mode, an IP address must
+    /// always keep the same MAC address.
     ControlPlane,
 }
 
@@ -89,6 +89,7 @@ pub struct Bridge {
     pub(crate) vlan: u16,
     /// All VLANs of the container's bridge port, including the native VLAN.
     pub(crate) vlans: Vec<VlanRange>,
+    /// Whether the bridge needs VLAN filtering, because the configuration sets `vlan` or `vlanTrunk`.
     pub(crate) vlan_filtering: bool,
     /// Whether the container's bridge port also stays in the default VLAN, 1 (`preserveDefaultVlan`).
     pub(crate) keep_default_vlan: bool,
@@ -124,8 +125,9 @@ impl Bridge {
         let gateway_modes =
             [parse_gateway_mode(&conf, "gatewayModeIPv4")?, parse_gateway_mode(&conf, "gatewayModeIPv6")?];
         let mac = match wanted_mac(request, MAC_SOURCES) {
-            // DEL and GC ignore an invalid MAC address. They still fail on unknown `CNI_ARGS` (`InvalidEnvironment`),
-            // like the reference plugin's DEL.
+            // DEL and GC ignore an invalid MAC address. But `wanted_mac` also parses `CNI_ARGS`, and returns
+            // `InvalidEnvironment` if that variable is malformed or has an unknown key. That error is not ignored,
+            // because the reference plugin's DEL fails in this case, too.
             Err(error) if is_deleting(request.command) && error.code != Code::InvalidEnvironment => None,
             mac => mac?,
         };
@@ -229,10 +231,13 @@ impl Bridge {
         self.is_gateway && self.gateway_modes[family as usize] != Some(GatewayMode::Isolated)
     }
 
-    /// Returns which connections from outside of the network the gateway mode accepts.
+    /// Returns the filter for connections from outside of the network. The filter depends on the gateway mode of
+    /// `family`.
     ///
-    /// Returns `None` if no filter for inbound connections is needed. Either the network has no gateway mode and so
-    /// accepts all connections, or it is internal and another rule drops them.
+    /// Returns `None` in two cases, in which no filter is needed:
+    /// - The network has no gateway mode, so it accepts all connections.
+    /// - The network is internal, so another rule drops all connections from outside.
+    ///
     pub(crate) fn inbound(&self, family: Family) -> Option<Inbound> {
         match self.gateway_modes[family as usize]? {
             // An internal network needs no rule for inbound connections: another rule drops all its forwarded packets.

@@ -73,8 +73,8 @@ Keys: master (required), vlanId (0 to 4094), linkInContainer, mtu, ipam, dns";
         }
     }
 
-    /// Describes the VLAN interface in the container's network namespace (`Netns::Sandbox`). `owner` has the names of
-    /// the network, the container and the interface.
+    /// Describes the VLAN interface in the container's network namespace (`Netns::Sandbox`). `owner` identifies the
+    /// attachment: its network, container and interface name.
     fn endpoint(&self, owner: &Owner, _mac: Mac) -> Endpoint {
         let link = LinkSpec {
             netns: Netns::Sandbox,

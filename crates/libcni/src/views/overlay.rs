@@ -35,7 +35,7 @@ pub struct OverlaySettings {
     pub host_prefixes: BTreeMap<IpNet, u8>,
     /// Whether WireGuard encrypts the tunnels.
     pub encrypted: bool,
-    /// Whether all hosts publish the containers' ports.
+    /// Whether the overlay has a routing mesh (the key `ingress`): a container's published port is open on every host.
     pub ingress: bool,
 }
 
@@ -48,7 +48,7 @@ impl NetworkConfig {
 }
 
 impl OverlayConf<'_> {
-    /// Whether all hosts publish the containers' ports.
+    /// Whether the overlay has a routing mesh (the key `ingress`): a container's published port is open on every host.
     pub fn has_ingress(&self) -> bool {
         self.0.flag("ingress").unwrap_or_default()
     }

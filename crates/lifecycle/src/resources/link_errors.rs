@@ -172,9 +172,9 @@ fn passthru_conflict(wanted: &LinkKind, parent: &Parent, sibling: &Link) -> Opti
     if *wanted != MacvlanMode::Passthru && *mode != MacvlanMode::Passthru {
         return None;
     }
-    // The error should name the container that `sibling` belongs to. If cnm has created `sibling`, the link's alias
-    // ends with `[ADDRESSES] net: NAME, if: NAME, id: ID`, so quote the part after the addresses. Escape that part,
-    // because the container can change the alias.
+    // If cnm has created `sibling`, its alias ends with `[ADDRESSES] net: NAME, if: NAME, id: ID`. The error quotes the
+    // part after the addresses, which identifies the container. That part is escaped, because a container can set its
+    // link's alias to any string.
     let names = OwnerTag::read(&sibling.alias).and_then(|_| sibling.alias.split_once("] "));
     let who = match names {
         Some((_, names)) => format!("another container ({})", names.escape_debug()),
@@ -202,9 +202,10 @@ fn find_sibling(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> 
     if parent.netns == Netns::Sandbox {
         return None;
     }
-    // For a link in another namespace, `parent_netns` is `None` if the link's parent is on the host.
+    // Search the other namespaces, too, because a container's macvlan or ipvlan can have its parent on the host.
+    // `find_in_other_netns` reports such a link with `parent_netns: None`.
     let wanted = &mut |other: &LinkInOtherNetns| other.link.parent_netns.is_none() && is_on_parent(&other.link);
-    // Search the containers' namespaces, too. `None` means that the search is not limited to one link type.
+    // The argument `None` selects links of every kind, because both macvlans and ipvlans count.
     match session.kernel.find_in_other_netns(None, wanted) {
         Ok(SearchResult::Found(other)) => Some(other.link),
         _ => None,
@@ -239,8 +240,8 @@ pub(crate) fn check_mtu(wanted: Option<u32>, parent: u32) -> Result<(), Error> {
     }
 }
 
-/// If cnm has created `link` for a network other than `network`, returns a phrase that describes the other network in
-/// an error message.
+/// Checks whether cnm has created `link` for a network other than `network`. If so, returns words for an error message,
+/// such as "another network".
 pub(super) fn other_network(link: &Link, network: &str) -> Option<String> {
     // cnm marks a network's link, such as its bridge, in two steps: it sets the link group when it creates the link,
     // and the alias afterwards. If ADD was killed in between, the alias is empty, and only the group shows that the

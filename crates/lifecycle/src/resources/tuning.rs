@@ -66,13 +66,13 @@ fn save(kernel: &mut dyn Kernel, tuning: &Tuning, link: &Link) -> Result<(), Err
 /// DEL: restores the link's original settings from the attachment's state file, and deletes that file. If the kernel
 /// refuses a change, the file stays for the next DEL.
 ///
-/// Like the reference plugin, this function reports no errors. After an error, the runtime would skip the DEL of the
-/// remaining plugins.
+/// Like the reference plugin, this function never returns an error, because an error would make the runtime skip the
+/// DEL of the remaining plugins.
 pub(crate) fn restore(kernel: &mut dyn Kernel, owner: &Owner, directory: &str) {
     let name = SavedAttributes::file_name(owner);
     let Ok(Some(text)) = kernel.state_files().read(directory, &name) else { return };
     let saved = SavedAttributes::parse(&text).unwrap_or_default().attributes;
-    // Without the container's network namespace, there is no link to restore.
+    // Delete the state file once the link is restored, or if the container's network namespace is gone.
     if !kernel.has_sandbox() || restore_link(kernel, owner, &saved) {
         let _ = kernel.state_files().remove(directory, &name);
     }
@@ -83,7 +83,7 @@ fn restore_link(kernel: &mut dyn Kernel, owner: &Owner, saved: &Attributes) -> b
     match find_link(kernel, owner) {
         Ok(Some(link)) => {
             let answers = kernel.apply(Netns::Sandbox, &saved.changes(&link));
-            // A change may have failed because the link was deleted in the meantime, so look the link up again.
+            // If a change has failed, check whether the link was deleted in the meantime. That counts as success.
             answers.iter().all(Result::is_ok) || matches!(find_link(kernel, owner), Ok(None))
         }
         Ok(None) => true,

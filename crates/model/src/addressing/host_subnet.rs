@@ -32,7 +32,8 @@ pub fn preferred_host_subnet(subnet: IpNet, prefix: u8, host: IpAddr) -> IpNet {
 /// prefix length as `first`.
 pub fn other_host_subnets(subnet: IpNet, first: IpNet) -> impl Iterator<Item = IpNet> {
     let prefix = first.prefix_len();
-    // `index` also contains the bits of `subnet`'s own prefix. `nth_host_subnet` masks them off.
+    // Drop the host bits of `first`'s address. The low bits of the result are `first`'s position in `subnet`. The high
+    // bits are `subnet`'s prefix, which `nth_host_subnet` ignores.
     let index = bits(first.network()) >> (first.max_prefix_len() - prefix).min(127);
     let count = 1_u128.checked_shl(u32::from(prefix.saturating_sub(subnet.prefix_len()))).unwrap_or(u128::MAX);
     (1..count).map(move |offset| nth_host_subnet(subnet, prefix, index.wrapping_add(offset)))

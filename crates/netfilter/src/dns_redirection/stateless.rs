@@ -1,14 +1,22 @@
-//! The rules that redirect a container's DNS queries to `cnm-resolver` by rewriting each packet. They avoid NAT,
-//! because NAT would make the container's network namespace track all its connections.
+//! The nftables rules that redirect a container's DNS queries to cnm's DNS server, `cnm-resolver`, without NAT. NAT
+//! would make conntrack track all of the container's connections, so these rules rewrite each packet instead.
 //!
-//! In this file, `address` is the DNS server's address to which the container sends its queries, and `socket` is the
-//! address and port at which the resolver really listens. One rule changes a query's destination from `address:53` to
-//! `socket`. Another rule changes the response's source from `socket` back to `address:53`.
+//! The resolver's sockets are inside the container's network namespace, and so are these rules. Queries and responses
+//! therefore travel over the container's `lo`.
 //!
-//! The container may have a firewall of its own, which must be able to match a response to its query. So a query is
-//! rewritten at the start of the output hook, and a response only when it arrives on `lo`, after the output and
-//! postrouting hooks. In the output hook, conntrack then sees a query to `socket` and a response from `socket`, and
-//! tracks them as one connection. The firewall's filter rules see the same addresses as they would with NAT.
+//! In this file, `address` is the IP address to which the container sends its queries. `socket` is the IP address and
+//! port at which the resolver really listens. A lookup takes these steps:
+//!
+//! 1. The container sends a query to `address:53`. At the start of the output hook, a rule changes the destination to
+//!    `socket`.
+//! 2. The resolver sends its response from `socket`. The response passes the output and postrouting hooks unchanged.
+//! 3. The response arrives on `lo`. In the prerouting hook, a rule changes the source to `address:53`, as the client
+//!    expects.
+//!
+//! The response is rewritten so late because the container may have a stateful firewall of its own. That firewall
+//! relies on conntrack, which examines both packets in the output hook. There, conntrack sees a query to `socket` and a
+//! response from `socket`, and so recognises them as one connection. The firewall's filter rules see the same addresses
+//! as they would with NAT.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -71,12 +79,12 @@ fn response_rule(address: IpAddr, socket: SocketAddr, protocol: Protocol) -> Rul
     rule.set_port(protocol, Selector::SPORT, DNS_PORT).comment("from the address that was asked")
 }
 
-/// Returns the rule that rewrites the ICMP error "port unreachable", so that a query fails at once while the resolver
-/// is not running.
+/// Returns the rule that makes a UDP query fail at once, instead of timing out, while the resolver is not running.
 ///
-/// The kernel finds the client's socket by the query's headers, which the error quotes. But the quoted destination is
-/// the resolver's `socket`, whereas the client has sent the query to `address:53`. So the rule restores that original
-/// destination. Otherwise the client would not get the error, and would wait for its timeout.
+/// If nothing listens at `socket`, the kernel responds with the ICMP error "port unreachable". The error quotes the
+/// headers of the redirected query, whose destination is `socket`. The client, however, has sent its query to
+/// `address:53`, so the kernel would not match the error to the client. The rule therefore changes the quoted
+/// destination back to `address:53`.
 fn port_unreachable_rule(address: IpAddr, socket: SocketAddr) -> Rule {
     const ICMP_HEADER: u32 = 8;
     // The offset of the checksum in the ICMP header. The kernel updates the checksum when it rewrites a field.
@@ -99,6 +107,8 @@ fn port_unreachable_rule(address: IpAddr, socket: SocketAddr) -> Rule {
     };
     let dport = Selector::Payload { base: TRANSPORT_HEADER, offset: ICMP_HEADER + ip_header_length + 2, length: 2 };
 
+    // Match a "destination unreachable" error that quotes a query to `socket`, and change the quoted destination to
+    // `address:53`.
     let icmp_error = Rule::default().family(Family::of(address)).l4proto(icmp).is(Selector::ICMP_TYPE, [unreachable]);
     let quoting_query = icmp_error.is(daddr, octets(socket.ip())).is(dport, socket.port().to_be_bytes());
     let restored =

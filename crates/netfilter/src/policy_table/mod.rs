@@ -6,8 +6,9 @@
 //! - A `Condition` is one test in a filter, such as "the client is one of these pods". It becomes numbered sets, like
 //!   `peers4_3`.
 //!
-//! The table's base chains are the same for all policies. They use verdict maps, keyed by the pod's interface, to send
-//! each packet to the chain of the pod's filter. These maps are part of `LINK_SETS`.
+//! The table's base chains are the same for all policies. They look the pod's interface (link) up in a verdict map,
+//! which sends the packet to the chain of the pod's filter. The constant `LINK_SETS` lists all maps and sets whose keys
+//! are pod interfaces.
 //!
 //! The pods must be filtered at every moment, so a filter's chain is never edited. It is replaced in three steps:
 //!
@@ -147,8 +148,8 @@ impl PolicyTable {
         self.commit(&deletions)
     }
 
-    /// Creates the sets and chains that `ruleset` needs and that are not in `written` yet. Afterwards, `written` lists
-    /// exactly the objects of `ruleset`.
+    /// Creates the sets and chains that `ruleset` needs and that are not in `written` yet, and adds them to `written`.
+    /// Objects that `ruleset` does not need are removed from `written`, but stay in the kernel.
     ///
     /// The new objects get numbered names, like `ingress_7`. The numbers in `taken_numbers` are skipped.
     fn create_sets_and_chains(
@@ -159,8 +160,10 @@ impl PolicyTable {
     ) -> Result<(), KernelError> {
         let mut free_numbers = (1..).filter(|number| !taken_numbers.contains(number));
         let mut conditions = sets::conditions(ruleset);
-        // Keep only the sets that `ruleset` still needs. `remove` also takes each kept set's condition out of
-        // `conditions`, so only the conditions that need new sets remain there.
+        // This `retain` does two things:
+        // - `written.sets` loses the sets that `ruleset` does not need.
+        // - `conditions` loses the conditions that already have sets. The loop below creates sets for the remaining
+        //   ones.
         written.sets.retain(|condition, _| conditions.remove(condition));
         written.chains.retain(|filter, _| ruleset.filters.contains_key(filter));
 
@@ -211,7 +214,7 @@ impl PolicyTable {
     /// Quickly finds out whether another program has deleted, flushed or replaced the table. If so, the next
     /// [`PolicyTable::apply`] writes everything.
     pub fn check_quickly(&mut self) -> Result<(), KernelError> {
-        // Every early return leaves `self.written` at `None`, which requests the rewrite.
+        // `self.written` is put back only if all checks pass. While it is `None`, `apply` rewrites the whole table.
         let Some(written) = self.written.take() else { return Ok(()) };
         for chain in &self.fixed_chains {
             if !has_rules(&mut self.nft, chain)? {
@@ -228,7 +231,7 @@ impl PolicyTable {
     /// mismatch, the next [`PolicyTable::apply`] rewrites the whole table.
     pub fn check_thoroughly(&mut self, ruleset: &Ruleset) -> Result<(), KernelError> {
         let Some(written) = self.written.take() else { return Ok(()) };
-        // On a mismatch, return early. That leaves `self.written` at `None`, which requests the rewrite.
+        // On a mismatch, return without putting `self.written` back. The next `apply` then rewrites the whole table.
         for (filter, number) in &written.chains {
             if !has_rules(&mut self.nft, &filter::chain(filter, *number, &written.sets))? {
                 return Ok(());
@@ -281,7 +284,7 @@ fn parse_numbered_names(names: impl Iterator<Item = String>) -> Vec<(String, u32
     names.filter_map(with_number).collect()
 }
 
-/// Whether the kernel has exactly the rules of `chain`, judged by their comments.
+/// Whether the chain in the kernel has the same rules as `chain`. Only the rules' comments are compared.
 fn has_rules(nft: &mut Nft, chain: &Chain) -> Result<bool, KernelError> {
     let existing = nft.rules(TABLE, &chain.name)?;
     Ok(existing.iter().map(|rule| &rule.comment).eq(chain.rules.iter().map(|rule| &rule.comment)))

@@ -21,9 +21,10 @@ static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 pub(super) static ELEMENTS: Cache<(Table, &str), Element> = Cache::new();
 /// The cached lists of chains. The key is a table, or `None` for the chains of all tables.
 pub(super) static CHAINS: Cache<Option<Table>, ListedChain> = Cache::new();
-/// Records which tasks, such as deleting unused chains, have run since the ruleset last changed, so that
-/// `Nft::once_per_generation` can skip them. The key is the task's name. Only the presence of an entry matters, so each
-/// entry holds an empty list.
+/// The tasks, such as deleting unused chains, that have run since the ruleset last changed. `Nft::once_per_generation`
+/// skips these tasks.
+///
+/// This `Cache` is used as a set of task names: the names are the keys, and the cached lists are always empty.
 pub(super) static TASKS: Cache<&str, ()> = Cache::new();
 
 /// Enables caching for this process: after a [`HostFirewall`](crate::HostFirewall) has read a list of nftables chains

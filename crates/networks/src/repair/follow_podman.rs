@@ -15,7 +15,7 @@ use crate::remove::{IfInUse, remove_network};
 /// The result of [`apply_changes`], which handles the overlays that podman has created or removed.
 #[derive(Debug, Default)]
 pub(crate) struct PodmanChanges {
-    /// The names of the overlays that are new on this host.
+    /// The names of the overlays that are new on this host, or whose configuration has changed.
     pub(crate) new_overlays: Vec<String>,
     /// The errors from cleaning up the overlays that podman has removed. Their links or rules may still exist.
     pub(crate) removal_errors: Vec<Error>,

@@ -9,15 +9,18 @@ use chitchat::{NodeState, Serializable};
 
 /// The first bytes of an ACK: chitchat's magic number 45139, its protocol version, and the type of the message.
 const ACK: [u8; 4] = [0x53, 0xb0, 0, 2];
-/// The type bytes in chitchat's encoding of changes: `NODE` precedes the host's id, and `ENTRY` each key-value pair.
+/// In chitchat's encoding of changes, the tag byte that precedes the id of the host whose changes follow.
 const NODE: u8 = 0;
+/// In chitchat's encoding of changes, the tag byte that precedes each key-value pair.
 const ENTRY: u8 = 1;
-/// The type bytes of the blocks into which chitchat divides a message. `END` follows the last block. Blocks are sent
-/// `UNCOMPRESSED`, because the agent's transport compresses whole messages.
+/// chitchat divides the encoded changes into blocks. This byte follows the last block.
 const END: u8 = 0;
+/// The byte that starts an uncompressed block of changes. Compressing a block is unnecessary, because the agent's
+/// transport compresses whole messages.
 const UNCOMPRESSED: u8 = 2;
-/// The status byte after a key-value pair, which says whether the key is set or deleted.
+/// The status byte that follows a key-value pair if the key is set.
 const SET: u8 = 0;
+/// The status byte that follows a key-value pair if the key is deleted.
 const DELETED: u8 = 1;
 /// The maximum size of the encoded changes (chitchat's "delta") in one message. They are sent as a single block, and a
 /// block's length field has only 16 bits.

@@ -87,7 +87,7 @@ impl PortChain<'_> {
         self.ports.clone().map(|port| (self.protocol, port))
     }
 
-    /// Whether the containers all use the same port.
+    /// Whether all containers in `targets` listen on the same container port.
     fn has_one_target_port(&self) -> bool {
         self.targets.iter().all(|target| Some(target.port()) == self.targets.first().map(SocketAddr::port))
     }
@@ -131,9 +131,9 @@ impl PortChain<'_> {
                 continue;
             }
 
-            // Take the next id, but start again at 1 after `TRANSACTION_STEPS`. Reusing ids saves memory, because
-            // `targets_set` leaks a set definition for each distinct id. It is safe, because the id of an anonymous set
-            // must be unique only within one transaction.
+            // Give the anonymous map the next id. Ids run from 1 to `TRANSACTION_STEPS` and then repeat, which is safe
+            // because they must be unique only within one transaction. Repeating them saves memory: `targets_set` leaks
+            // one set definition for each distinct id.
             *last_set_id = *last_set_id % TRANSACTION_STEPS as u32 + 1;
             let set = targets_set(family, self.is_range(), *last_set_id);
             steps.extend([Step::AddRule(INET, name.clone(), loopback_exemption(family)), Step::AddSet(set)]);
@@ -173,6 +173,7 @@ impl PortChain<'_> {
             Expression::Map(&TARGET_PORTS, register(address_len)),
         ];
         let rule = if self.is_range() { rule.then(target_port) } else { rule };
+        // Forward the connection to the container that the hash has selected.
         rule.then([Expression::Dnat { family }]).comment("the containers that publish the port")
     }
 }

@@ -85,14 +85,15 @@ async fn run(settings: &Settings) -> anyhow::Result<()> {
 }
 
 /// Prepares the container for the daemon: gives it access to the node's network sysctls and network namespaces, and
-/// protects the lock files. Also marks the pod as not ready yet.
+/// makes the lock files accessible only to their owner. Also marks the pod as not ready yet.
 fn prepare() -> anyhow::Result<()> {
     files::report_readiness(Some("the node has no pod network yet; if this lasts, see the log of cnm's pod"))?;
     make_network_sysctls_writable()
         .context("cannot make /proc/sys/net writable (the container needs the securityContext of cnm's manifest)")?;
-    // Make the pods' network namespaces available in /run/netns. If the manifest mounts the node's directory of
-    // namespaces, there is nothing to do. Otherwise it mounts the node's /proc/1 at /node-init, and /run/netns must be
-    // a symlink to /node-init/root/run/netns. The symlink may already exist if the container was restarted.
+    // The daemon needs access to the pods' network namespaces. The manifest provides it in one of two ways:
+    // - It mounts the node's directory of namespaces. Then there is nothing to do.
+    // - It mounts the node's /proc/1 at /node-init. Then make /run/netns a symlink to /node-init/root/run/netns, unless
+    //   the symlink remains from before a restart of the container.
     if Path::new("/node-init").exists() && fs::symlink_metadata(named_netns::DIRECTORY).is_err() {
         symlink(named_netns::DIRECTORY_OF_NODE, named_netns::DIRECTORY)
             .context("cannot create the symlink to the pods' network namespaces")?;
@@ -105,11 +106,12 @@ fn prepare() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Remounts `/proc/sys/net` as writable, so that the plugins can set the sysctls of links. The runtime mounts
-/// `/proc/sys` read-only, and all other sysctls stay read-only.
+/// Makes `/proc/sys/net` writable, so that the plugins can set the sysctls of links. The runtime has mounted all of
+/// `/proc/sys` read-only. The sysctls outside of `/proc/sys/net` stay read-only.
 fn make_network_sysctls_writable() -> nix::Result<()> {
     const PATH: &str = "/proc/sys/net";
     let writable = MsFlags::MS_REMOUNT | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    // Bind-mount the directory onto itself, because only a mount point can be remounted.
     mount(Some(PATH), PATH, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
     mount(None::<&str>, PATH, None::<&str>, MsFlags::MS_BIND | writable, None::<&str>)
 }
