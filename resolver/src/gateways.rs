@@ -34,8 +34,8 @@ pub(crate) struct Gateways {
     networks: Rc<Networks>,
     upstream: Rc<Upstream>,
     listeners: BTreeMap<IpAddr, Listener>,
-    /// The nftables rules that redirect queries from port 53 to `REDIRECTED_PORT`. The resolver listens on that port,
-    /// so that another DNS server can still bind port 53.
+    /// The nftables rules that redirect queries from port 53 to `REDIRECTED_PORT`, where the resolver listens. This
+    /// leaves port 53 free for another DNS server.
     ///
     /// `None` if the kernel has refused the rules. The resolver then listens on port 53 itself.
     redirection: Option<GatewayRedirection>,
@@ -67,8 +67,8 @@ impl Gateways {
     /// Listens on the gateway addresses of the networks in `names`, and closes the sockets on all other gateways.
     /// `inherited` has the open sockets of the resolver that ran before an upgrade.
     ///
-    /// A failure is at most logged, because most containers do not depend on these sockets: they query the resolver
-    /// inside their own network namespace.
+    /// This function never fails: errors are logged or ignored. Most containers do not depend on these sockets, because
+    /// they query the resolver inside their own network namespace.
     pub(crate) fn update(&mut self, names: &[String], inherited: &mut InheritedSockets) {
         let mut networks_by_gateway = NetworksByGateway::new();
         // For each gateway, collect the addresses of this host's containers in the gateway's networks. Queries from
@@ -86,6 +86,7 @@ impl Gateways {
         // Open the sockets before installing the rules that redirect queries to them, so that no query is lost.
         self.update_listeners(&networks_by_gateway, inherited);
         let Some(redirection) = &mut self.redirection else { return };
+        // Redirect queries only at the gateways whose sockets could be opened.
         clients.retain(|gateway, _| self.listeners.contains_key(gateway));
         match redirection.set(clients) {
             Ok(()) => {

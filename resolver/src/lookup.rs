@@ -14,8 +14,8 @@ use crate::network::{Address, NetworkIndex};
 pub(crate) enum Lookup {
     /// The complete response for the client. No upstream server is needed.
     Response(Vec<u8>),
-    /// The name exists in a container network, but has no records of the requested type there. An upstream server may
-    /// have such records, for example MX.
+    /// The name exists in a container network, but has no records of the requested type there. The query is forwarded,
+    /// because an upstream server may have such records, for example MX.
     OtherRecords,
     /// Only an upstream server can know the name.
     Unknown,
@@ -49,9 +49,11 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>]) -> Lookup {
         };
     }
 
-    // No container has the name. A network's domain, like `dns.podman`, needs special handling:
-    // - The domain itself must not get NXDOMAIN, because the containers' names exist below it.
-    // - An unknown name in the domain gets NXDOMAIN without being forwarded: the domain has only containers.
+    // No container has the name. What happens depends on whether the name is in a network's domain, like `dns.podman`:
+    // - The domain itself exists, because the containers' names are below it. `OtherRecords` forwards the query, but
+    //   makes sure that the client does not get NXDOMAIN.
+    // - Any other name in the domain gets NXDOMAIN without being forwarded, because the domain has only containers.
+    // - A name outside of these domains is forwarded.
     if networks.iter().any(|network| network.domain.as_deref() == Some(name)) {
         Lookup::OtherRecords
     } else if networks.iter().any(|network| network.is_in_domain(name)) {
@@ -72,6 +74,7 @@ fn address_records(query: &Query, addresses: &[Address]) -> Vec<Record<'static>>
     while records.len() < query.address_limit()
         && let Some(nearest) = addresses.next()
     {
+        // Take the next group of equally near addresses, and add them in random order.
         let mut ips = vec![nearest.ip];
         while let Some(address) = addresses.next_if(|address| nearest.location.is_as_near_as(address.location)) {
             ips.push(address.ip);

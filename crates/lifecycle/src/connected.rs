@@ -1,8 +1,11 @@
 //! Lists the connected containers' interfaces (*endpoints*) from the kernel's links, independently of any runtime's
 //! saved state.
 //!
-//! Commands such as `cnm network rm` and `cnm prune` need the list to see whether a network is in use. ADD writes the
-//! network name, container id and interface name (an `Owner`) into the alias of each endpoint's link.
+//! Commands such as `cnm network rm` and `cnm prune` need the list to see whether a network is in use.
+//!
+//! ADD writes the network name, container id and interface name (an `Owner`) into the alias of each endpoint's link.
+//! For a veth pair, that link is the end on the host. Other links, such as a macvlan, exist only in the container's
+//! network namespace. So this module searches both the host and the other namespaces.
 
 use std::collections::HashSet;
 
@@ -12,8 +15,8 @@ use model::{Kernel, Link, LinkKind, Owner, SearchResult, network_group};
 /// Returns the container interfaces (endpoints) that are connected to `network`, or to any network if it is `None`.
 /// Omits an endpoint whose network namespace has been deleted.
 ///
-/// Endpoints are recognised by the aliases of their links. ADD sets the alias no later than the addresses, so every
-/// endpoint that has an address is found.
+/// Endpoints are recognised by the aliases of their links. This also finds an endpoint whose ADD is still running: by
+/// the time ADD gives a link an address, it has set the alias.
 pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Result<Vec<Owner>, Error> {
     // ADD puts each endpoint's link into a link group whose number is derived from the network's name.
     let group = network.map(network_group);
@@ -25,12 +28,12 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
     // Visit the links in the other network namespaces. `find_in_other_netns` stops when the closure returns `true`, so
     // the closure always returns `false`.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
-        // This link's namespace still exists, so record its id. A veth on the host is no proof that its peer's
-        // namespace exists, because the kernel keeps listing the veth while that namespace is being deleted.
+        // Record which namespaces still exist. The host's links cannot show that, because the kernel keeps listing a
+        // container's host-side veth while the container's namespace is being deleted.
         existing_netns_ids.insert(other.netns_id);
-        // Collect the containers' interfaces. The namespace may also be a nested host, such as a cluster node that runs
-        // in a container. So exclude the links that cnm creates on a host: host-side veths, and the ifb devices of the
-        // plugin `bandwidth`.
+        // Collect the link if it is a container's interface. The link's namespace is not always an ordinary container:
+        // it may be a nested host that runs cnm itself, such as a cluster node in a container. Skip the links that cnm
+        // creates on such a host: host-side veths, and the ifb devices of the plugin `bandwidth`.
         if is_selected(&other.link)
             && other.link.kind != LinkKind::Ifb
             && Owner::of_alias(&other.link.alias).is_some_and(|owner| owner.host_link() != other.link.name)

@@ -2,8 +2,10 @@
 //! commands, and is called by `cnm repair`.
 //!
 //! By default, both commands cover all of the container's kernel objects (*resources*): on the host, and in the
-//! container's network namespace (the *sandbox*). There are two exceptions. `cnm repair --watch` covers only the host.
-//! A CHECK that Nomad calls covers only the container's link, addresses and published ports.
+//! container's network namespace (the *sandbox*). There are two exceptions:
+//!
+//! - `cnm repair --watch` covers only the host, and cnm's nftables tables in the sandbox.
+//! - A CHECK that Nomad calls covers only the container's link, addresses and published ports.
 
 use model::{Intent, Netns, Resource};
 
@@ -12,8 +14,10 @@ use model::{Intent, Netns, Resource};
 pub enum Scope {
     /// The host and the sandbox.
     All,
-    /// Only the objects on the host. `cnm repair --watch` uses this scope so that it does not undo what a container has
-    /// changed on purpose, such as the interfaces and routes for a VPN.
+    /// Only the objects on the host, and cnm's nftables tables in the container's network namespace.
+    ///
+    /// `cnm repair --watch` uses this scope so that it does not undo what a container has changed on purpose, such as
+    /// the interfaces and routes for a VPN.
     Host,
     /// Only the link, its addresses and the published ports.
     ///
@@ -28,7 +32,8 @@ impl Scope {
         resources.retain(|resource| match self {
             Self::All => true,
             Self::Host => !is_in_sandbox(resource),
-            // The link and its addresses need not stay in `resources`, because CHECK takes them from prevResult.
+            // Keep only the published ports. This scope also covers the link and its addresses, but CHECK verifies
+            // those separately, against `prevResult`.
             Self::Essentials => matches!(resource, Resource::Firewall(Intent::Publish(_))),
         });
     }
@@ -55,9 +60,9 @@ fn is_in_sandbox(resource: &Resource) -> bool {
         | Resource::BridgeEntries(_)
         | Resource::Firewall(_)
         | Resource::Shaping(_) => false,
-        // These resources are nftables tables in the sandbox. `Scope::Host` skips the sandbox to preserve a container's
-        // deliberate changes, but a container deletes these tables only by accident, with `nft flush ruleset`. So count
-        // them as host resources, which `Scope::Host` restores.
+        // These nftables tables are in the sandbox, but `Scope::Host` must restore them nevertheless. That scope leaves
+        // alone what a container may have changed on purpose, and a container deletes these tables only by accident,
+        // with `nft flush ruleset`.
         Resource::Dns(_) | Resource::IngressTarget(_) => false,
     }
 }

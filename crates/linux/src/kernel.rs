@@ -218,9 +218,9 @@ impl Kernel for Linux {
             )
         };
         let server = self.dns_server.as_deref_mut().ok_or_else(missing)?;
-        // Pass the unique id (`SO_NETNS_COOKIE`) of the container's network namespace to the DNS server, which uses it
-        // to tell a new namespace from a deleted one. The id is read from a socket in that namespace. Without a
-        // container, the id is `None`.
+        // Pass the cookie (`SO_NETNS_COOKIE`) of the container's network namespace to the DNS server. The server needs
+        // this unique id because a new namespace can get the inode number of a deleted one. The cookie is read from a
+        // socket in the namespace, so it is `None` if this call has no container.
         let socket = self.sockets.socket(Netns::Sandbox).ok();
         server.set_netns_cookie(socket.and_then(|socket| crate::netns_cookie(socket.socket().as_fd())));
         Ok(server)

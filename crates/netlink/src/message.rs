@@ -37,8 +37,8 @@ impl<'a> Message<'a> {
         Attributes { bytes: self.payload.get(aligned(header_length)..).unwrap_or_default() }
     }
 
-    /// Returns the fixed header and the attributes. `None` if the message has another type than `kind`, or is shorter
-    /// than the header.
+    /// Splits the payload into its fixed header, such as `struct ifinfomsg`, and the attributes after it. Returns
+    /// `None` if the message's type is not `kind`, or if the payload is shorter than `header_length`.
     pub fn parts(&self, kind: u16, header_length: usize) -> Option<(&'a [u8], Attributes<'a>)> {
         if self.kind != kind {
             return None;

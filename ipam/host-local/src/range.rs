@@ -50,6 +50,7 @@ impl Range {
             ));
         }
 
+        // By default, a range covers the subnet except for its network address and, in IPv4, its broadcast address.
         let last = Address::from(subnet.broadcast());
         let first = Address(network.0 + 1);
         let last = if subnet.addr().is_ipv4() { Address(last.0 - 1) } else { last };
@@ -101,8 +102,10 @@ impl Range {
         (self.start..=self.end).contains(&address)
     }
 
-    /// If `address` has a special purpose and so cannot be assigned, returns that purpose: "gateway", "network address"
-    /// or "broadcast address". The last two apply only to an address outside the range.
+    /// Returns the special purpose that keeps `address` from being assigned: "gateway", "network address" or "broadcast
+    /// address". Returns `None` for an ordinary address.
+    ///
+    /// The network and broadcast addresses count as ordinary if the configured range includes them.
     pub(crate) fn purpose(&self, address: Address) -> Option<&'static str> {
         match IpAddr::from(address) {
             _ if address == self.gateway => Some("gateway"),
@@ -181,10 +184,11 @@ impl RangeSet {
         self.0.first().is_some_and(|range| range.start.is_v4())
     }
 
-    /// Returns the parts of the ranges in the order in which to search them for a free address. This is the reference
-    /// plugin's round-robin order. `last` is the most recently reserved address.
+    /// Returns the intervals to search for a free address, in the reference plugin's round-robin order. `last` is the
+    /// most recently reserved address.
     ///
-    /// The search begins after `last`, continues through the other ranges, wraps around, and ends at `last`. If no
+    /// The search begins after `last`, continues through the other ranges, wraps around, and ends at `last`. For
+    /// example, if the only range is .2 to .9 and `last` is .5, the intervals are .6 to .9, and then .2 to .5. If no
     /// range contains `last`, the search begins with the first range.
     pub(crate) fn search_order(&self, last: Option<Address>) -> Vec<RangePart> {
         let place = last.and_then(|last| self.0.iter().position(|range| range.contains(last)).map(|at| (at, last)));

@@ -30,8 +30,8 @@ pub(crate) enum Rejection {
     Unconfirmed,
     /// The datagram has arrived before, or is much older than the newest one.
     Replayed,
-    /// The datagram announces more new agent processes than this agent can keep track of. An agent lists all agent
-    /// processes that it knows in its own gossip messages, and that list must fit into one message.
+    /// Accepting the datagram would make this agent's list of known agent processes too long. The agent sends the whole
+    /// list in its gossip messages, so the list must fit into one message.
     TooManyProcesses,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Statistics {
     /// The source addresses that other hosts see instead of this host's address. Empty unless this host is behind NAT.
     pub(crate) public_addresses: BTreeSet<IpAddr>,
     /// The senders that have proved to have a valid cluster key. The set is cleared when a key is removed from the
-    /// configuration, because they may have used that key.
+    /// configuration, because any of these senders may have used the removed key.
     pub(crate) authenticated: BTreeSet<SocketAddr>,
     /// Whether a key was removed from the configuration while this process ran.
     pub(crate) has_removed_key: bool,

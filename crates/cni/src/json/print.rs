@@ -1,4 +1,4 @@
-//! Prints JSON.
+//! Converts a [`Json`] value to a string, either indented or on one line.
 
 use std::fmt;
 

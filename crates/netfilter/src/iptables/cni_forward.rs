@@ -131,9 +131,9 @@ impl FamilyForwarding<'_> {
         tables: &mut Tables<'_>,
         outdated: OutdatedRules,
     ) -> Result<Correction, KernelError> {
-        // If `/etc/cni/cnm-firewall.json` is invalid, plan no changes for published ports. Failing here would keep a
-        // repair from restoring the other rules, such as the isolation for `ingressPolicy`. The caller reports the
-        // invalid file afterwards.
+        // If `/etc/cni/cnm-firewall.json` is invalid, skip the rules for published ports instead of failing. A repair
+        // must still be able to restore the other rules, such as the isolation for `ingressPolicy`. The caller reports
+        // the invalid file afterwards.
         let Ok(settings) = FirewallSettings::read() else { return Ok(Correction::default()) };
         let mut accepts_published = self.forwarding.accepts_published.or(settings.accepts_published);
         // Accept no published ports if `cnm-firewall.json` forbids cnm to add rules to the table `filter`.
@@ -177,8 +177,9 @@ impl FamilyForwarding<'_> {
     /// Returns the changes that create the attachment's missing rules, and correct the rules for its published ports.
     fn install(&self, tables: &mut Tables<'_>, owner: &Owner) -> Result<Vec<Change>, KernelError> {
         let mut rules = tables.missing(self.reference_rules())?;
-        // Plan one rule per address in the bookkeeping chain `CNM-FORWARD`, with the attachment in its comment. The
-        // rule also names the bridge, so that DEL can tell which bridges still need their `ingressPolicy` rules.
+        // For each address, add a rule to the bookkeeping chain `CNM-FORWARD`. The rule's comment identifies the
+        // attachment. If `ingressPolicy` isolates the bridge, the rule also names the bridge, so that DEL can tell
+        // which bridges still need their isolation rules.
         let bridge = self.bridge().map(|bridge| format!("-o {} ", quote(bridge))).unwrap_or_default();
         let comment = comment(&owner.comment());
         let mut has_record = false;
@@ -191,19 +192,21 @@ impl FamilyForwarding<'_> {
             }
         }
 
-        // COMPAT(0.2.0): releases before 0.3.0 accept connections to published ports with rules in `CNI-FORWARD`.
-        // Searching for these rules is slow, so skip the search for a new attachment, which cannot have any. An
-        // attachment is new if it has no rule in `CNM-FORWARD` yet.
+        // COMPAT(0.2.0): releases before 0.3.0 put the rules for published ports into `CNI-FORWARD`, and those rules
+        // must be deleted. Searching for them is slow, so search only if the attachment was already listed in
+        // `CNM-FORWARD` (`has_record`). Otherwise the attachment is new, and cannot have old rules.
         let outdated = if has_record { OutdatedRules::Search } else { OutdatedRules::Skip };
         let mut changes = self.plan_inbound_correction(tables, outdated)?.changes;
         changes.extend(tables.create(rules)?);
-        // Move the deletions to the end, because they would shift the positions of the new rules.
+        // Delete rules last. Some new rules are inserted by rule number, and a deletion renumbers the rules after it.
         Change::move_deletions_to_end(&mut changes);
         Ok(changes)
     }
 
-    /// Whether the CNI reference plugin, rather than cnm, has created this attachment's rules, and none is missing.
-    /// Both create the same rules, but only cnm also lists the attachment's addresses in [`CNM_FORWARD`].
+    /// Whether this attachment has a complete set of rules from the CNI reference plugin `firewall`.
+    ///
+    /// cnm creates the same rules, but also lists the attachment's addresses in [`CNM_FORWARD`]. So the rules count as
+    /// the reference plugin's only if that chain lists none of the addresses.
     fn is_by_reference(&self, tables: &mut Tables<'_>) -> Result<bool, KernelError> {
         let is_of_attachment = |rule: &Rule| self.addresses().any(|address| source(rule) == Some(address));
         Ok(tables.rules(FILTER, CNM_FORWARD, &is_of_attachment)?.is_empty()
@@ -236,8 +239,8 @@ fn plan_deletion(
     let addresses = removed.iter().filter_map(|record| source(&record.rule));
     let addresses = addresses.chain(known.iter().flat_map(FamilyForwarding::addresses));
     let addresses: HashSet<IpNet> = addresses.filter(|address| !kept_addresses.contains(address)).collect();
-    // COMPAT(0.2.0): besides the two accept rules of each address, delete its `outdated_address_rule`. With that rule,
-    // releases before 0.3.0 accept connections to published ports.
+    // COMPAT(0.2.0): releases before 0.3.0 add a third rule for each address, which accepts connections to published
+    // ports (`outdated_address_rule`). Delete that rule along with the address's two accept rules.
     let accepts: HashSet<Rule> = addresses
         .iter()
         .flat_map(|address| {
@@ -274,12 +277,12 @@ fn plan_deletion(
 
 /// Returns the `ingressPolicy` rules of the bridges that lose their last attachment.
 ///
-/// Each rule in `CNM-FORWARD` names the bridge of one attachment. `removed` has the rules that are being deleted from
-/// that chain, and `kept` has the rules that stay. A bridge loses its last attachment if `removed` names it and `kept`
-/// does not.
+/// The bookkeeping chain `CNM-FORWARD` records the bridge of each isolated attachment. The parameters say which
+/// attachments go and which stay:
 ///
-/// `known` has further attachments that are being deleted, which may have no rule in `CNM-FORWARD`. Their bridges are
-/// treated like the bridges in `removed`.
+/// - `removed`: that chain's rules for the attachments that are being deleted.
+/// - `known`: attachments that are being deleted, too, but that the chain may not list.
+/// - `kept`: that chain's rules for the attachments that stay.
 fn unused_policy_rules(
     tables: &mut Tables<'_>,
     known: &[FamilyForwarding<'_>],
@@ -325,8 +328,11 @@ pub(crate) fn compare(mut nft: Option<&mut Nft>, forwarding: &Forwarding) -> Res
     Ok(differences)
 }
 
-/// Whether the CNI reference plugin `firewall`, rather than cnm, has created an attachment's rules, and none is
-/// missing. For each address family, it is enough if one of `programs` (iptables-nft or iptables-legacy) has the rules.
+/// Whether an attachment has a complete set of rules from the CNI reference plugin `firewall`. Rules that cnm has
+/// created do not count.
+///
+/// `programs` are the iptables variants (nft, legacy) to search. For each address family of the attachment, at least
+/// one variant must have all the rules.
 pub(crate) fn is_by_reference(
     mut nft: Option<&mut Nft>,
     programs: &[Program],
@@ -356,8 +362,8 @@ pub(crate) const REQUESTS: [Request<'static>; 4] = [
 
 /// Returns the iptables variants (nft, legacy) that may hold forwarding rules to delete.
 ///
-/// `replies` are the kernel's replies to [`REQUESTS`]. `known` has the attachments to delete, with their container
-/// addresses. The addresses are needed to find rules that the CNI reference plugin has created.
+/// `replies` are the kernel's replies to [`REQUESTS`]. In `known`, the caller passes the attachments to delete, if it
+/// knows their container addresses. The CNI reference plugin's rules can be found only by those addresses.
 pub(crate) fn find_programs_with_rules(
     mut nft: Option<&mut Nft>,
     replies: &[Reply],
@@ -375,9 +381,8 @@ pub(crate) fn find_programs_with_rules(
             continue;
         }
 
-        // At this point, the chain `CNM-FORWARD` is missing from `iptables-nft`, so cnm has set up no attachment of
-        // this family there. But the CNI reference plugin may have added accept rules to `CNI-FORWARD` for the
-        // addresses in `known`.
+        // `iptables-nft` has no chain `CNM-FORWARD` for this family, so none of its container rules come from cnm. But
+        // the CNI reference plugin may have added accept rules to `CNI-FORWARD` for the addresses in `known`.
         let has_address =
             known.iter().any(|forwarding| FamilyForwarding { forwarding, family }.addresses().next().is_some());
         if has_address

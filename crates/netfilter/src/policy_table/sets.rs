@@ -41,13 +41,13 @@ impl ConditionSets {
                 (Condition::Peers(_), Family::V6) => ("peers6", &[Ipv6]),
                 (Condition::NamedPort(..), Family::V4) => ("named_port4", &[Ipv4, Port]),
                 (Condition::NamedPort(..), Family::V6) => ("named_port6", &[Ipv6, Port]),
-                // cnm's netlink code supports ranges only in sets whose key is a concatenation. So a set of ranges has
-                // the same field twice in its key, as in `ip saddr . ip saddr`.
+                // cnm's netlink code can create a set of ranges only if the key is a concatenation of several fields.
+                // These sets need just one field, so their key repeats it, as in `ip saddr . ip saddr`.
                 (Condition::AddressRanges(_), Family::V4) => ("blocks4", &[Ipv4; 2]),
                 (Condition::AddressRanges(_), Family::V6) => ("blocks6", &[Ipv6; 2]),
-                // Keep the protocol out of the key; the rule matches it separately. New kernels refuse a look-up of
-                // `meta l4proto . th dport` if nft 1.0.6 loads the rule. So with that key, `nft -f` could not restore a
-                // saved ruleset.
+                // The key is the port twice, and the rule matches the protocol separately. The obvious key,
+                // `meta l4proto . th dport`, would keep `nft -f` from restoring a saved ruleset: when nft 1.0.6 loads a
+                // rule with that look-up, new kernels refuse the rule.
                 (Condition::PortRanges(..), _) => ("ports", &[Port; 2]),
             };
             let intervals = matches!(condition, Condition::AddressRanges(_) | Condition::PortRanges(..));

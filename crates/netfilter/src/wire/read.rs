@@ -163,7 +163,8 @@ fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
         Some(Verdict::Accept) => Effect::Accept,
         None if !rejects && !has_other_expression => Effect::Log,
         _ if has_limit || has_other_expression => Effect::Other,
-        // `None` means a `reject` rule here: the arms above have handled all other rules without a verdict.
+        // The rule drops or rejects without a condition. A rule without a verdict reaches this arm only if it has a
+        // `reject` expression.
         None | Some(Verdict::Drop) => partial_rejection.unwrap_or(Effect::RefuseAll),
         Some(Verdict::Jump(chain) | Verdict::Goto(chain)) => Effect::Jump(chain.clone()),
         Some(Verdict::Return) => Effect::Other,
@@ -181,16 +182,15 @@ fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
 /// first match and the last expression, so the caller must check for conditions in between.
 fn find_partial_rejection(rule: Attributes<'_>) -> Option<Effect> {
     const TCP_RESET: u32 = 1;
-    /// The codes of `port-unreachable` in ICMP (3) and ICMPv6 (4). A plain `reject`, without `with …`, sends this code.
-    ///
-    /// nft(8) adds no protocol match to a plain `reject`. A `meta nfproto` match in such a rule was therefore written
-    /// by the administrator, and counts as a real condition.
+    /// The ICMP codes that a plain `reject` (without `with …`) sends: `port-unreachable` in ICMP (3) and ICMPv6 (4).
     const PLAIN_CODES: [[u8; 1]; 2] = [[3], [4]];
     let Some((b"meta\0", meta)) = expressions(rule).next() else { return None };
     let Some((b"reject\0", reject)) = expressions(rule).last() else { return None };
 
     let is_implicit = match meta.find(NFTA_META_KEY).map(|key| Selector::Meta(be32(key))) {
         Some(Selector::L4PROTO) => reject.find(NFTA_REJECT_TYPE).map(be32) == Some(TCP_RESET),
+        // nft(8) adds no protocol match to a plain `reject`. If such a rule has a `meta nfproto` match, the
+        // administrator has written that match, and it counts as a real condition.
         Some(Selector::NFPROTO) => PLAIN_CODES.iter().all(|code| reject.find(NFTA_REJECT_ICMP_CODE) != Some(code)),
         _ => false,
     };
@@ -217,7 +217,7 @@ pub(crate) fn expressions(rule: Attributes<'_>) -> impl Iterator<Item = (&[u8], 
 
 /// Parses the verdict of an `immediate` expression or of a map element.
 pub(crate) fn verdict(data: Attributes<'_>) -> Option<Verdict> {
-    // This also works for a map element: its `NFTA_SET_ELEM_DATA` has the same number as `NFTA_IMMEDIATE_DATA`.
+    // `NFTA_IMMEDIATE_DATA` has the same number as `NFTA_SET_ELEM_DATA`, so it also finds the data of a map element.
     let verdict = Attributes::inside(Attributes::inside(data.find(NFTA_IMMEDIATE_DATA)?).find(NFTA_DATA_VERDICT)?);
     Verdict::read(
         verdict.find(NFTA_VERDICT_CODE).map(be32)?.cast_signed(),

@@ -35,15 +35,18 @@ const MAX_REQUESTS: usize = 32;
 
 /// The maximum number of attempts that [`Nft::transact`] makes while other programs keep changing the ruleset.
 const TRIES: usize = 60;
-/// The number of attempts in which [`Nft::transact`] asks the kernel to check the ruleset's generation (its version
-/// counter). The kernel refuses such an attempt with `ERESTART` if the ruleset has changed since cnm read it.
+/// The number of initial attempts in which [`Nft::transact`] sends the ruleset's generation (its version counter) along
+/// with the changes. The kernel refuses such an attempt with `ERESTART` if anything in the ruleset has changed since
+/// cnm read it.
 ///
-/// On a busy host, all these attempts may fail, so the remaining attempts do without the check. A conflicting change by
-/// another program then causes an error like `EEXIST`. The drawback is speed: the kernel waits for an RCU grace period
-/// before it returns such an error.
+/// On a busy host, that can happen every time, so the later attempts omit the generation. They fail only on a real
+/// conflict, with an error like `EEXIST`. Such a failure is slow, because the kernel first waits for an RCU grace
+/// period.
 const TRIES_WITH_GENERATION: usize = 40;
 /// How many times [`Nft::transact`] retries after `ENOENT`, `EBUSY` or `EEXIST`, which a concurrent change may have
-/// caused. The limit applies only during the first [`TRIES_WITH_GENERATION`] attempts.
+/// caused.
+///
+/// Once [`TRIES_WITH_GENERATION`] attempts have failed, this limit is lifted, and only [`TRIES`] applies.
 const MAX_RACE_RETRIES: usize = 3;
 
 /// What the kernel does with a transaction.
@@ -131,14 +134,16 @@ impl Nft {
         Ok(view)
     }
 
-    /// Calls `plan`, which reads the ruleset and returns changes, and commits these changes. Starts again if another
-    /// program has changed the ruleset in between. If `plan` returns no changes, succeeds at once.
+    /// Reads the ruleset and changes it, and starts again if another program has changed the ruleset in between.
     ///
-    /// Along with the changes, `plan` returns the generation (the ruleset's version counter) at which it has read the
-    /// ruleset. It returns `None` instead if the changes are valid for any generation.
+    /// Each attempt calls `plan`, which reads the ruleset and returns two values:
     ///
-    /// `plan` should look up what exists, and not rely on errors like `EEXIST`. The kernel takes 7 to 11 ms (an RCU
-    /// grace period) to fail with such an error, whereas it refuses an outdated generation at once.
+    /// - The generation (the ruleset's version counter) that it has read, or `None` if the changes are valid for any
+    ///   generation.
+    /// - The changes to commit. If there are none, this function succeeds at once.
+    ///
+    /// `plan` should check which objects exist instead of provoking errors like `EEXIST`. Such an error takes the
+    /// kernel 7 to 11 ms (an RCU grace period), whereas an outdated generation is refused at once.
     pub(crate) fn transact(
         &mut self,
         mut plan: impl FnMut(&mut Self) -> Result<(Option<u32>, Vec<Step>), KernelError>,
@@ -156,9 +161,9 @@ impl Nft {
                 Ok(()) => return Ok(()),
                 Err(error) if error.errno == ERESTART => last_result = Err(error),
                 Err(error) if !matches!(error.errno, ENOENT | EBUSY | EEXIST) => return Err(error),
-                // The error is `ENOENT`, `EBUSY` or `EEXIST`, and several retries have not helped. Give up if the
-                // attempts are still checking the generation: a race with another program would normally have caused
-                // `ERESTART`, so the error probably has another cause.
+                // Give up: `ENOENT`, `EBUSY` or `EEXIST` persists after several retries. The error is probably not
+                // caused by a race with another program. These early attempts send the generation, so a race would
+                // normally cause `ERESTART`.
                 Err(error) if races == MAX_RACE_RETRIES && attempt < TRIES_WITH_GENERATION => return Err(error),
                 Err(error) => {
                     races += 1;
@@ -238,7 +243,8 @@ impl Nft {
             }
             true
         };
-        // The kernel changes everything within send(2), so all its replies are in the buffer now.
+        // The kernel processes the whole batch before send(2) returns, so all replies are already in the socket's
+        // buffer. Read them without blocking.
         while self.socket.receive_now(&mut read).map_err(io)? {}
         Ok(match refusal {
             Some((index, refusal)) => Outcome::Refused { index, refusal },
@@ -330,11 +336,10 @@ impl Nft {
         cache::CHAINS.get(table, self.generation()?, || self.list_chains(table))
     }
 
-    /// Runs `task`, but avoids repeating it on an unchanged ruleset. The task's outcome must therefore depend only on
-    /// the nftables ruleset.
+    /// Runs `task`, unless this process has already run the task called `name` and the ruleset has not changed since.
+    /// Use this only for a task whose outcome depends on nothing but the nftables ruleset.
     ///
-    /// `name` identifies the task. It is skipped if the ruleset has not changed since its last run in this process.
-    /// That needs the cache (`has_cache`); without the cache, the task always runs.
+    /// Earlier runs are remembered in the cache. If the cache is disabled (see `has_cache`), the task always runs.
     pub(crate) fn once_per_generation(
         &mut self,
         name: &'static str,

@@ -83,8 +83,8 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
         } else {
             PortRules::NoneOrElsewhere
         };
-        // Skip stopped containers. Also skip a container if another project's plugin has created its interface, and it
-        // has no published port in cnm's nftables tables.
+        // Skip stopped containers. Also skip the containers that another project's plugin has connected, unless cnm's
+        // nftables tables have rules for their published ports.
         if !endpoint.is_in_use
             || (endpoint.link_state == LinkState::Foreign && port_rules == PortRules::NoneOrElsewhere)
         {
@@ -314,14 +314,14 @@ impl Successors<'_> {
     }
 }
 
-/// Finds the binary that runtimes will execute for the plugin `name` after cnm is uninstalled. `path` is the plugin
-/// search path, like `CNI_PATH`.
+/// Determines which binary, if any, runtimes will execute for the plugin `name` after cnm is uninstalled. `path` is the
+/// plugin search path, like `CNI_PATH`.
 ///
 /// If cnm's package is about to be removed, `removed_directory` is the package's plugin directory. cnm's binaries in
-/// that directory count as already deleted.
+/// that directory still exist, but they will be deleted with the package.
 fn find_successor(path: &str, removed_directory: Option<&Path>, name: &str) -> Successor {
-    // `is_packaged` means that the plugin exists in the package's directory. In that case, ignore other projects'
-    // binaries in the other directories of `path`, because the runtime might not search there.
+    // If the plugin is in the directory of cnm's package, the runtime may be configured to search only that directory.
+    // In that case, another project's binary in a different directory cannot be relied on as the successor.
     let is_packaged = removed_directory.is_some_and(|removed_directory| removed_directory.join(name).exists());
     for directory in path.split(':').map(Path::new) {
         let binary = directory.join(name);

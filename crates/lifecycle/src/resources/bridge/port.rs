@@ -26,9 +26,10 @@ pub(crate) fn isolate(session: &mut Session<'_>, link: &str) -> Result<(), Error
 /// Sets the flags of the bridge port `link`, if they differ from `flags`.
 pub(crate) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
-    // COMPAT(0.1.0-beta): never turn hairpin mode off, because `flags.hairpin` can be false for a port that should keep
-    // the mode. `vxlan-overlay` enables the mode by default during ADD. But it omits that default during CHECK and
-    // `cnm repair`, because 0.1.0-beta may have connected containers without the mode.
+    // COMPAT(0.1.0-beta): never turn hairpin mode off. An overlay's ports have hairpin mode by default, but 0.1.0-beta
+    // may have connected containers without it. To tolerate those containers, `vxlan-overlay` applies the default only
+    // in ADD. During `cnm repair`, `flags.hairpin` is therefore false even for a port on which ADD has turned the mode
+    // on.
     let flags = PortFlags { hairpin: actual.hairpin || flags.hairpin, ..flags };
     if actual == flags {
         return Ok(());
@@ -40,10 +41,10 @@ pub(crate) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) ->
 /// Checks that the bridge port `link` has the wanted `flags`.
 pub(crate) fn check(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
-    // Two flags may be on even if `flags` has them off:
-    // - `isolated`, because a later plugin in the chain may have turned it on.
-    // - `hairpin`, because `vxlan-overlay` turns it on by default during ADD, but omits that default from `flags`
-    //   during CHECK.
+    // Accept `isolated` even if `flags` does not ask for it, because a later plugin in the chain may have turned it on.
+    //
+    // COMPAT(0.1.0-beta): accept `hairpin` in the same way. Hairpin mode is on by default in an overlay, but
+    // `vxlan-overlay` applies that default only in ADD. So the default is missing from the `flags` that CHECK passes.
     let actual =
         PortFlags { isolated: actual.isolated && flags.isolated, hairpin: actual.hairpin && flags.hairpin, ..actual };
     if actual == flags {

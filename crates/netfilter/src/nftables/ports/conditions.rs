@@ -1,16 +1,15 @@
 //! Publishes ports that only certain packets may reach. The keys `conditionsV4` and `conditionsV6` of the plugin
 //! `portmap` select these packets with nft matches, such as `["ip", "saddr", "192.0.2.0/24"]`.
 //!
-//! An *attachment* is one container's connection to one network, and an `Owner` identifies it. The attachment's *tag*
-//! is a pair of hashes: one of the network's name, and one of the interface name and container id. A `Publication`
-//! holds the ports and conditions for one address of the container.
-//!
-//! Each attachment gets its own chain `published-TAG`, which has the DNAT rules. In the shared chain
-//! `publish-conditional`, a rule tests the conditions and jumps to the attachment's chain. That rule's comment begins
-//! with the tag.
+//! Each *attachment* (one container's connection to one network) gets its own chain `published-TAG` with the DNAT
+//! rules. `TAG` consists of hashes that identify the attachment. A rule in the shared chain `publish-conditional` tests
+//! the conditions, and jumps to the attachment's chain. The comment of that jump rule begins with `TAG`, too.
 //!
 //! The conditions are written in the syntax of nft(8), so ADD runs that binary to add the rules. DEL needs only
 //! netlink: it finds the chain by its name, and the jump rules by their comment.
+//!
+//! In the code, an `Owner` identifies the attachment, and a `Publication` holds the ports and conditions for one
+//! address of the container.
 
 use model::{Family, KernelError, Owner, OwnerTag, Publication};
 

@@ -76,6 +76,7 @@ impl Snapshot {
             for chain in chains {
                 missing.extend(self.plan_chain(nft, chain)?);
             }
+            // If a chain of this `Base` is missing or incomplete, first make sure that the table and the sets exist.
             if !missing.is_empty() {
                 steps.extend(base.create_objects().chain(missing));
             }
@@ -88,12 +89,12 @@ impl Snapshot {
 
     /// Returns the steps that create a chain if it is missing, or that replace all its rules if it has lost some.
     ///
-    /// Listing the rules of every chain would slow down ADD, so this function relies on the kernel's use count: the
-    /// number of rules in the chain plus the number of jumps to it. The chain is considered complete if its use count
-    /// is at least the number of wanted rules plus the jumps that [`Self::count_jumps`] finds.
+    /// Listing the rules of every chain would slow down ADD, so lost rules are detected from the chain's use count. The
+    /// kernel counts one use for each rule in the chain, and one for each jump to the chain. For example, a chain that
+    /// should have 3 rules and 1 jump to it has lost a rule if its use count is below 4.
     ///
-    /// Other networks may jump to the chain, too. Their jumps raise the use count, and so can hide a deleted rule.
-    /// CHECK does list the rules, and notices the loss.
+    /// This test can miss a lost rule, because jumps from other networks also raise the use count. CHECK notices such a
+    /// loss, because it lists the rules.
     fn plan_chain(&self, nft: &mut Nft, chain: &ChainSnapshot) -> Result<Vec<Step>, KernelError> {
         let ChainSnapshot { wanted, use_count: Some(use_count) } = chain else {
             return Ok(chain.wanted.create().collect());
@@ -107,8 +108,10 @@ impl Snapshot {
         Ok(delete.chain(wanted.add_rules()).collect())
     }
 
-    /// Counts the jumps to the chain `name` that this snapshot knows of. They come from the wanted rules of the
-    /// snapshot's chains, and from the verdict map elements that the snapshot has found in the kernel.
+    /// Counts the expected jumps to the chain `name`. Two kinds of jumps count:
+    ///
+    /// - the rules that the snapshot's chains should have;
+    /// - the snapshot's verdict map elements, if they exist in the kernel.
     fn count_jumps(&self, name: &str) -> usize {
         let rules = self.all_chains().flat_map(|chain| &chain.wanted.rules);
         let rules = rules.filter(|rule| rule.target() == Some(name));
@@ -148,8 +151,10 @@ pub(crate) fn compare_rules(
     Ok(None)
 }
 
-/// Whether two set elements have the same range and verdict. A successful lookup does not prove that: the kernel
-/// returns any range that contains the requested key.
+/// Whether two set elements have the same range and verdict.
+///
+/// Use this to verify an element that was looked up in the kernel. The kernel returns any element whose range contains
+/// the requested key, such as 10.0.0.0/8 for 10.1.0.0/16.
 pub(super) fn has_same_range_and_verdict(one: &Element, other: &Element) -> bool {
     (&one.key, &one.end, &one.verdict) == (&other.key, &other.end, &other.verdict)
 }
