@@ -67,8 +67,9 @@ pub(super) fn repair_containers(
     style: Style,
 ) -> Result<Repaired, Error> {
     let dry_run = mode == RepairMode::DryRun;
-    // Fetch the containers' names and ports from Docker. A dry run asks only about new containers. A real repair asks
-    // about all containers, because Docker does not tell its network driver when a container is renamed.
+    // Fetch the containers' names and ports from Docker. A dry run fetches only those that cnm has never fetched. A
+    // real repair fetches all of them again, because Docker does not notify its network driver when a container is
+    // renamed.
     docker_driver::catch_up(runtime, if dry_run { Containers::New } else { Containers::All });
     if !dry_run {
         // Ask Docker for the name of each Docker network that cnm knows only by its id.

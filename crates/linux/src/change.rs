@@ -14,8 +14,8 @@ use crate::neighbour::Origin;
 use crate::sockets::{Sockets, refused};
 use crate::{address, neighbour, route, rule, tc};
 
-/// Maximum number of changes that are sent at once. The replies to more than about 200 do not fit into the receive
-/// buffer of a socket, and the kernel drops them.
+/// The maximum number of changes that are sent at once. The kernel replies to each change, and a socket's receive
+/// buffer holds only about 200 replies. The kernel drops any further replies.
 const MAX_AT_ONCE: usize = 100;
 
 /// Applies changes in a network namespace. Returns one result for each change, in order.
@@ -23,7 +23,10 @@ pub(crate) fn apply(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> 
     changes.chunks(MAX_AT_ONCE).flat_map(|chunk| apply_at_once(sockets, netns, chunk)).collect()
 }
 
-/// Sends changes with one system call. If all changes are `DeleteLink`, sends them one by one instead.
+/// Sends changes with one system call, and returns one result for each change.
+///
+/// A list that only deletes links (`DeleteLink`) is an exception: its changes are sent one by one, in a way that avoids
+/// waiting until the kernel has freed each link.
 fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec<Result<(), KernelError>> {
     let indexes: Vec<_> = changes.iter().map(|change| link_index(sockets, netns, change)).collect();
     // If every link lookup has failed, there is nothing to send.
@@ -41,8 +44,9 @@ fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec
     };
 
     let trace = Trace::start();
-    // The kernel blocks the sender of a deletion until the link is freed. `delete_link` avoids that wait by letting a
-    // child process send the request. It handles only one link per call.
+    // A process that deletes a link is blocked until the kernel has freed the link. `delete_link` avoids that wait by
+    // letting a child process send the request. So if all changes are deletions, call it for each link instead of
+    // sending a batch.
     let replies = if changes.iter().all(|change| matches!(change, Change::DeleteLink(_))) {
         indexes.iter().flatten().map(|index| link::delete_link(socket, *index)).collect()
     } else {

@@ -48,7 +48,7 @@ pub fn is_valid_name(name: &str) -> bool {
 /// Creates a named network namespace. Its loopback device is down, as after `ip netns add`.
 ///
 /// # Errors
-/// `AlreadyExists` if the name is taken, or the error of the kernel. Then nothing was created.
+/// `AlreadyExists` if the name is taken. A failed call leaves no new namespace or name behind.
 pub fn create(name: &str) -> io::Result<PathBuf> {
     if !is_valid_name(name) {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a valid file name"));

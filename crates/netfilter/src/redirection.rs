@@ -18,13 +18,13 @@ pub(crate) struct HostPort {
 /// One published port: a DNAT from a port of the host to a container's address and port.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Redirection {
-    /// The protocol of both ports.
+    /// The protocol of the published port, such as TCP.
     pub protocol: Protocol,
     /// The host's port.
     pub port: u16,
     /// The host address at which the port is published. `None` means all addresses.
     pub host: Option<IpAddr>,
-    /// Address and port of the endpoint.
+    /// The container's address and port.
     pub target: SocketAddr,
 }
 

@@ -1,7 +1,8 @@
 //! Turns the raw trace of a packet into the lines (steps) that `cnm trace` prints, like `masqueraded as 192.0.2.1`.
 //!
 //! The raw trace is a list of *hops*. A [`Hop`] is a point at which the packet was seen: the beginning or the end of a
-//! netfilter hook. Only hops at which something happens, such as routing, NAT or delivery, become steps.
+//! netfilter hook. Only hops at which something happens, such as routing, NAT or delivery, become steps. The traced
+//! packets are a *test packet*, which `cnm trace` sends, and the reply to it.
 
 use std::net::SocketAddr;
 
@@ -130,7 +131,8 @@ impl<'a> StepList<'a> {
         Ok(())
     }
 
-    /// Adds a step, unless it repeats the previous step. A bridge that floods a frame forwards it several times.
+    /// Adds a step, unless it repeats the previous step. Repetitions occur when a bridge floods a frame, because the
+    /// trace then shows the frame once for each outgoing port.
     fn push(&mut self, kind: StepKind, text: String) {
         let step = Step { kind, text };
         if self.steps.last() != Some(&step) {

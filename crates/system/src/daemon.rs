@@ -63,7 +63,8 @@ impl Daemon<'_> {
     /// Starts the daemon in the background, and waits until `is_ready` returns true.
     ///
     /// # Errors
-    /// If the daemon does not start. The error contains the daemon's output.
+    /// If the daemon exits with a failure, the error contains the daemon's output. If the daemon is not ready in time,
+    /// the error is `TimedOut`.
     pub fn start(&self, mut is_ready: impl FnMut() -> bool) -> io::Result<()> {
         let program = std::path::absolute(self.program)?.into_os_string();
         let direct_command: Vec<OsString> =
@@ -81,9 +82,12 @@ impl Daemon<'_> {
 
     /// Returns the `systemd-run` prefix that starts the daemon in its own unit, or `None` without systemd.
     ///
-    /// Without its own unit, the daemon would be killed when the caller's session or service stops. A service is
-    /// preferred, because systemd restarts it after a crash. But a service runs in systemd's namespaces, so a caller in
-    /// other namespaces gets a scope unit, whose process stays in the caller's namespaces.
+    /// Without its own unit, the daemon would be killed when systemd stops the caller's unit or login session. The type
+    /// of the daemon's unit depends on the caller's namespaces:
+    ///
+    /// - If the caller is in systemd's namespaces, the unit is a service, which systemd restarts after a crash.
+    /// - Otherwise the unit is a scope, which keeps the daemon in the caller's namespaces. A service would run in
+    ///   systemd's namespaces.
     fn systemd_run(&self) -> Option<Vec<OsString>> {
         if !has_systemd() {
             return None;
@@ -136,8 +140,8 @@ pub(crate) fn detach() -> io::Result<()> {
     // Ignore errors: only a privileged process may lower its OOM score.
     let _ = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY, Mode::empty())
         .and_then(|score| nix::unistd::write(score, b"0"));
-    // `prepare_child` marks all descriptors above 2 as close-on-exec. Pass `None` instead of the parent's PID: given a
-    // PID, the function would make the kernel kill the child when the parent exits.
+    // Mark all descriptors above 2 as close-on-exec. `None` lets the child outlive its parent: with the parent's PID as
+    // its argument, `prepare_child` would make the kernel kill the child when the parent exits.
     prepare_child(None)
 }
 

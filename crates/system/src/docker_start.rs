@@ -1,6 +1,7 @@
 //! Detects that systemd is still starting Docker. During that time, cnm must avoid two things:
 //!
-//! - Enabling IPv6 forwarding. Docker would then not set the policy of the `FORWARD` chain to drop.
+//! - Enabling IPv6 forwarding. Docker protects the host by setting the policy of the `FORWARD` chain to drop, but only
+//!   if it finds forwarding still off.
 //! - Waiting for Docker's API, which responds only after Docker has restarted its containers.
 
 use std::fs;
@@ -11,8 +12,10 @@ use crate::programs::systemctl;
 /// Whether IPv6 forwarding is off, and must stay off until systemd has started Docker.
 ///
 /// Docker 28 sets the policy of `FORWARD` to drop only if it enables forwarding itself. If cnm enabled forwarding
-/// first, the policy would stay accept, and the host would forward packets that Docker normally blocks. Ordering cnm's
-/// units after Docker is not possible, because Docker needs `overlay-agent` and the network driver while it starts.
+/// first, the policy would stay accept, and the host would forward packets that Docker normally blocks.
+///
+/// The problem cannot be avoided by starting cnm's systemd units after Docker, because Docker needs `overlay-agent` and
+/// cnm's network driver while it starts.
 #[must_use]
 pub fn must_delay_ipv6_forwarding() -> bool {
     let is_off = fs::read_to_string("/proc/sys/net/ipv6/conf/all/forwarding").is_ok_and(|value| value.trim() == "0");

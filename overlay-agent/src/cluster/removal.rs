@@ -1,11 +1,12 @@
-//! Takes a host out of the cluster. This immediately frees its *host subnets*: the address ranges that the host has
-//! reserved for its containers.
+//! Takes a host out of the cluster of hosts that share overlays. This immediately frees its *host subnets*: the address
+//! ranges that the host has reserved for its containers.
 //!
 //! Every agent keeps a *record* of each other host, with that host's subnets and the time of its last heartbeat. Agents
-//! exchange these records, and the record with the later time wins. To remove a host, an agent replaces the host's
-//! record with a *tombstone*: a record that has no subnets, and a time later than the host's last heartbeat. So the
-//! tombstone replaces the old record on all agents. This works even on an agent that is too old to know about removals,
-//! because it treats the tombstone as an ordinary, newer record.
+//! exchange these records. Of two records for the same host, they keep the one with the later time.
+//!
+//! To remove a host, an agent writes a *tombstone*: a record that has no subnets, and a time later than the host's last
+//! heartbeat. The tombstone then replaces the host's record on all agents. An agent that is too old to know about
+//! removals accepts the tombstone, too, as an ordinary newer record.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +22,8 @@ impl Cluster {
     /// Removes the host whose name or address is `wanted`. Returns its name and the subnets that it had reserved.
     ///
     /// # Errors
-    /// If there is no such host, or its agent runs.
+    /// If there is no such host, or if that host's agent is still running. Also fails right after this agent has
+    /// started, because it does not know yet which hosts are down.
     pub(crate) fn remove_host(&mut self, wanted: &str) -> Result<(String, BTreeSet<IpNet>), Problem> {
         let Self { members, schedule, .. } = self;
         let wanted = wanted.trim();
@@ -53,9 +55,9 @@ impl Cluster {
         }
 
         let subnets = down.iter().flat_map(KnownHost::subnets).collect();
-        // When a network is removed from the cluster, some hosts are allowed to undo that removal: the hosts that still
-        // had the network, or were unreachable. The catalog (the cluster's list of networks) lists them as *exempt*. A
-        // host that is taken out of the cluster must not bring a network back, so delete it from these lists.
+        // When a network is deleted from the cluster, the hosts that still have it or are unreachable may bring it back
+        // later. The catalog (the cluster's list of networks) lists these hosts as *exempt* from the deletion. A
+        // removed host must not bring a network back, so end its exemptions.
         down.iter().filter_map(|host| host.id).for_each(|id| members.catalog.end_exemptions(id));
         // Replace each host's record with a tombstone: a record that marks the host as removed.
         down.into_iter().for_each(|host| members.known.remove(host));
@@ -82,17 +84,15 @@ impl Cluster {
     /// two hosts reserve the same subnet, the older reservation wins. So this host gives its own reservations a new
     /// timestamp.
     pub(super) fn accept_own_removal(&mut self) {
-        // Another host may advertise a list of the unreachable and removed hosts (`absent`). Search such lists for an
-        // entry that marks this host as removed.
-        //
-        // In such an entry, `last_heartbeat` is the time of the removal plus about a minute, which allows for clock
-        // differences. So `removed_at` can be in the future.
+        // Other hosts advertise the records of unreachable and removed hosts in the field `absent`. Search there for a
+        // record that marks this host as removed. In such a record, `last_heartbeat` is the time of the removal, plus
+        // about a minute to allow for clock differences.
         let advertised = self.members.others().flat_map(|host| &host.absent);
         let removals = advertised.filter(|host| host.is_removed && host.id == Some(self.members.id));
         let Some(removed_at) = removals.map(|host| host.last_heartbeat).max() else { return };
 
-        // Once per removal, move the timestamps of this host's reservations forward. The reservations that other hosts
-        // have made in the meantime are then older, and win.
+        // Once per removal, move the timestamps of this host's reservations forward to now, or to `removed_at` if that
+        // is still in the future. The reservations that other hosts have made in the meantime are then older, and win.
         let is_new_removal = self.handled_removal_time != Some(removed_at);
         self.handled_removal_time = Some(removed_at);
         if is_new_removal && self.claims.demote(removed_at.max(unix_time())) {

@@ -17,7 +17,8 @@ use super::overlay::control_plane_overlay;
 use crate::host::is_wireguard_address;
 use crate::networks::Vni;
 
-/// The tunnel addresses that this process has replaced.
+/// Switches VXLAN devices to another source address (tunnel address) when the host's addresses change, and remembers
+/// the original addresses.
 #[derive(Debug, Default)]
 pub(crate) struct TunnelAddresses {
     /// The source address that each VXLAN device had before the agent first changed it, by link index. If the host gets
@@ -26,12 +27,14 @@ pub(crate) struct TunnelAddresses {
 }
 
 impl TunnelAddresses {
-    /// Gives a VXLAN device a new source address if the host has lost the current one, and restores the original
-    /// address when the host has it again.
+    /// Makes the overlays' VXLAN devices send from addresses that the host has.
     ///
-    /// A device that is bound to an interface gets another address of that interface. Other devices get `host_address`.
-    /// A device is left unchanged if its network's configuration sets the address, that is, if `source` returns
-    /// `LocalSource::Fixed` for its VNI.
+    /// If the host has lost a device's source address, the device gets a substitute: another address of the interface
+    /// to which the device is bound, or `host_address` if it is not bound. When the host has the original address
+    /// again, the device is switched back.
+    ///
+    /// `source` returns how a network's source address was chosen. An address that the network's configuration sets
+    /// (`LocalSource::Fixed`) is never changed.
     pub(crate) fn update(
         &mut self,
         kernel: &mut OverlayTables,
@@ -68,8 +71,7 @@ impl TunnelAddresses {
 /// Chooses the source address for a VXLAN device from the host's `addresses`. Returns `None` if none is usable.
 ///
 /// The result is the first of these addresses that the host has:
-/// 1. `original`. It is set if the host has lost the device's address earlier, and the agent has switched the device to
-///    a substitute.
+/// 1. `original`: the address that the device had before the agent switched it to a substitute, if that has happened.
 /// 2. The device's current address.
 /// 3. An address of the interface to which the device is bound, or `host_address` if the device is not bound.
 fn choose(vxlan: &Vxlan, original: Option<IpAddr>, host_address: IpAddr, addresses: &[(u32, IpNet)]) -> Option<IpAddr> {

@@ -38,9 +38,8 @@ pub(crate) struct TunnelHost {
     pub(crate) id: HostId,
     pub(crate) tunnel: Tunnel,
     pub(crate) is_behind_nat: bool,
-    /// The host's public address. `None` unless the host is a seed and is behind NAT, as most cloud machines are.
-    ///
-    /// A seed is a host that agents contact first. The agent's setting `seeds` lists such a host by its public address.
+    /// The public address of a seed (a host that agents contact first) that is behind NAT, as most cloud machines are.
+    /// This is the address by which the agent's setting `seeds` lists the host. `None` for all other hosts.
     pub(crate) public_address: Option<IpAddr>,
     /// Whether the other host has an encrypted network in common with this host.
     pub(crate) shares_encrypted_network: bool,

@@ -144,15 +144,18 @@ With isGateway, each host is the gateway for its own containers, and takes the f
             .resources
             .extend([SharedResource::Link(vxlan), SharedResource::Port { link: vxlan_name.clone(), flags }]);
 
-        // The FDB and neighbour entries for remote containers have one of two sources:
-        // - A control plane (`overlay-agent` or EVPN) writes them itself. This plugin only adds static entries for the
-        //   local containers to the bridge. The control plane reads these entries and advertises them to other hosts.
-        // - Without a control plane, this plugin writes the remote entries that its configuration lists.
+        // With a control plane (`overlay-agent` or EVPN), this plugin writes FDB and neighbour entries only for the
+        // local containers, on the bridge. The control plane advertises these entries to the other hosts, and writes
+        // the entries for the remote containers.
+        //
+        // Without a control plane, this plugin writes the entries for the remote hosts and containers that its
+        // configuration lists.
         if self.peers.control_plane().is_some() {
             network.bridge_entries = Some(self.bridge.device().to_owned());
         } else {
-            // A VXLAN device floods a frame to every host for which it has an FDB entry with the all-zero MAC address.
-            // Unless a multicast group is used, make ADD delete such entries for hosts that are not configured.
+            // A VXLAN device floods frames to each destination that has an FDB entry with the all-zero MAC address.
+            // `floods_only_to_listed` makes ADD delete such an entry if the configuration does not list its
+            // destination. An overlay with a multicast group keeps all of these entries.
             let floods_only_to_listed = self.peers.group().is_none();
             network.resources.extend([
                 SharedResource::Fdb { link: vxlan_name.clone(), entries: self.fdb(), floods_only_to_listed },
@@ -199,10 +202,9 @@ With isGateway, each host is the gateway for its own containers, and takes the f
 
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
         let mut join = self.join_bridge(owner, sandbox, lease)?;
-        // With `skipIpForward`, do not enable `net.ipv4.ip_forward`. Docker sets the FORWARD chain's policy to DROP
-        // only if `ip_forward` is still off when Docker starts, and cnm must not prevent that. cnm passes this flag
-        // when it connects a temporary, empty sandbox in order to create an overlay's links, which can happen before
-        // Docker starts.
+        // With `skipIpForward`, do not enable `net.ipv4.ip_forward`. cnm passes this flag when it creates an overlay's
+        // links by connecting a temporary, empty sandbox. That can happen before Docker starts. If Docker found
+        // forwarding already enabled, it would not protect the host by setting the FORWARD chain's policy to DROP.
         if self.skip_ip_forward {
             join.network.retain(|resource| !matches!(resource, SharedResource::IpForwarding { family: Family::V4 }));
         }
@@ -254,7 +256,8 @@ impl Overlay {
             return self.bridge.join(owner, sandbox, lease);
         }
 
-        // Compute the network's shared resources from the whole lease, and everything else from its IPv4 part.
+        // The bridge needs its IPv6 gateway address, so compute the network's shared resources from the whole lease.
+        // Compute the container's resources from the lease's IPv4 addresses and routes only.
         let network = self.bridge.join(owner, sandbox, lease.clone())?.network;
         lease.ips.retain(|ip| ip.address.addr().is_ipv4());
         lease.routes.retain(|route| route.dst.addr().is_ipv4());
@@ -263,12 +266,12 @@ impl Overlay {
 
     /// Returns the static FDB entries of the VXLAN device.
     ///
-    /// If all hosts have the same gateway address and MAC address, every host answers a container's ARP request for the
-    /// gateway. Only the local host's answer should reach the container, so an extra entry filters out the others.
+    /// If all hosts share one gateway address and MAC address, every host answers a container's ARP request for the
+    /// gateway. The container should get only the local host's answer.
     ///
-    /// That entry maps the gateway's MAC address to this host's own tunnel address. A VXLAN device with learning
-    /// enabled looks up the source MAC address of each received frame. It drops the frame if a static entry maps that
-    /// address to a host other than the sender.
+    /// To drop the other answers, an extra entry maps the gateway's MAC address to this host's own tunnel address. With
+    /// learning enabled, the VXLAN device drops a received frame if a static entry says that the frame's source MAC
+    /// address belongs to a host other than the sender. So it drops the frames of the other hosts' gateways.
     fn fdb(&self) -> Vec<FdbEntry> {
         let mut entries = self.peers.fdb();
         if self.bridge.is_gateway() && self.vxlan.learning && !self.has_gateway_per_host() {

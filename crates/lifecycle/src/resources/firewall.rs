@@ -3,10 +3,10 @@
 //! An *intent* is a goal such as "masquerade this subnet", from which the firewall derives rules. Rules are *stale* if
 //! their endpoint or network does not exist any more.
 //!
-//! cnm recognizes an existing endpoint by the alias (`IFLA_IFALIAS`) that ADD has set on its link. The reference
-//! plugins set no such alias, so the rules of their containers can look stale although the containers still run. A rule
-//! is called *unproven* if it looks stale but cnm cannot be certain. The argument [`DeleteUnproven`] selects the
-//! networks in which unproven rules are deleted, too.
+//! cnm cannot always be certain that a rule is stale. It recognises an existing endpoint by the alias (`IFLA_IFALIAS`)
+//! that ADD has set on the endpoint's link. The reference plugins set no alias, so a container that they have connected
+//! can seem to be gone while it still runs. In such doubtful cases the rule is called *unproven*. [`DeleteUnproven`]
+//! selects the networks in which unproven rules are treated as stale.
 
 use cni::Error;
 use model::errno::{EADDRINUSE, EEXIST};
@@ -29,7 +29,8 @@ pub(crate) fn intents<'a>(resources: impl IntoIterator<Item = &'a Resource>) -> 
 pub(crate) fn use_kernel_names(session: &mut Session<'_>, intents: &mut [Intent]) -> Result<(), Error> {
     for intent in intents {
         let is_masquerade = matches!(intent, Intent::Masquerade { .. });
-        // Skip wildcards, which `ptp` uses to match all its veths.
+        // Skip a name with a wildcard, because it stands for many interfaces. The plugin `ptp` uses such a name to
+        // match all of its veths.
         let Some(device) = intent.device_mut().filter(|device| !device.contains('*')) else { continue };
         let Some(link) = session.link(Netns::Host, device)? else { continue };
         *device = match link.master {
@@ -45,17 +46,21 @@ pub(crate) fn use_kernel_names(session: &mut Session<'_>, intents: &mut [Intent]
 
 /// Installs the firewall rules for `intents`.
 ///
-/// In two cases, it also deletes the rules of containers and networks that are gone:
+/// Also deletes the rules of containers and networks that are gone, but only if one of these things happens:
 ///
-/// - An existing rule conflicts with the new rules.
-/// - Existing rules may have been restored from a saved ruleset (`nft -f`), which can have rules of deleted containers.
+/// - An existing rule conflicts with the new rules, for example by publishing the same host port.
+/// - The existing rules seem to have been restored from a saved ruleset (`nft -f`). Such a ruleset can contain the
+///   rules of containers that were deleted after it was saved.
 pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
     if intents.is_empty() {
         return Ok(());
     }
-    // `may_wait` lets this container queue for a host port that another container occupies, and take the port over at
-    // that container's DEL. But if the other container is already gone, its DEL never comes. So try without `may_wait`
-    // first: an occupied port then causes a conflict, which makes the code below delete stale rules.
+    // With `may_wait`, an occupied host port is not an error: this container takes over the port when the port's
+    // current container is deleted. If that container is already gone and has only left its rules behind, the wait
+    // would never end.
+    //
+    // So make the first attempt without `may_wait`. If it fails with a conflict, delete the stale rules, and make a
+    // second attempt with the original intents.
     let mut without_waiting = intents.to_vec();
     for intent in &mut without_waiting {
         if let Intent::Publish(publication) = intent {
@@ -63,15 +68,17 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
         }
     }
 
-    // Ignore errors from deleting stale rules: another container's rules must not make this call fail, and `cnm repair`
-    // reports the errors.
     match install_under_lock(kernel, owner, &without_waiting) {
         Err(error) if matches!(error.errno, EEXIST | EADDRINUSE) => {
+            // Ignore a failure to delete stale rules: another container's rules must not make this call fail.
+            // `cnm repair` reports such failures.
             let _ = stale_rules::delete(kernel, DeleteUnproven::InAllNetworks);
             // Retry even if no rule was stale: a concurrent call may have deleted the conflicting rule.
             install_under_lock(kernel, owner, intents)?;
         }
         Ok(()) if kernel.firewall().has_found_restored_rules() => {
+            // A restored ruleset may contain stale rules. Ignore a failure to delete them, because this container's
+            // rules are installed.
             let _ = stale_rules::delete(kernel, DeleteUnproven::InCnmNetworks);
         }
         result => result?,
@@ -97,8 +104,8 @@ pub(crate) fn refuse_conflicts(kernel: &mut dyn Kernel, owner: &Owner, intents: 
 
 /// Installs the rules while holding the host-wide lock.
 ///
-/// The lock prevents a race over the rules that a network's endpoints share. This call could find that such a rule
-/// exists, and skip it. A concurrent DEL of the network's last endpoint could then delete the rule.
+/// The endpoints of a network share some rules. Without the lock, this call could find such a rule and rely on it, just
+/// before a concurrent DEL of the network's last endpoint deletes the rule.
 fn install_under_lock(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
     let mode = if kernel.firewall().needs_exclusive_lock(intents) { LockMode::Exclusive } else { LockMode::Shared };
     HostLock::take(kernel, mode)?.kernel().firewall().install(owner, intents)
@@ -116,8 +123,8 @@ pub(crate) fn check(kernel: &mut dyn Kernel, owner: &Owner, intents: &[Intent]) 
 
 /// Installs an endpoint's firewall rules again if any is missing, different or outdated.
 pub(crate) fn repair(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
-    // COMPAT(0.1.0-beta): releases before 0.1.0 created fewer rules. If such a release has set up the network, `check`
-    // tolerates the missing rules. So detect that case separately, and install all rules.
+    // COMPAT(0.1.0-beta): a network that a release before 0.1.0 has set up lacks some of the current rules. `check`
+    // tolerates that, but a repair must add the missing rules. So ask the firewall whether the network is that old.
     let is_outdated = !intents.is_empty() && kernel.firewall().has_outdated_rules(&owner.network)?;
     if is_outdated || is_different(check(kernel, owner, intents))? { install(kernel, owner, intents) } else { Ok(()) }
 }

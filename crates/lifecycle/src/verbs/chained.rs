@@ -53,17 +53,18 @@ fn apply(
 ) -> Result<AddResult, Error> {
     let Adjustment { network, endpoint, mut result } = adjustment;
     let mut state = CallState::default();
-    // A `Session` accesses the kernel through the link cache in `state`. Each step gets a new session, because a
-    // session borrows `kernel`, which `firewall::install` needs in between.
+    // `state` caches the links that this call looks up. Each step borrows `kernel` and `state` through a `Session` of
+    // its own, because `firewall::install` needs `kernel` between the steps.
     resources::create_all(&mut Session::new(kernel, &mut state), &endpoint)?;
     firewall::install(kernel, owner, intents)?;
-    // Shared sysctls such as `route_localnet` come last: they expose the host unless the firewall rules exist.
+    // The objects that the network's attachments share come last. They include sysctls such as `route_localnet`, which
+    // would expose the host if they were set before the firewall rules exist.
     resources::ensure_all(&mut Session::new(kernel, &mut state), &owner.network, LinkLifetime::UntilGc, &network)?;
 
     if endpoint.iter().any(|resource| matches!(resource, Resource::Shaping(_))) {
-        // The plugin `bandwidth` lists its ifb device in `result`, under a name derived from the network and the
-        // container id. If the container has two interfaces in the network, the second ifb device gets a different
-        // name, so write the actual name into `result`.
+        // Correct the name of the ifb device in `result`. The plugin `bandwidth` always reports a name that is derived
+        // from the network and the container id. That name is wrong for a container's second interface in the same
+        // network, whose ifb device needs a different name.
         shaping::correct_ifb_name(kernel, &mut result, owner)?;
     }
     Ok(result)

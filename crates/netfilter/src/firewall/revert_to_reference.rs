@@ -14,7 +14,8 @@ use crate::nftables::ports;
 impl HostFirewall {
     /// Whether any port of the attachment `owner` is published through `table inet cnm`.
     pub fn has_ports_in_nftables(&mut self, owner: &Owner) -> Result<bool, KernelError> {
-        // If an older cnm release has written the table, first convert it to the current layout.
+        // COMPAT(0.2.0): if that release or an earlier one has created the table, first convert it to the current
+        // layout.
         self.upgrade()?;
         self.nft()?.map_or(Ok(false), |nft| ports::exist(nft, &owner.tag()))
     }

@@ -1,9 +1,10 @@
 //! The iptables rules that accept new connections to container subnets, for example to a published port. The reference
 //! `firewall` plugin has no such rules.
 //!
-//! cnm adds these rules only if the chain `FORWARD` drops packets by [default](crate::foreign::chain_default): either
-//! by its policy, or by a catch-all rule that refuses every packet. cnm's rules come right before that default, so that
-//! the host's explicit rules, such as bans, decide first.
+//! cnm adds these rules only if the chain `FORWARD` drops packets by [default](crate::foreign::chain_default). That
+//! means that the chain has the policy `DROP`, or a *catch-all rule* that drops or rejects every packet. cnm's rules
+//! come right before the catch-all rule or the policy. So the host's other rules (the *explicit* rules), such as bans,
+//! decide first.
 //!
 //! `FORWARD` jumps to `CNM-INBOUND`, which jumps to one `CNM-IN-…` chain per subnet. A [`ForwardAccept`] describes the
 //! rules of one subnet. For example:
@@ -17,8 +18,11 @@
 //! Packets from the containers, and the responses to them, are normally accepted by another chain: `CNI-FORWARD`, which
 //! the reference plugin uses, too.
 //!
-//! If the setting `acceptPublishedPorts` is false, cnm flushes the subnet's `CNM-IN-…` chain, so that the host's
-//! firewall decides about the published ports. cnm does the same if the setting is unset and ufw is active.
+//! In two cases cnm keeps a subnet's `CNM-IN-…` chain empty, and so lets the host's firewall decide who may reach the
+//! published ports:
+//!
+//! - cnm's firewall setting `acceptPublishedPorts` is false.
+//! - That setting is unset, and ufw is active.
 
 use firewall_settings::FirewallSettings;
 use ipnet::IpNet;
@@ -67,8 +71,9 @@ impl IptablesForward {
     ) -> Result<Self, KernelError> {
         let effect = |ListedRule { rule, .. }: &ListedRule| match rule.jump() {
             Some(INBOUND) => Effect::Accept,
-            // `ChainDefault::find` follows jumps into other chains while it searches for a catch-all drop rule.
-            // CNI-FORWARD can be long and never has such a rule, so return `Effect::Other`, which is not followed.
+            // To find the catch-all rule, `ChainDefault::find` also reads the chains to which `FORWARD` jumps.
+            // CNI-FORWARD can be long and never has a catch-all rule. Describe the jump to it as an ordinary rule
+            // (`Effect::Other`), so that the chain is not read.
             Some(CNI_FORWARD) => Effect::Other,
             _ => rule.effect(),
         };
@@ -123,8 +128,8 @@ impl IptablesForward {
             // Ignore these rules in the comparison, because rewriting the chain would open the ports to everyone.
             let accepting = existing.iter().filter(|listed| listed.rule.target != Some(Target::Return));
             let has_rules = accepting.map(|listed| &listed.rule).eq(&rules);
-            // The kernel's use count of a chain is its number of rules plus the number of jumps to it. So a count above
-            // the number of rules proves that a jump exists.
+            // Find out whether any rule jumps to the subnet's chain. `count_uses` returns the number of rules in the
+            // chain plus the number of jumps to the chain.
             let has_jump = tables.count_uses(FILTER, &chain)? > existing.len();
             if !has_rules || !has_jump {
                 correction.differences.push(format!("{subject} is missing or differs"));
@@ -143,10 +148,11 @@ impl IptablesForward {
             }
         }
 
+        // Find out whether the jump from `FORWARD` to CNM-INBOUND is missing or in the wrong place.
         let problem = match self.jump_index(INBOUND) {
-            // CNI-FORWARD accepts the containers' responses. If the jump to that chain comes after a rule that drops
-            // all packets, the responses are dropped. Accepting inbound connections would then be useless, so do not
-            // add or move the jump to CNM-INBOUND.
+            // The jump to CNI-FORWARD comes after the catch-all rule, so the containers' responses are dropped before
+            // CNI-FORWARD can accept them. Inbound connections cannot work then, so do not add or move the jump to
+            // CNM-INBOUND.
             _ if self.jump_index(CNI_FORWARD).is_some_and(|index| index >= self.default.start) => None,
             Some(index) => self.default.find_misplacement(index),
             None => needs_jump.then_some("missing"),
@@ -179,15 +185,16 @@ impl IptablesForward {
             None => is_ufw_active(tables, accept.family())?,
         };
         Ok(match accept.accepts_published {
-            // COMPAT(0.3.0): the subnet may still have a second, older chain from that release. The old chain opens the
-            // published ports, except those that ufw restricts to certain clients. While it has such exceptions, leave
-            // the subnet's new chain empty, because its rules would open the restricted ports to everyone.
+            // COMPAT(0.3.0): the subnet may still have the chain that 0.3.0 created for it, under another name. If ufw
+            // allows a port only to certain clients, that old chain respects the restriction, whereas the current chain
+            // would open the port to everyone. So keep the current chain empty while the old chain has such a
+            // restriction.
             Some(true) if has_ufw && has_old_allow_list(tables, accept)? => false,
             Some(setting) => setting,
             // If `acceptPublishedPorts` is unset and ufw is active, cnm opens no ports.
             //
-            // COMPAT(0.3.0): that release opened published ports even if ufw was active. Keep the chain's existing
-            // rules until `cnm upgrade` has decided whether to set `acceptPublishedPorts` on this host.
+            // COMPAT(0.3.0): that release opened published ports even if ufw was active. Keep those ports open until
+            // `cnm upgrade` has run. That command decides whether to set `acceptPublishedPorts` on this host.
             None if has_ufw => !existing.is_empty() && is_settings_upgrade_pending(),
             None => true,
         })
@@ -222,8 +229,8 @@ pub(crate) fn is_forbidden(family: Family) -> Result<bool, KernelError> {
 
 /// Whether ufw is active in the iptables variant (legacy or nft) that `tables` reads.
 ///
-/// ufw is recognised by its chains. If `family` is IPv6, ufw also counts as active when only its IPv4 chain exists. The
-/// reason is ufw's setting `IPV6=no`, with which ufw sets the IPv6 policy but creates no IPv6 chain.
+/// ufw is recognised by its chains. For IPv6, finding ufw's IPv4 chain is enough: with the setting `IPV6=no`, ufw
+/// creates no IPv6 chain, but still sets the policy in ip6tables.
 pub(crate) fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<bool, KernelError> {
     // When ufw stops or reloads, it deletes its IPv4 chain before its IPv6 chain. In between, only the IPv6 chain shows
     // that ufw still manages the IPv6 rules.

@@ -31,9 +31,9 @@ use crate::remove::prune::{self, PruneOptions};
 use crate::remove::{IfInUse, remove_network};
 use crate::store;
 
-/// The state directories that cnm creates on demand, and that runtimes and other plugins use, too. `cnm install`
-/// records which of them do not exist yet. `cnm uninstall` deletes only the recorded directories, and only if they are
-/// empty.
+/// The state directories that cnm shares with runtimes and other plugins. cnm creates them on demand.
+///
+/// `cnm uninstall` deletes such a directory only if it is empty, and did not exist before `cnm install`.
 pub const STATE_DIRECTORIES: [&str; 6] = [
     "/etc/netns",
     "/var/lib/cni/networks",
@@ -194,8 +194,8 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     }
 
     let mut host = Linux::open(None)?;
-    // Delete the stale state of the remaining networks. Find these networks by their links in the kernel, and by the
-    // ADD results that runtimes have saved.
+    // Delete the stale state of all networks that were not removed above. Collect their names from two sources: the
+    // links in the kernel, and the ADD results that runtimes have saved.
     let mut stale_networks: BTreeSet<String> = lifecycle::networks_with_links(&mut host)?.into_iter().collect();
     let attachments = runtime.attachments()?;
     let locator = Locator::default();
@@ -228,10 +228,9 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
 /// Deletes the WireGuard device of encrypted networks and its routing rules, which outlive `overlay-agent`.
 fn delete_tunnels(host: &mut dyn Kernel) -> Result<(), Error> {
     let host_rules = host.rules()?;
-    // `overlay-agent` builds its routing rules with `RoutingRule::of_tunnels`. Call the same function to learn which
-    // rules to delete. It needs the subnet from which the hosts get their WireGuard addresses, so read that subnet from
-    // the existing rule `iif DEVICE to SUBNET`. The other rules with `iif DEVICE` name no subnet: their destination has
-    // the prefix length 0.
+    // The rules to delete are the ones that `RoutingRule::of_tunnels` returns for the subnet of the hosts' WireGuard
+    // addresses. Read that subnet from the installed rule `iif DEVICE to SUBNET`. Among the rules for the WireGuard
+    // device, only that rule has a destination other than `::/0`.
     let subnets = host_rules.iter().filter(|rule| rule.iif == ENCRYPTED_UNDERLAY).map(|rule| rule.dst);
     let tunnel_rules: Vec<RoutingRule> = subnets
         .filter(|subnet| subnet.prefix_len() > 0)

@@ -180,9 +180,9 @@ pub fn name_in_use(network: &NetworkConfig) -> Error {
 
 /// Finds a network by its name or by a prefix of its id.
 ///
-/// A word like `cafe` can be both the name of a deleted network and the start of another network's id. If containers
-/// are still connected to the deleted network, the user means that network, so this function returns `None`. This
-/// exception applies only to arguments that are shorter than `SHORT_ID_LENGTH`.
+/// An argument that is shorter than `SHORT_ID_LENGTH` can be ambiguous. For example, `cafe` can be both the start of
+/// one network's id, and the name of another network whose file was deleted. If containers are still connected to a
+/// network `cafe`, the user means that network, so this function returns `None` instead of the match by id.
 fn find<'a>(runtime: &Runtime, networks: &'a [NetworkConfig], argument: &str) -> Option<&'a NetworkConfig> {
     let network = find_network(networks, argument)?;
     if network.name == argument || argument.len() >= SHORT_ID_LENGTH {

@@ -22,7 +22,7 @@ use super::ping::{NO_PADDING, ping_all};
 
 /// How many nodes are pinged in each reconciliation round. Successive rounds cycle through all nodes.
 const SAMPLE_SIZE: usize = 16;
-/// How many addresses that have not replied are pinged again in each round.
+/// An address that has missed a ping is pinged again in the next round. This is the maximum number of such addresses.
 const MAX_REPEATED_TARGETS: usize = 64;
 /// After this number of rounds without a reply, a node counts as unreachable.
 const UNREACHABLE_AFTER_MISSES: u8 = 4;
@@ -56,14 +56,16 @@ pub(crate) struct Probes {
     pub(crate) reachable: Vec<IpAddr>,
     /// A counter that grows with each call of [`Probes::run`]. That call's pings carry it as their ICMP identifier.
     round: u16,
-    /// Becomes true, and stays true, as soon as another node replies to a ping. A round that finds no node to ping also
-    /// sets it, for example in a single-node cluster. While it is false, cnm's pod is unready.
+    /// Whether this node has ever received a reply to its pings, or has ever had no other node to ping, as in a
+    /// single-node cluster. cnm's pod is unready while this is false.
     has_been_connected: bool,
 }
 
 impl Probes {
-    /// Runs one round of pings, which waits less than two seconds for each address family. `wiring` has this node's
-    /// `podCIDRs`, and its routes to the other nodes.
+    /// Runs one round of pings, and returns the problems that the pings reveal. Blocks for less than two seconds per
+    /// address family.
+    ///
+    /// `wiring` has this node's `podCIDRs`, and its routes to the other nodes.
     ///
     /// # Errors
     /// If the process lacks the capability `NET_RAW`.
@@ -139,8 +141,9 @@ impl Probes {
             }
         }
 
-        // Until the first reply arrives, report a critical problem, which keeps cnm's pod unready. Otherwise the pod on
-        // a cut-off node would be ready at first, because a node counts as unreachable only after several missed pings.
+        // Keep cnm's pod unready until the first reply arrives, by reporting a critical problem. The loop above reports
+        // a node only after several missed pings. Without this extra problem, cnm's pod would be ready during the first
+        // rounds even if this node can reach no other node.
         self.has_been_connected |= sample.is_empty() || !replied.is_empty();
         if !self.has_been_connected && !problems.iter().any(Problem::is_critical) {
             problems.push(Problem::critical(

@@ -4,8 +4,9 @@
 //! harm than good there:
 //!
 //! - containerd would report the whole node as not ready, although the running containers still work.
-//! - Some failures depend on the addresses that the next container gets, so its ADD may succeed after all.
-//! - Other failures, such as a full bridge, are resolved by a DEL, but Nomad skips DEL after a failed STATUS.
+//! - The prediction can be wrong, because some failures depend on the addresses that the next container gets.
+//! - Nomad does not call DEL after STATUS has failed. A problem that only a DEL can solve, such as a full bridge, would
+//!   then remain.
 
 use cni::Error;
 use ipnet::IpNet;
@@ -44,10 +45,11 @@ pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Jo
                     refuse_other_address(session, link, address.net, &join.network)?;
                 }
             }
-            // Skip these links: `check_links` in the parent module has already checked them.
+            // Skip parent links and unmanaged links (such as an administrator's bridge): `check_links` in the parent
+            // module has already checked them.
             SharedResource::Parent { .. } | SharedResource::Unmanaged { .. } => {}
-            // Do not test whether sysctls are writable. STATUS may run in a pod whose `/proc/sys` is read-only, whereas
-            // the runtime calls ADD on the host.
+            // Do not test whether sysctls are writable. `cnm status` may run in a pod whose `/proc/sys` is read-only,
+            // whereas the runtime calls ADD on the host.
             SharedResource::Sysctl(_) | SharedResource::IpForwarding { .. } => {}
             // These objects cannot conflict: ADD accepts or overwrites an existing one.
             SharedResource::Port { .. }
@@ -93,6 +95,7 @@ fn check_endpoint_link(session: &mut Session<'_>, spec: &LinkSpec, join: &Join) 
             if link.name == "lo" || link.mac.is_none() {
                 return Err(link_errors::not_ethernet(&spec.kind, name));
             }
+            // Without a configured MTU, the link inherits the MTU of its parent.
             mtu = mtu.or(Some(link.mtu));
         }
     }
@@ -140,9 +143,9 @@ fn refuse_other_address(
     let mut existing = session.kernel.addresses(Netns::Host, link.index)?;
     existing.retain(|other| address::are_competing(wanted, *other));
 
-    // ADD ignores conflicting addresses if the link already has the gateway address that the new container needs. Each
-    // IPAM range has its own gateway, and STATUS cannot know from which range the next container gets its address. So
-    // succeed if the link has the gateway of any range.
+    // A network with several IPAM ranges has one gateway address per range. If the link already has the gateway address
+    // of the new container's range, ADD succeeds in spite of other addresses. This check cannot know which range the
+    // next container will use, so the gateway address of any range is good enough.
     let has_gateway = resources
         .iter()
         .any(|resource| matches!(resource, SharedResource::Address { address, .. } if existing.contains(&address.net)));

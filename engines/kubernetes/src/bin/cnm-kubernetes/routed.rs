@@ -75,7 +75,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
             () = sleep_until(next_round) => {}
         }
 
-        // The timer has expired. The rest of the loop is one round: a full reconciliation.
+        // The time `next_round` has come. The rest of the loop body is one round: a full reconciliation.
         policies.configure(node_state(&node));
         // `/var/lib/kubelet/cnm` is bind-mounted from the node into this container. Exit if the directory was deleted
         // on the node, because only a restart of the container renews the mount.
@@ -118,6 +118,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
     Ok(())
 }
 
+/// Returns the data about the nodes that the thread for NetworkPolicies needs.
 fn node_state(node: &RoutedNode) -> NodeState {
     NodeState { enforcement: node.enforcement(), gateways: node.gateways(), address: node.address() }
 }
