@@ -25,10 +25,12 @@ pub(super) fn find_foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Err
     let mut foreign = Vec::new();
     for path in paths {
         let Ok(metadata) = path.symlink_metadata() else { continue };
-        // COMPAT(0.2.0): releases up to 0.2.0 install all plugins as hard links to one file. If somebody copies another
-        // project's `bridge` over cnm's `bridge`, that shared file is overwritten, so every plugin name runs the
-        // foreign `bridge`. These names still belong to cnm, and must not be backed up as other projects' plugins. To
-        // recognise them, check whether `path` is a hard link of `UNIQUE_PLUGIN`, a plugin that only cnm installs.
+        // COMPAT(0.2.0): a hard link of `UNIQUE_PLUGIN` (a plugin that only cnm has) belongs to cnm, whatever its
+        // content is.
+        //
+        // Releases up to 0.2.0 install all plugins as hard links to one file. So if somebody copies another project's
+        // `bridge` over cnm's `bridge`, all of cnm's plugins get that content. They must not be backed up as if the
+        // other project had installed them.
         if metadata.nlink() > 1 && is_link_of(&metadata, &path.with_file_name(UNIQUE_PLUGIN)) {
             continue;
         }

@@ -41,7 +41,8 @@ pub(super) fn add(network: &mut Value) {
 
 /// Removes the fields that [`add`] has added, before the template function `json` prints an object.
 pub(super) fn remove(object: &mut Map<String, Value>) {
-    // Only two kinds of objects have added fields: a network, and an entry of its `IPAM.Config`.
+    // `add` changes only two kinds of objects: a network, and an entry of the network's `IPAM.Config`. Recognise a
+    // network by its field `IPAM`, and an entry by its field `AuxAddress`.
     let is_network = object.contains_key("IPAM");
     if !is_network && !object.contains_key(AUX_ADDRESS) {
         return;

@@ -41,8 +41,10 @@ pub(super) fn unix_seconds(time: &str) -> i64 {
     since_epoch.and_then(|since_epoch| since_epoch.as_secs().try_into().ok()).unwrap_or(ZERO_TIME)
 }
 
-/// Formats a [`go_time`] like Go's `Time.Format`. `layout` is Go's reference time, 2006-01-02 15:04:05, written in the
-/// wanted format. Returns `None` if `time` is invalid.
+/// Formats `time`, an output of [`go_time`], like Go's `Time.Format`. Returns `None` if `time` is invalid.
+///
+/// As in Go, `layout` describes the format by example: it shows how the fixed time 2006-01-02 15:04:05 would be
+/// printed. So the layout `02.01.2006` means day.month.year.
 pub(super) fn format(time: &str, mut layout: &str) -> Option<String> {
     let numbers: Vec<usize> = time.split(['-', ' ', ':']).map_while(|part| part.parse().ok()).collect();
     let [year, month, day, hour, minute, second, ..] = numbers[..] else { return None };

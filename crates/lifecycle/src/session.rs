@@ -223,6 +223,7 @@ impl<'kernel> Session<'kernel> {
         if sysctl.netns == Netns::Sandbox || name == "accept_dad" {
             return Ok(true);
         }
+        // `directory` holds the sysctls of one link, like `net/ipv6/conf/cni0`.
         let is_off = self.kernel.sysctl(sysctl.netns, &format!("{directory}/disable_ipv6"))?;
         Ok(is_off.as_deref() == Some("1"))
     }

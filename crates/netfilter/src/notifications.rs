@@ -12,8 +12,11 @@ use crate::wire::{Event, Notification};
 /// The multicast group of `NETLINK_NETFILTER` in which the kernel reports changes of nf_tables (`NFNLGRP_NFTABLES`).
 pub const NFTABLES_GROUP: u32 = 7;
 
-/// Whether a datagram of [`NFTABLES_GROUP`] reports that cnm's maps of published ports have changed, or may have been
-/// deleted.
+/// Whether the published ports may have changed, according to a netlink `datagram` from the multicast group
+/// [`NFTABLES_GROUP`].
+///
+/// That is the case if an element of cnm's map `published4` or `published6` was added or deleted. It is also assumed if
+/// the table `inet cnm` or any of its sets was deleted.
 #[must_use]
 pub fn concerns_published_ports(datagram: &[u8]) -> bool {
     let notifications = messages(datagram).filter_map(|message| Notification::read(&message));

@@ -13,7 +13,8 @@ use model::{Change, HostLock, Intent, Kernel, Link, LinkName, LockMode, Owner};
 use crate::device::{self, OWNER, VXLAN_DEVICE, WIREGUARD_DEVICE};
 use crate::pod_subnets::common_supernet;
 
-/// The prefix of the tunnel device's link alias. The rest of the alias lists the subnets that have accept rules.
+/// The prefix of the tunnel device's link alias, as in `pods in 10.244.0.0/22`. The alias records the pod subnets for
+/// which cnm has added accept rules to other programs' firewalls.
 const ALIAS_PREFIX: &str = "pods in ";
 /// The longest alias of a link: `IFALIASZ` without the final NUL.
 const MAX_ALIAS_BYTES: usize = 255;
@@ -23,10 +24,11 @@ const SHORTEST_IPV4_PREFIX: u8 = 8;
 /// `aggregate` joins IPv6 `podCIDRs` into subnets no larger than a /32.
 const SHORTEST_IPV6_PREFIX: u8 = 32;
 
-/// Joins `podCIDRs` into a few larger subnets, so that few accept rules cover all pods.
+/// Joins the nodes' `podCIDRs` into a few larger subnets, so that few accept rules cover all pods. For example,
+/// 10.244.0.0/24 and 10.244.3.0/24 become 10.244.0.0/22.
 ///
-/// If the `podCIDRs` come from one `--cluster-cidr`, the result is never larger than that subnet.
-/// Distant subnets, like 10.0.0.0/24 and 172.16.0.0/24, are not joined.
+/// Each joined subnet is as small as possible. So if all `podCIDRs` lie in one `--cluster-cidr`, the result lies in
+/// that range, too. Distant subnets, like 10.0.0.0/24 and 172.16.0.0/24, are not joined.
 pub(crate) fn aggregate(pod_cidrs: impl Iterator<Item = IpNet>) -> Vec<IpNet> {
     let mut subnets: Vec<IpNet> = Vec::new();
     for pod_cidr in pod_cidrs {
@@ -44,11 +46,13 @@ pub(crate) fn aggregate(pod_cidrs: impl Iterator<Item = IpNet>) -> Vec<IpNet> {
     subnets
 }
 
-/// Makes other programs' firewalls forward the packets of `subnets`, and deletes cnm's accept rules for any previous
-/// pod subnets. Returns the number of changes for the metrics: 1 if the rules had to be written, and 0 otherwise.
+/// Adds accept rules for the pod `subnets` to other programs' firewalls, and deletes the rules for previous pod
+/// subnets.
 ///
-/// The list of subnets is stored in the link alias (`ip link set … alias`) of the tunnel device. If a later call finds
-/// a different list there, it knows that the installed rules are for other subnets, and deletes them first.
+/// The link alias (`ip link set … alias`) of the device `tunnel` records the subnets of the installed rules. If the
+/// alias differs from `subnets`, the installed rules are deleted first.
+///
+/// Returns the number of changes for the metrics: 1 if the rules had to be written, and 0 otherwise.
 pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) -> anyhow::Result<usize> {
     // An `Owner` labels rules with a network, a container and an interface. These rules belong to no container, so only
     // the network is set, to the pseudo name `OWNER`.
@@ -74,8 +78,8 @@ pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) 
     Ok(1)
 }
 
-/// Returns the subnet whose accept rules let `pod_cidr` through other programs' firewalls. One such subnet can cover
-/// several nodes' `podCIDRs`: for 10.244.1.0/24, the result may be 10.244.0.0/22.
+/// Returns the subnet that contains `pod_cidr`, among the subnets that cnm accepts in other programs' firewalls. Such a
+/// subnet can cover several nodes' `podCIDRs`: for 10.244.1.0/24, the result may be 10.244.0.0/22.
 ///
 /// Returns `None` if `cnm-kubernetes` has not installed accept rules for `pod_cidr` since the node booted.
 pub fn accepted_subnet(pod_cidr: IpNet) -> anyhow::Result<Option<IpNet>> {

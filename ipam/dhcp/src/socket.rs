@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use system::lock::lock_file;
 use system::socket::{self, Replace};
 
-/// Returns the log file of a daemon that a plugin has started. A systemd service logs to the journal instead.
+/// Returns the path of the daemon's log file. The file is used only if cnm, for example the `dhcp` plugin, has started
+/// the daemon directly. As a systemd service, the daemon logs to the journal.
 pub(crate) fn log_file(socket: &Path) -> PathBuf {
     beside(socket, ".log")
 }
@@ -19,6 +20,7 @@ pub(crate) fn leases_directory(socket: &Path) -> PathBuf {
     beside(socket, ".leases")
 }
 
+/// Returns the socket's path with `suffix` appended.
 fn beside(socket: &Path, suffix: &str) -> PathBuf {
     let mut name = socket.as_os_str().to_owned();
     name.push(suffix);

@@ -150,12 +150,12 @@ pub(crate) struct NetworkRecord {
     /// The list is gossiped separately from this record, and carries the same id. Other hosts ignore a list with a
     /// different id, such as a list from before the host's agent was restarted.
     pub(super) generation: u64,
-    /// The range of virtual addresses that the host uses for the routing mesh. `None` unless the network has the option
-    /// `ingress`.
+    /// This host's own range of virtual addresses for the routing mesh, like 240.16.0.0/12. `None` unless the network
+    /// has the option `ingress`.
     ///
-    /// The host assigns an address from this range to each remote container with published ports, and DNATs connections
-    /// for that container to this address. The container's host looks up whose range contains the address, and so knows
-    /// through which host the replies must return.
+    /// When this host forwards a published port to a container on another host, it DNATs the connection to an address
+    /// from this range. The container's replies then have that address as their source. From this source, the
+    /// container's host can tell that it must send the replies back through this host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ingress: Option<Ipv4Net>,
 }
@@ -174,7 +174,7 @@ pub(super) struct EndpointRecord {
 /// The endpoints of one host in one network.
 pub(super) type Endpoints = BTreeMap<Mac, EndpointRecord>;
 
-/// Endpoints that have changed, with their previous records. `None`: the endpoint is new.
+/// The endpoints that have changed, each with its previous record, or with `None` if the endpoint is new.
 pub(super) type ChangedEndpoints = BTreeMap<Mac, Option<EndpointRecord>>;
 
 /// Returns the endpoints that were added, changed or removed between `old` and `new`, each with its old record.
@@ -199,8 +199,9 @@ pub(crate) struct Member {
     pub(super) endpoints: BTreeMap<Vni, Endpoints>,
     pub(super) claims: BTreeMap<Vni, Claim>,
     /// Records about other hosts that are unreachable or were removed from the cluster. This member advertises them so
-    /// that new members learn which host subnets are reserved. Usually the list is empty except on the member with the
-    /// lowest id.
+    /// that new members learn which host subnets are reserved.
+    ///
+    /// Normally, only the reachable member with the lowest id has this task, and the other members' lists are empty.
     pub(super) absent: Vec<KnownHost>,
     pub(super) catalog: Catalog,
 }
@@ -292,8 +293,8 @@ pub(super) struct HostDefinition<'a> {
 }
 
 impl HostDefinition<'_> {
-    /// Whether there is evidence that the overlay still exists on the host: either its links exist, or a
-    /// `network create` command has created it.
+    /// Whether the overlay is known to still exist on the host. That is the case if the overlay's links exist there, or
+    /// if the overlay was created there with `network create` (of cnm, podman or Docker).
     ///
     /// An overlay from a hand-written configuration file counts only while its links exist, because the agent does not
     /// learn when that file is deleted.
@@ -304,6 +305,7 @@ impl HostDefinition<'_> {
     }
 }
 
+/// Encodes `records` as gossip key-value pairs: each key gets the `prefix`, and each record becomes JSON.
 pub(super) fn encode(
     prefix: &str,
     records: impl IntoIterator<Item = (impl Display, impl Serialize)>,
@@ -313,6 +315,7 @@ pub(super) fn encode(
     })
 }
 
+/// Parses the JSON value of a gossip key. Logs an invalid value, and returns `None` for it.
 pub(super) fn decode<T: DeserializeOwned>(value: &str) -> Option<T> {
     serde_json::from_str(value)
         .inspect_err(|error| debug!("ignoring the invalid record {value:?} in the cluster's state: {error}"))

@@ -46,6 +46,7 @@ fn root(sockets: &mut Sockets, link: u32, qdisc: Qdisc) -> Result<RootQdisc, Ker
             let filters = filters.into_iter().filter_map(filter).collect();
             Ok(RootQdisc::Htb { default, classes, filters })
         }
+        // Name the qdisc as `tc` does, like `fq_codel 8001:`. The number is the upper half of the handle.
         Qdisc { kind, handle, .. } => Ok(RootQdisc::Other(format!("{kind} {:x}:", handle >> 16))),
     }
 }

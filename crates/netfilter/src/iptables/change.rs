@@ -67,8 +67,9 @@ impl Change {
 
     /// Returns the script for `iptables-restore`.
     ///
-    /// The tables take effect one after another, in reverse alphabetical order. That puts `raw` before `nat`, so the
-    /// DNAT rules are never active without the rules in `raw`, which drop packets that must not be redirected.
+    /// `iptables-restore` commits one table after another. The script lists the tables in reverse alphabetical order,
+    /// so that `raw` takes effect before `nat`. cnm's rules in `raw` drop packets from or to 127.0.0.0/8 unless they
+    /// arrive on `lo`. This protection must be active before the DNAT rules in `nat` publish a port.
     pub(crate) fn script(changes: &[Self]) -> String {
         let tables: BTreeSet<&str> = changes.iter().map(Self::table).collect();
         let lines =

@@ -10,8 +10,10 @@
 //! - The variant is `iptables-legacy`, or `iptables` is a wrapper script.
 //! - A rule has a match that cnm cannot encode for netlink. Users can add arbitrary matches with portmap's keys
 //!   `conditionsV4` and `conditionsV6`.
-//! - The kernel refuses to delete a chain, because rules of other programs jump to it. `iptables-save` finds these
-//!   jumps in every chain.
+//! - The netlink transaction fails. For example, the kernel refuses to delete a chain while rules of other programs
+//!   jump to it. `iptables-save` finds these jumps in every chain.
+//!
+//! A [`Program`] selects one set of rules: a variant together with an address family.
 
 use std::collections::{BTreeSet, HashSet};
 use std::fmt::{self, Display, Formatter};
@@ -137,8 +139,9 @@ impl<'a> Tables<'a> {
         }
     }
 
-    /// Counts a chain's rules plus the jumps to the chain. By netlink, this reads the kernel's counter and lists no
-    /// rules.
+    /// Returns the number of rules in a chain plus the number of rules that jump to the chain.
+    ///
+    /// With netlink, this is cheap: the kernel keeps this sum as the chain's use count, so no rules have to be read.
     pub(crate) fn count_uses(&mut self, table: &'static str, name: &str) -> Result<usize, KernelError> {
         match self {
             Self::Netlink { nft, family } => {
@@ -151,7 +154,7 @@ impl<'a> Tables<'a> {
         }
     }
 
-    /// Lists one chain, and returns the rules for which `keep` is true. A chain that does not exist counts as empty.
+    /// Returns the rules of one chain for which `keep` is true. A chain that does not exist counts as empty.
     pub(crate) fn rules(
         &mut self,
         table: &'static str,
@@ -161,7 +164,7 @@ impl<'a> Tables<'a> {
         self.list(table, Some(chain), &[], keep)
     }
 
-    /// Lists all chains of a table, and returns the rules for which `keep` is true.
+    /// Searches all chains of a table, and returns the rules for which `keep` is true.
     pub(crate) fn all_rules(
         &mut self,
         table: &'static str,
@@ -223,11 +226,11 @@ impl<'a> Tables<'a> {
         Ok(changes)
     }
 
-    /// Lists the rules that jump to the chain `target`, for example to delete them before that chain.
+    /// Lists the rules that jump to the chain `target`. These rules must be deleted before `target` can be deleted.
     ///
-    /// With netlink, only the chains `source_chains` are searched, because reading a whole table is slow. A missed jump
-    /// makes the deletion of `target` fail. [`Iptables::change`] then retries with `iptables-save`, which lists all
-    /// chains.
+    /// With netlink, only `source_chains` are searched, because reading a whole table is slow. If another chain also
+    /// jumps to `target`, the kernel refuses to delete `target`. [`Iptables::change`] then starts again with the output
+    /// of `iptables-save`, in which this function searches all chains.
     pub(crate) fn jumps(
         &mut self,
         table: &'static str,
@@ -317,7 +320,9 @@ impl<'a> Iptables<'a> {
         }
     }
 
-    /// Makes all changes that `plan` returns, or none of them.
+    /// Passes the current rules of the `tables` to `plan`, and applies the changes that `plan` returns.
+    ///
+    /// With netlink, all changes are one atomic transaction. With `iptables-restore`, each table's changes are atomic.
     pub(crate) fn change(&mut self, tables: &[&str], plan: Plan<'_>) -> Result<(), KernelError> {
         let family = self.program.family;
         if let Some(nft) = &mut self.nft {
@@ -328,8 +333,7 @@ impl<'a> Iptables<'a> {
                 let changes = plan(&mut Tables::Netlink { nft, family }).inspect_err(|_| has_plan_failed = true)?;
                 Ok((Some(generation), nf_tables_variant::steps(nft, family, &changes)?))
             });
-            // If the netlink transaction has failed, fall back to `iptables-restore`. Do not retry if the error came
-            // from the callback `plan`.
+            // An error of the callback `plan` is final. After any other error, try again with `iptables-restore`.
             if result.is_ok() || has_plan_failed {
                 return result;
             }

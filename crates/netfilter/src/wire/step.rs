@@ -11,9 +11,11 @@ use crate::wire::object::{Hook, Table, comment_data};
 use crate::wire::rule::Rule;
 use crate::wire::set::{Element, ElementPart, Set};
 
-/// How many steps go into one transaction when a long list of changes is split. Splitting is necessary because a whole
-/// transaction must fit into the netlink socket's buffer (about 200 KiB). This is not a hard limit: a caller may add
-/// further steps that belong in the same transaction.
+/// The chunk size for splitting a long list of steps into several transactions. A whole transaction must fit into the
+/// netlink socket's buffer (about 200 KiB).
+///
+/// Nothing enforces this number. A transaction may be somewhat longer, if a chunk needs further steps that must be
+/// applied atomically with it.
 pub(crate) const MAX_STEPS: usize = 128;
 
 /// A single change to the nftables ruleset. It is sent as one netlink message of a transaction.

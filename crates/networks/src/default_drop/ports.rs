@@ -77,6 +77,7 @@ pub fn default_drop_chains() -> Result<Vec<ChainPorts>, Error> {
             else {
                 continue;
             };
+            // `opened_subnets` are the container subnets whose published ports cnm accepts in this chain.
             if family_chain.opened_subnets.iter().any(|subnet| subnet.contains(&address)) {
                 chain.open.push(port.clone());
                 if !pod_addresses.contains(&address) {
@@ -98,12 +99,13 @@ fn read_pod_addresses() -> BTreeSet<IpAddr> {
     saved.attachments.iter().flat_map(Attachment::ips).collect()
 }
 
-/// Returns the published ports whose packets the host forwards to containers. Each port's `target` is one of these:
+/// Returns the published ports whose packets the host forwards to containers.
 ///
-/// - If a local container publishes the port: the container's address and port.
-/// - If only containers on other hosts publish the port, through an overlay's routing mesh: 240.0.0.0 and the container
-///   port. The routing mesh redirects such connections to stand-in addresses in 240.0.0.0/4, so the first address of
-///   that range is used for all remote containers.
+/// For a local container, a port's `target` is the container's address and port.
+///
+/// The result also has the ports that only containers on other hosts publish, through an overlay's routing mesh. The
+/// host forwards these ports to virtual addresses in 240.0.0.0/4. This function does not look up the exact address:
+/// `target` is always 240.0.0.0, with the container's port.
 pub(crate) fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirection>, Error> {
     let mut ports = firewall.redirections()?;
     let local: BTreeSet<(Protocol, u16)> = ports.iter().map(|port| (port.protocol, port.port)).collect();

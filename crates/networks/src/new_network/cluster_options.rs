@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::driver::Driver;
 use super::options::{DefaultValue, OPTIONS, Scope, find_option, parse_bits, parse_flag};
 
-/// Whether each host of an overlay may choose its own value for this option.
+/// Whether each host of an overlay may choose its own value for the driver option `option`. True for an unknown option.
 pub(crate) fn may_differ_between_hosts(option: &str) -> bool {
     find_option(Driver::Overlay, option)
         .is_none_or(|option| matches!(option.scope, Scope::Host | Scope::FieldWithHostDefault))
@@ -37,6 +37,7 @@ fn normalize_unless_default(value: &str, default: DefaultValue) -> Option<String
         DefaultValue::On | DefaultValue::Off => {
             // Besides `true` and `false`, podman's option `isolate` can be `strict`, which cnm treats as `true`.
             let value = value == "strict" || parse_flag(value).ok()?;
+            // Keep the flag only if it differs from its default.
             (value != (default == DefaultValue::On)).then(|| value.to_string())
         }
         DefaultValue::ZeroBits => parse_bits(value).ok().filter(|bits| *bits != 0).map(|bits| bits.to_string()),

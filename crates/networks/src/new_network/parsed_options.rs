@@ -72,8 +72,8 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
                     .extend(to_plugin_key(*setting, value).map_err(context)?);
             }
             ReadByCnm => {
-                // This option is not passed to any plugin: cnm reads it elsewhere. Parse it here only to report an
-                // invalid value.
+                // This option is not passed to any plugin: cnm reads it elsewhere. The following calls parse the
+                // options of this kind (the driver's mode and the address families) only to report an invalid value.
                 driver.with_mode(options)?;
                 families(options)?;
                 if name == INTERFACE_PREFIX {
@@ -108,7 +108,8 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
 
 /// The largest burst that the plugin `bandwidth` accepts, in bits.
 const MAX_BURST: u64 = (u32::MAX as u64 - 1) * 8;
-/// The smallest default burst, in bits. It holds one packet of the largest possible MTU with its Ethernet header.
+/// The smallest burst that cnm chooses for a rate limit of the plugin `bandwidth`, in bits. It is enough for one packet
+/// of the largest possible MTU, including the Ethernet header.
 const MIN_DEFAULT_BURST: u64 = 66_000 * 8;
 
 /// Adds a burst for each rate that has none, because the plugin `bandwidth` requires both. The default burst is one

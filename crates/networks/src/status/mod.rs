@@ -84,7 +84,8 @@ pub struct Report {
     /// The results of test packets, which show whether the host forwards connections from each network and to published
     /// ports.
     pub probes: Probes,
-    /// The firewall chains that drop by default, and that packets to published ports must pass.
+    /// Other programs' firewall chains that drop forwarded packets by default. A chain is listed only if it filters the
+    /// packets of a published port.
     #[serde(rename = "droppingChains", skip_serializing_if = "Vec::is_empty")]
     pub default_drop_chains: Vec<ChainPorts>,
     /// The deleted containers and networks that still have firewall rules. Such stale rules do not count as a problem,
@@ -169,8 +170,10 @@ fn invalid_file_severity(runtime: &Runtime, file: &Path, networks: &[NetworkConf
     if is_for_pods(&runtime.config_dir, file) || has_containers { Severity::Error } else { Severity::Warning }
 }
 
-/// Whether a network has a container, is meant for pods, or was created by cnm, podman or Docker. Other networks may be
-/// unused examples that a package has installed.
+/// Whether a network appears to be in use: it has a container, is meant for pods, or was created by cnm, podman or
+/// Docker.
+///
+/// A network that meets none of these conditions may be just an example configuration that a package has installed.
 fn is_used(runtime: &Runtime, network: &NetworkConfig, attachments: &[Attachment]) -> bool {
     let locator = Locator::default();
     network.metadata.origin != Origin::Other
@@ -198,6 +201,7 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
     // Skip Multus: it only passes STATUS on to the pod network, which `cnm status` checks separately. The call would
     // also fail inside cnm's Kubernetes pod, where the socket of Multus's daemon is not mounted.
     if let Some(multus) = network.plugin(PluginKind::Multus) {
+        // Check only that the binary is installed.
         runtime.find(multus)?;
         findings.not_examined.push(format!("{STATUS_SUBJECT} in network {name}, because it uses Multus"));
         return Ok(false);
@@ -237,7 +241,7 @@ pub struct NetworkReport {
 pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkReport, Error> {
     let network = match remote_overlays::find(runtime, argument) {
         Some(network) if !runtime.cache.has_attachment_to(&network.name) => {
-            // The overlay exists only on other hosts. Fail if `cnm` could not create it on this host.
+            // The overlay exists only on other hosts. Check that `cnm` would be able to create it on this host, too.
             remote_overlays::settings_for_creation(&network.name).map(|_| network)?
         }
         _ => store::network_from_file_or_results(runtime, argument)?,
@@ -288,8 +292,8 @@ impl Report {
             self.findings.add(Problem::error(error.to_string(), "correct or delete the file"));
         }
         self.default_drop_chains = default_drop_chains()?;
-        // COMPAT(0.3.0): on a host with ufw, that release added its own rules to open published ports. The next reboot
-        // deletes these rules, which can close the ports. Warn about that until `cnm upgrade` has run.
+        // COMPAT(0.3.0): on a host with ufw, 0.3.0 opened published ports with its own accept rules. These rules last
+        // only until the next reboot, after which the ports may be closed. Warn about that until `cnm upgrade` has run.
         if self.default_drop_chains.iter().any(|chain| chain.has_ufw) && netfilter::is_settings_upgrade_pending() {
             let msg = "the next reboot deletes the rules that open published ports in ufw, because a cnm older than \
                        0.4.0 added them";

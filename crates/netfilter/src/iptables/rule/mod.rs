@@ -15,19 +15,19 @@ pub(crate) use text::{comment, comment_with_ellipsis, quote};
 /// A rule, without the chain that it is in.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Rule {
-    /// `-s`
+    /// The source address or subnet (`-s`).
     pub(crate) source: Option<Condition<IpNet>>,
-    /// `-d`
+    /// The destination address or subnet (`-d`).
     pub(crate) destination: Option<Condition<IpNet>>,
-    /// `-i`
+    /// The input interface (`-i`).
     pub(crate) in_interface: Option<Condition<String>>,
-    /// `-o`
+    /// The output interface (`-o`).
     pub(crate) out_interface: Option<Condition<String>>,
-    /// `-p`, as `IPPROTO_*`
+    /// The IP protocol number (`-p`), such as 6 for TCP.
     pub(crate) protocol: Option<u8>,
-    /// `-m`, in order
+    /// The match extensions (`-m`), in the order in which the rule lists them.
     pub(crate) matches: Vec<Match>,
-    /// `-j` or `-g`
+    /// What the rule does with a matching packet (`-j` or `-g`).
     pub(crate) target: Option<Target>,
 }
 
@@ -113,8 +113,8 @@ impl Rule {
         // Remove the target and the comments. What remains are the conditions that a packet must meet.
         let mut conditions = Self { target: None, ..self.without_comments() };
         let is_unconditional = conditions == Self::default();
-        // A rule that logs all packets often has a rate limit. To recognise such a rule, check whether it has any
-        // condition besides `-m limit`.
+        // Logging rules often have a rate limit (`-m limit`). Ignore that limit when deciding whether a rule logs all
+        // packets.
         conditions.matches.retain(|rule_match| !matches!(rule_match, Match::Other(text) if name(text) == "limit"));
         let has_at_most_limit = conditions == Self::default();
 

@@ -66,8 +66,8 @@ fn range_elements(tag: &OwnerTag, ranges: &[PortRange], first_index: usize) -> i
 
 /// Publishes an attachment's ports.
 ///
-/// Returns each of these host ports together with the container address and port to which it leads. If other
-/// attachments publish the same host port, the result includes their targets as well.
+/// Returns a redirection (a host port with the container address and port to which it leads) for each published port.
+/// If another attachment publishes one of the same host ports, that attachment's redirection is returned, too.
 pub(crate) fn install(
     nft: &mut Nft,
     owner: &Owner,
@@ -104,7 +104,8 @@ pub(crate) fn install(
                 }
                 recorded_ports = registry.recorded_ports().collect();
             } else if registry.ranges.is_empty() {
-                // The last range is gone, so a DEL has deleted ports of the earlier chunks.
+                // The port range that this ADD has last written to the map `publishers` is gone. So a concurrent DEL is
+                // deleting the ports that this ADD has published so far.
                 return Err(KernelError::other(
                     "publish ports",
                     "the container was disconnected while its ports were being published; connect it again if it \
@@ -127,9 +128,9 @@ pub(crate) fn install(
             after.extend(range_elements(&tag, &new_ranges, next_range_index));
 
             let mut steps = registry.snapshot.create_chains(nft)?;
-            // The elements in `before` were computed, not read from the kernel, and another program may have changed
-            // the real ones. With `is_uncertain`, `plan_replacement` looks up the real elements. Do that if one of the
-            // host ports is already published, or if the previous attempt has failed.
+            // `before` says which elements should exist, but another program may have changed the maps. So make
+            // `plan_replacement` look up the real elements in the kernel (`is_uncertain`). Skip that lookup only on the
+            // first attempt, and only if none of these host ports is published yet.
             let is_uncertain = is_retry || !before.is_empty();
             is_retry = true;
             steps.extend(plan_replacement(nft, before, after, is_uncertain)?);
@@ -141,11 +142,12 @@ pub(crate) fn install(
     Ok(published)
 }
 
-/// Updates `holders`, the entries of all attachments that publish one host port, in order of precedence. The entries of
-/// the attachment `tag` are replaced with `wanted`.
+/// Replaces the entries of the attachment `tag` in `holders` with the entries `wanted`.
 ///
-/// Fails if another container already uses the port. With `may_wait`, the attachment is queued instead, and gets the
-/// port's traffic once the other container is deleted.
+/// `holders` lists the entries of all attachments that publish one host port. The list is a queue: if several
+/// containers compete for the port, the first gets the traffic, and the others wait until it is deleted.
+///
+/// Fails if another container already uses the port, unless `may_wait` allows the attachment to wait in the queue.
 fn replace_holder(
     holders: &mut Vec<Entry>,
     tag: &OwnerTag,
@@ -155,19 +157,17 @@ fn replace_holder(
     if holders.iter().filter(|entry| entry.is_of(tag)).eq(wanted) {
         return Ok(());
     }
-    // `holders` is a queue: if several containers compete for the host port, the first gets the traffic, and the others
-    // wait. This container must keep its place in the queue, or go to the end if it is new.
-    //
-    // `waiting_count` is the number of entries that wait behind this container. The `wanted` entries are inserted in
-    // front of them.
+    // Keep this container's place in the queue: count the entries that wait behind the container, and insert `wanted`
+    // in front of them. A new container has a count of 0, and so goes to the end.
     let is_of_container = |holder: &Entry| wanted.iter().any(|entry| entry.has_same_container(holder));
     let waiting_count = holders.iter().rev().position(is_of_container).unwrap_or(0);
     holders.retain(|entry| !entry.is_of(tag));
 
     for entry in wanted {
-        // If another container uses the host port, `may_wait` lets this container wait until the port is free. That
-        // does not apply if either container publishes the port on all hosts of an overlay (`ingress`), because the
-        // other hosts would not know that the container is waiting.
+        // A conflict with another container is an error in these cases:
+        // - This container is not allowed to wait for the port.
+        // - One of the two containers publishes the port on all hosts of an overlay (`ingress`). Waiting is then
+        //   impossible, because the other hosts would not know that a container is waiting.
         let refuses = |holder: &&Entry| holder.conflicts(entry) && (!may_wait || holder.ingress || entry.ingress);
         if let Some(holder) = holders.iter().find(refuses) {
             return Err(port_in_use_error(entry, holder));
@@ -190,12 +190,13 @@ fn port_in_use_error(entry: &Entry, holder: &Entry) -> KernelError {
 
 /// Fails if another container has published one of the host ports of `publication` with nftables.
 ///
-/// The iptables backend calls this before it publishes ports. Its rules run before the nftables rules, so they would
-/// otherwise take the port away from the other container.
+/// The iptables backend calls this before it publishes ports. Packets pass the iptables rules before cnm's nftables
+/// rules. So without this check, a new iptables rule would take the port away from the other container.
 pub(crate) fn check_ports_free(nft: &mut Nft, owner: &Owner, publication: &Publication) -> Result<(), KernelError> {
     let wanted = wanted_entries(owner, &[publication]);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
-    // Read which attachments publish these host ports. Only the arguments `nft` and `ports` matter for that.
+    // Read which attachments publish `ports`. `Registry::read` also returns the port ranges of `owner`, which are not
+    // needed here.
     for (port, holders) in Registry::read(nft, &RequiredObjects::default(), &owner.tag(), 0, &ports)?.entries {
         for entry in &wanted[&port] {
             if let Some(holder) = holders.iter().find(|holder| holder.conflicts(entry)) {
@@ -223,8 +224,10 @@ pub(crate) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<Redirection>, 
     Ok(deleted)
 }
 
-/// Deletes an attachment's ports. Returns false if a concurrent call has changed the attachment's port ranges in the
-/// map `publishers`, so that the caller must retry.
+/// Deletes an attachment's published ports, and appends them to `deleted`.
+///
+/// Returns false if a concurrent call has changed the attachment's port ranges in the map `publishers`. The caller must
+/// then try again.
 fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> Result<bool, KernelError> {
     let no_objects = RequiredObjects::default();
     let Registry { mut ranges, has_conditions, .. } = Registry::read(nft, &no_objects, tag, 0, &[])?;
@@ -318,7 +321,7 @@ pub(crate) fn list(nft: &mut Nft) -> Result<Vec<HeldPort>, KernelError> {
     Ok(list_entries(nft)?.into_iter().map(port).collect())
 }
 
-/// Lists every published port on this host, with the container address and port to which it leads.
+/// Lists every port that is published with nftables, with the container address and port to which it leads.
 pub(crate) fn list_redirections(nft: &mut Nft) -> Result<Vec<Redirection>, KernelError> {
     Ok(list_entries(nft)?.iter().map(Entry::redirection).collect())
 }

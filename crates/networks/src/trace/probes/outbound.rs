@@ -1,7 +1,8 @@
 //! Sends test packets (probes) to find out whether the host forwards a network's connections to the outside.
 //!
-//! A probe has a container's address as its source, and a made-up outside address as its destination. It
-//! never leaves the host. A network whose probes are all dropped is "cut off".
+//! A probe has a container's address as its source, and a made-up outside address as its destination. It never leaves
+//! the host. If all of a network's probes are dropped, the network is reported as "cut off", unless it seems to be
+//! isolated on purpose.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -41,7 +42,7 @@ impl Prober<'_> {
             self.probe_family(network, &Vec::from_iter(of_family.take(CONTAINERS_PER_NETWORK)))?;
         }
 
-        // The host routes this network, but no probe could be sent. Record the reason. As a substitute for the probe,
+        // If the host routes this network but no probe could be sent, record the reason. As a substitute for the probe,
         // read the firewall's rules, and warn if they drop forwarded packets by default.
         if self.results.outbound.len() == probed_before && forwarding_device(network).is_some() {
             let reason = if clients.is_empty() { "it has no running container" } else { "the host has no uplink" };
@@ -55,8 +56,10 @@ impl Prober<'_> {
         Ok(())
     }
 
-    /// Sends test packets from the containers `clients` to the outside, until one is not dropped, and records that
-    /// result. If all packets are dropped, records the first packet's result.
+    /// Tests whether the containers `clients` can reach the outside in one address family, and records one result.
+    ///
+    /// Stops at the first test packet that is not dropped, and records that packet's result. If all packets are
+    /// dropped, records the first packet's result.
     fn probe_family(&mut self, network: &NetworkConfig, clients: &[&Client<'_>]) -> Result<(), Error> {
         let Some((_, first_client)) = clients.first() else { return Ok(()) };
         let mut first_dropped = None;
@@ -73,16 +76,15 @@ impl Prober<'_> {
 
         if let Some(ProbedConnection { from, to, cause: Some(cause), .. }) = &first_dropped {
             let cut_off = cut_off::explain(network, first_client.address.trunc(), cause, *from, *to)?;
-            // All probes were dropped, but the network may be isolated on purpose. So report it as cut off only in one
-            // of these cases:
-            // - `expects_internet`: both the container and the host have a default route.
-            // - `is_default_drop`: a chain's policy or a catch-all rule has dropped the probe.
-            //
-            // The probe's destination shows whether the host has a default route: only then is it one of the `INTERNET`
-            // addresses.
+            // `find_outside_addresses` returns the `INTERNET` addresses only if the host has a default route.
             let host_has_default_route = INTERNET.contains(&to.ip());
             let expects_internet = first_client.has_default_route && host_has_default_route;
-            // Never report a drop by a Kubernetes NetworkPolicy, because such a drop is intended.
+            // All probes were dropped, but the network may be isolated on purpose. So report it as cut off only in
+            // these cases:
+            // - Both the container and the host have a default route, so Internet access is expected.
+            // - A chain's policy or a catch-all rule has dropped the probe.
+            //
+            // Even then, do not report a drop by a Kubernetes NetworkPolicy, because such a drop is intended.
             if (expects_internet || cut_off.is_default_drop) && !cause.is_network_policy {
                 self.results.cut_off.push(cut_off);
             }
