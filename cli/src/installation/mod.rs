@@ -28,17 +28,17 @@ use transaction::{Content, Transaction, delete_staging, parent, remove_if_empty}
 
 /// The path of the [`Record`], the list of installed files, relative to the `share` directory.
 const RECORD: &str = "cnm/installed.json";
-/// The directory of network configurations. cnm never deletes it, because containerd 2 exits when the directory
-/// disappears.
-///
-/// COMPAT(0.2.0): the `installed.json` of 0.2.0 lists this directory among the directories to delete.
+/// COMPAT(0.2.0): the directory of network configurations, which `cnm uninstall` must keep although the
+/// `installed.json` of 0.2.0 lists it for deletion. containerd 2 exits if this directory disappears.
 const NETWORK_DIRECTORY: &str = "/etc/cni/net.d";
 
 /// A file, or a group of files, to install.
 pub(crate) enum Item<'a> {
-    /// The CNI plugins: one copy of the binary for each name. Other projects' plugins may have the same names.
+    /// The CNI plugins: one copy of the binary `source` for each name. If another project's plugin has one of these
+    /// names, it is backed up before it is replaced.
     Plugins { source: PathBuf, directory: &'a Path, names: &'a [&'a str] },
-    /// podman's drivers: hard links to one copy of a binary. Other projects' drivers may have the same names.
+    /// podman's drivers: one hard link for each name, all to one copy of the binary `source`. If another project's
+    /// driver has one of these names, it is backed up before it is replaced.
     Drivers { source: PathBuf, directory: &'a Path, names: &'a [&'a str] },
     /// A binary such as `cnm`. No other project uses its name, so an existing file is replaced without a backup.
     Binary { source: PathBuf, path: PathBuf },
@@ -227,9 +227,8 @@ impl Installation {
             delete_staging(directory).map_err(|error| Error::io("clean", directory, error))?;
         }
 
-        // Separate the `cnm` binary from the other files. The binary and `installed.json` are deleted last, so that
-        // `cnm uninstall` can be repeated after a failure. bash's completion script is named `cnm`, too, but belongs to
-        // the other files.
+        // Delete the `cnm` binary and `installed.json` last, so that `cnm uninstall` can be repeated after a failure.
+        // bash's completion script is also named `cnm`, so check the directory to tell it from the binary.
         let is_cnm_binary = |path: &&PathBuf| path.ends_with("cnm") && !parent(path).ends_with("completions");
         let (cnm_binaries, other_files): (Vec<_>, Vec<_>) = files.iter().partition(is_cnm_binary);
         other_files.into_iter().try_for_each(|path| remove_file(path))?;
@@ -240,7 +239,7 @@ impl Installation {
         Ok(restored)
     }
 
-    /// Deletes the recorded directories that are empty.
+    /// Deletes the directories that `cnm install` has created, if they are empty. Never deletes [`NETWORK_DIRECTORY`].
     fn remove_directories(&self) -> Result<(), Error> {
         // Iterate in reverse order, so that each directory is deleted before its parent.
         let directories = self.record.directories.iter().rev().filter(|path| *path != Path::new(NETWORK_DIRECTORY));

@@ -7,15 +7,15 @@
 //! A request is a line of text. The response is `ok` or an error message. These are the requests:
 //! - `update TAG`: opens the attachment's DNS sockets, or closes them if the attachment's file is gone. The resolver
 //!   exits if no container is left.
-//! - `update`: does the same for all attachments.
+//! - `update`: like `update TAG`, for all attachments.
 //! - `catch-up`: like `update`, but only if the directory `/run/cnm-dns/networks` or `/run/cnm-dns/sandboxes` has
 //!   changed since the last `catch-up`.
 //! - `check TAG`: checks that the attachment's DNS sockets are open, and that queries reach them.
 //! - `check`: checks only the sockets at the networks' gateway addresses, where the resolver can listen as well.
 //! - `ready`: responds when the DNS sockets in all sandboxes are open.
 //!
-//! COMPAT(0.1.0): two more requests exist so that a caller can detect a resolver of 0.1.0 and replace it. That resolver
-//! rejects both with `unknown request`. Later resolvers treat `add TAG` like `update TAG`, and `version` like `ready`.
+//! COMPAT(0.1.0): `add TAG` is a synonym of `update TAG`, and `version` is a synonym of `ready`. The resolver of 0.1.0
+//! rejects both synonyms with `unknown request`, so callers send them to detect that old resolver and replace it.
 
 use std::io;
 use std::os::unix::net::UnixStream;

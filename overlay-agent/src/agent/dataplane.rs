@@ -63,6 +63,7 @@ impl Dataplane {
     /// Reads this host's containers with their DNS names and published ports, and advertises any change to the cluster.
     /// A full update also writes the FDB entries, neighbour entries and DNS names of all remote containers.
     pub(super) async fn update(&mut self, scope: UpdateScope<'_>, cluster: &mut Cluster) -> anyhow::Result<()> {
+        // `update_local` returns this host's networks, or `None` if a full update is needed.
         let after_local_change = match scope {
             UpdateScope::Notified(received) => self.kernel.update_local(received, cluster.remote())?,
             UpdateScope::Full => None,
@@ -82,7 +83,7 @@ impl Dataplane {
     }
 
     /// Reads the published ports of this host's containers, and advertises any change to the other hosts. Then updates
-    /// the rules of the routing mesh.
+    /// the rules of the routing mesh, which load-balance each published port over the containers of all hosts.
     pub(super) async fn update_ports(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
         let mut networks = self.local.clone();
         if let Err(error) =
@@ -123,13 +124,13 @@ impl Dataplane {
         Ok(())
     }
 
-    /// Records which other hosts have sent their complete list of containers since the agent started.
+    /// Records in `self.kernel` which other hosts have sent their complete list of containers since the agent started.
     ///
-    /// During its start-up period, the agent deletes stale FDB and neighbour entries only for the recorded hosts. For
-    /// any other host, it cannot yet tell which entries are stale.
+    /// For a short period after its start, the agent keeps the FDB and neighbour entries that its previous process
+    /// wrote. It deletes a host's stale entries early only if this function has recorded the host.
     ///
-    /// Call this before each write to the kernel, because `cluster` lists only the current hosts. If a host sent its
-    /// list and then left the cluster without being recorded, its entries would stay until the start-up period ends.
+    /// Call this before each write to the kernel, so that a host is recorded before it can leave the cluster.
+    /// Otherwise, the entries of a departed host would stay until the end of that period.
     fn note_complete_hosts(&mut self, cluster: &Cluster) {
         if self.kernel.is_starting() {
             self.kernel.add_complete_hosts(cluster.complete_hosts());
@@ -142,9 +143,9 @@ impl Dataplane {
         // Discard the pending changes of single endpoints, because this full update includes them.
         cluster.take_changes();
         self.note_complete_hosts(cluster);
-        // After a firewall flush, the agent may restore an overlay's VXLAN filter rules only if it is sure that it
-        // manages the overlay, and not another control plane such as FRR. So list the overlays for which that is
-        // certain: the ones that ADD or `network create` has reported to this agent (`cluster.claims()`).
+        // After a firewall flush, the agent restores the rules that filter VXLAN packets by sender. It must not add
+        // them to an overlay that another control plane manages, such as FRR. So list the overlays that are certainly
+        // the agent's: those in which it has reserved addresses for ADD or `cnm network create` (`cluster.claims()`).
         self.kernel.claimed_networks = cluster.claims().keys().copied().collect();
         let Update { networks, problems } = self.kernel.update(cluster.remote())?;
         self.failures = problems.into_iter().collect();

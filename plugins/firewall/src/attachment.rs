@@ -18,8 +18,10 @@ pub(crate) struct AttachedContainer {
 }
 
 impl AttachedContainer {
-    /// Parses `result`, which is `prevResult`. `ingress` is the key `ingressPolicy`; every policy except `open`
-    /// requires an interface on the host.
+    /// Reads the container's addresses and its host interface from `result`, which is `prevResult`.
+    ///
+    /// `ingress` is the value of the configuration key `ingressPolicy`. With any policy except `open`, the function
+    /// fails if the container has no host interface.
     pub(crate) fn parse(result: &AddResult, owner: &Owner, ingress: Ingress, host: &dyn Host) -> Result<Self, Error> {
         // An address refers to its interface by an index into `prevResult.interfaces`. Check that the index is in
         // range.

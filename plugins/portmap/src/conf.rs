@@ -155,13 +155,13 @@ impl Portmap {
     }
 }
 
-/// Returns whether ADD must fail if another container already uses a requested host port. Normally ADD succeeds, and
-/// the new container takes the port over when the other container is deleted.
+/// Returns whether ADD must fail if another container already uses a requested host port.
 ///
-/// ADD must fail in two cases:
+/// By default, ADD succeeds: the port stays with the other container, and passes to the new container when the other
+/// one is deleted. ADD fails instead in two cases:
 /// - The key `cnm.dev/strict-ports` is set. `cnm connect` and cnm's Docker and podman drivers set it.
-/// - The caller is nerdctl, which intends to refuse used ports. Its own check reads only the iptables rules, so it can
-///   miss the ports that cnm publishes with nftables.
+/// - The caller is nerdctl. nerdctl refuses used ports itself, but it looks for them only in the iptables rules. So it
+///   can miss the ports that cnm publishes with nftables.
 fn refuses_used_ports(request: &Request) -> Result<bool, Error> {
     Ok(request.conf().flag(STRICT_PORTS)? || (is_nerdctl(request) && request.command == Command::Add))
 }

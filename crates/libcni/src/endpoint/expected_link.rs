@@ -1,20 +1,26 @@
-//! Finds the link that an earlier ADD has created inside a container's network namespace. This is needed if no veth on
-//! the host leads to the container, as with macvlan.
+//! Finds the link that an earlier ADD has created inside a container's network namespace.
 //!
-//! The search starts from the saved attachment: ADD's configuration, its result, and its `CNI_NETNS`
-//! (`attachment.netns`, the *saved path*). The caller tries these steps in order:
+//! A container with a veth pair is normally found through the pair's end on the host. This module handles the
+//! containers without such an end: for example, the link is a macvlan, or the veth pair has been deleted.
 //!
-//! 1. `find_marked` looks for cnm's mark: a link alias that identifies the attachment.
+//! The search starts from the saved attachment, which holds ADD's configuration, its result, and its `CNI_NETNS`. That
+//! `CNI_NETNS` is called the *saved path* (`attachment.netns`). It can be outdated. In particular, a path like
+//! `/proc/PID/ns/net` leads to an unrelated namespace once another process has reused the PID.
+//!
+//! The caller tries these steps in order:
+//!
+//! 1. `find_marked` looks for cnm's *mark*: a link alias that identifies the attachment.
 //! 2. `find_unmarked` compares the links at the saved path with the saved interface name, MAC address and IP addresses.
-//! 3. `find_relocated` searches the other namespaces.
+//! 3. `find_relocated` searches the other namespaces for the saved MAC address.
 //! 4. `record_missing_link` handles the case that no link was found.
 //!
-//! Each step reports its findings as an [`Endpoint`]. Two of its fields matter most:
+//! Each step reports its findings as an [`Endpoint`]. Three of its fields matter most:
 //!
 //! - `netns` is the path that a later DEL gets as `CNI_NETNS`. DEL deletes the link named `CNI_IFNAME` in that
-//!   namespace. If DEL could hit another container's link, the path is left empty.
-//! - `link_state` is [`LinkState::Marked`] only after step 1. Steps 2 and 3 report [`LinkState::Foreign`], which means
-//!   that the link is not known to be cnm's.
+//!   namespace. If that link could belong to another container, the path is left empty.
+//! - `link_state` is [`LinkState::Marked`] if step 1 has found the link. If step 2 or 3 has found it, the state is
+//!   [`LinkState::Foreign`]: the link exists, but another project's plugin may have created it.
+//! - `is_in_use` says whether the container may still use its IP addresses. If it is false, `cnm prune` frees them.
 
 use linux::Linux;
 use model::{Kernel, KernelError, Link, LinkKind, LinkName, Mac, Netns, OwnerTag};
@@ -50,18 +56,18 @@ impl<'a> ExpectedLink<'a> {
             mac,
             needs_link,
             needs_no_link: !needs_link && kinds.first().is_some_and(|kind| kind.never_creates_link()),
-            // ADD's result may list veths on the host. If the network has a plugin like `bridge` (`needs_link`), assume
-            // that such a veth has connected the container. Otherwise, assume so only if the veth has the name that cnm
-            // derives from this attachment.
+            // A veth in ADD's result counts as the container's connection in two cases:
+            // - The network has a plugin that always creates a link, like `bridge` (`needs_link`).
+            // - The veth has the name that cnm derives from this attachment.
             had_veth: recorded_veths(attachment).any(|name| needs_link || name == attachment.owner().host_link()),
         }
     }
 
     /// Searches `namespace` for the link whose alias identifies this attachment, and returns it as an `Endpoint`.
     pub(super) fn find_marked(&self, namespace: &NetnsSnapshot) -> Option<Endpoint> {
-        // Ignore a namespace that has no id (nsid) on this host, because cnm's ADD gives every container's namespace an
-        // nsid. A namespace without an nsid may belong to a nested host, like a kind node. That host's own cnm can use
-        // the same link names and aliases.
+        // Accept only a namespace that has an id (nsid) on this host. cnm's ADD assigns an nsid to every container's
+        // namespace, so this excludes none of this host's containers. It does exclude the containers of a nested host,
+        // like a kind node, whose own cnm may use the same link names and aliases.
         let link = namespace.links.iter().find(|link| namespace.id.is_some() && self.has_mark(link))?;
         Some(namespace.endpoint(LinkState::Marked, Some(link)))
     }
@@ -86,9 +92,12 @@ impl<'a> ExpectedLink<'a> {
                 continue;
             }
 
-            // The link certainly belongs to the attachment if its MAC address and one of its IP addresses match. In a
-            // named namespace, a matching MAC address and name are enough, too. The exception is an ipvlan or VLAN
-            // link, which shares its parent's MAC address: it also needs a matching IP address, if ADD assigned any.
+            // The link certainly belongs to the attachment in two cases:
+            // - Its MAC address and one of its IP addresses match the saved result.
+            // - Its MAC address and its name match, and the saved path is not like `/proc/PID/ns/net`.
+            //
+            // An ipvlan or VLAN link shares its parent's MAC address, so a matching MAC address proves little. For such
+            // a link, the second case applies only if ADD has assigned no IP address.
             let has_no_addresses = self.attachment.ips().next().is_none();
             let has_mac_and_ip = self.has_mac(link) && has_ip_address;
             let is_certain = has_mac_and_ip || (has_mac_and_name && (has_identifying_address || has_no_addresses));
@@ -106,42 +115,38 @@ impl<'a> ExpectedLink<'a> {
         Ok(partial_match)
     }
 
-    /// Whether the alias of `link`, or of its veth peer on the host, proves that the link belongs to another
-    /// attachment. `id` is the nsid of the link's sandbox.
-    ///
-    /// cnm derives the alias from the network's name and the container. So an alias that differs from this attachment's
-    /// alias normally proves that the link has another owner. The exception is a meta plugin like Multus: it calls cnm
-    /// with another network name, so even the attachment's own link gets a different alias.
-    ///
-    /// The function therefore returns true only if no meta plugin can have created the link. That is certain if the
-    /// network's own plugin list has a plugin like `bridge` (`needs_link`), or if ADD's result lists the attachment's
-    /// veth (`had_veth`).
+    /// Whether `link` certainly belongs to another attachment, judging by its alias. For a veth whose peer is on the
+    /// host, the peer's alias is used. `id` is the nsid of the namespace that contains `link`.
     fn has_other_owner(&self, kernel: &mut Linux, link: &Link, id: Option<i32>) -> Result<bool, KernelError> {
         let host_end =
             if link.kind == LinkKind::Veth { kernel.link(Netns::Host, &LinkName::Index(link.parent))? } else { None };
         // An ifindex is unique only within one namespace, so check that the host's link points back to `link`.
         let host_end = host_end.filter(|host_end| host_end.parent == link.index && host_end.parent_netns == id);
         let link = host_end.as_ref().unwrap_or(link);
+        // cnm derives a link's alias from the network name and the container. A meta plugin like Multus calls cnm with
+        // a different network name, so the attachment's own link then seems to have another attachment's alias.
+        // Therefore trust the alias only if no meta plugin has created the link: the network's own configuration has a
+        // plugin like `bridge` (`needs_link`), or ADD's result lists the attachment's veth (`had_veth`).
         Ok((self.needs_link || self.had_veth) && OwnerTag::read(&link.alias).is_some() && !self.has_mark(link))
     }
 
-    /// Searches for the attachment's link in a namespace other than the one at the path `attachment.netns`.
+    /// Searches `namespace` for a link with the attachment's saved MAC address. The caller tries this on the namespaces
+    /// of all processes, after the link was not found at the path `attachment.netns`.
     ///
-    /// This is needed if the container has moved its link, or if that path is deleted or exists only in the runtime's
-    /// mount namespace.
+    /// That happens if the container has moved its link, if the path is deleted, or if the path exists only in the
+    /// runtime's mount namespace.
     pub(super) fn find_relocated(&self, namespace: &NetnsSnapshot) -> Option<Endpoint> {
         let path = &self.attachment.netns;
-        // Some runtimes, like Apptainer, save a namespace path that exists only in their own mount namespace. Treat
-        // every path outside of `/proc` and `/run` as such a private path. cnm cannot reach the container through a
-        // private path, so it accepts weaker evidence in that case: a matching MAC address without a matching IP
-        // address.
+        // A link with the saved MAC address normally needs one of the saved IP addresses, too, to count as a match. The
+        // MAC address alone is enough if the saved path is private to the runtime's mount namespace, as with Apptainer,
+        // because cnm can never reach the container through such a path. Every path outside of `/proc` and `/run` is
+        // assumed to be private.
         let is_private_mount = !is_path_of_process(path) && !path.contains("/run/");
         let is_candidate = |link: &&Link| match OwnerTag::read(&link.alias) {
             Some(_) if self.has_mark(link) => true,
-            // The link's alias differs from this attachment's alias. If the network's own plugin list creates the link
-            // (`needs_link`), the link must belong to another attachment. Otherwise, the next arm compares the
-            // addresses, because a meta plugin like Multus may have created the link. Such a plugin calls cnm with
-            // another network name, which results in a different alias.
+            // The alias names another attachment, so reject the link. This is safe only if the network's own plugin
+            // creates the link (`needs_link`). Otherwise, a meta plugin like Multus may have created this attachment's
+            // link under a different network name, which results in a different alias.
             Some(_) if self.needs_link => false,
             _ => self.has_ip_address(namespace, link) || (is_private_mount && self.has_identifying_mac(link)),
         };
@@ -158,8 +163,11 @@ impl<'a> ExpectedLink<'a> {
         at_saved_path: Option<&NetnsSnapshot>,
         mut endpoint: Endpoint,
     ) -> Endpoint {
-        // Report a missing link only if a link is expected. Another project's plugin may create none, as for a DPDK
-        // device.
+        // Another project's plugin may create no link at all, as for a DPDK device. So report a missing link only if
+        // ADD's result has a MAC or IP address, and one of these conditions holds:
+        // - The network has a plugin that always creates a link (`needs_link`).
+        // - ADD's result lists the container's veth (`had_veth`).
+        // - The saved path is like `/proc/PID/ns/net`.
         let is_process_path = is_path_of_process(&self.attachment.netns);
         let result_has_address = self.mac.is_some() || self.attachment.ips().next().is_some();
         let is_link_expected = result_has_address && (self.needs_link || self.had_veth || is_process_path);
@@ -168,29 +176,26 @@ impl<'a> ExpectedLink<'a> {
         }
 
         endpoint.link_state = LinkState::Missing;
-        // Decide whether the container's addresses may still be in use. A veth is certainly deleted, because its end on
-        // the host is gone. But a link like a macvlan has no end on the host, and may still exist in a namespace
-        // without a process, which the search cannot see. So assume that the addresses of such a link are still in use.
-        //
-        // The addresses count as free nevertheless in three cases:
+        // A link like a macvlan may still exist in a namespace without a process, which the search cannot see. So
+        // assume that the container still uses its addresses, except in two cases:
+        // - The link was a veth. It is certainly deleted, because its end on the host is gone.
         // - The saved path is like `/proc/PID/ns/net`.
-        // - The saved path does not lead to a namespace (see below).
-        // - An unrelated link has the name of the container's interface (see below).
         endpoint.is_in_use = !is_process_path && !self.had_veth;
+        // If the saved path does not lead to a namespace, treat the namespace as deleted and the addresses as free.
         let Some(at_saved_path) = at_saved_path else {
             endpoint.forget_netns();
             return endpoint;
         };
 
-        // The namespace at the saved path may contain an unrelated link that has the name of the container's interface.
-        // DEL would delete that link, so clear the path that is passed to DEL as `CNI_NETNS`.
-        //
-        // If the path is like `/proc/PID/ns/net`, the unrelated link suggests that another process has reused the PID.
-        // In that case, also treat the container's namespace as deleted.
+        // The namespace at the saved path may contain an unrelated link with the name of the container's interface.
         let is_ifname_reused = at_saved_path.links.iter().any(|link| link.name == self.attachment.ifname);
         if is_ifname_reused && is_process_path {
+            // Another process has probably reused the PID in `/proc/PID/ns/net`, so treat the container's namespace as
+            // deleted. This also clears the path, so that DEL cannot delete the unrelated link.
             endpoint.forget_netns();
         } else if is_ifname_reused {
+            // Clear the path that DEL gets as `CNI_NETNS`, so that DEL cannot delete the unrelated link. The
+            // container's addresses count as free.
             endpoint.netns = String::new();
             endpoint.is_in_use = false;
         }

@@ -40,7 +40,8 @@ mod offset {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Extension {
     pub(crate) name: &'static str,
-    /// The version of the C structure in `data`. iptables has used the same versions for at least ten years.
+    /// The version of the C structure in `data`. cnm uses one fixed version of each structure, because iptables has not
+    /// changed these versions for at least ten years.
     pub(crate) revision: u8,
     pub(crate) data: Vec<u8>,
 }
@@ -119,14 +120,18 @@ const ESTABLISHED: u16 = 1 << 1 | 1 << 2;
 const DNAT: u16 = 1 << 7;
 
 impl Match {
-    /// Encodes the match for a rule with this transport protocol. Returns `None` for [`Match::Other`].
+    /// Encodes the match as the kernel's C structure. `protocol` is the IP protocol number of the match's rule.
+    ///
+    /// Returns `None` for [`Match::Other`], and for a port match that iptables cannot express.
     pub(super) fn to_kernel(&self, protocol: Option<u8>) -> Option<Extension> {
         Some(match self {
             Self::Comment(text) => {
+                // The structure is a NUL-terminated string in 256 bytes, so cut the text after 255 bytes.
                 Extension::new("comment", 0, 256, &[(0, text.as_bytes().get(..255).unwrap_or(text.as_bytes()))])
             }
             Self::DestinationPort(port) => destination_port(protocol?, *port)?,
             Self::DestinationPorts(ports) => {
+                // A `multiport` match holds at most 15 ports (`XT_MULTI_PORTS`).
                 let count = u8::try_from(ports.len()).ok().filter(|count| (1..=15).contains(count))?;
                 let ports: Vec<u8> = ports.iter().flat_map(|port| port.to_ne_bytes()).collect();
                 // The fields are the mode (1 is `XT_MULTIPORT_DESTINATION`), the number of ports, and the ports.

@@ -38,8 +38,8 @@ const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two status requests. cnm must poll, because the agent sends no events.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The maximum age of another host's last heartbeat at which `cnm cluster leave` assumes that the host has received the
-/// leave message.
+/// `cnm cluster leave` assumes that another host has received the leave message if that host's last heartbeat is less
+/// than this many seconds old.
 ///
 /// The agent gossips the message for 1.5 seconds, and cnm then checks the heartbeats. This limit is slightly shorter,
 /// so a heartbeat within the limit shows that the other host was reachable while the message was being sent.
@@ -81,9 +81,9 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
             .with_details("`ip address show` lists this host's addresses"));
     }
 
-    // Pass `--address` to the agent as its only seed. The agent determines its own address by looking up the route to
-    // the first seed, and taking the route's source address. If the seed is an address of this host, the source is that
-    // same address. So the agent advertises `--address` to the other hosts.
+    // To make the agent advertise `--address` as its own address, configure that address as the only seed. This works
+    // because the agent advertises the source address of its route to the first seed. For a local address, that source
+    // is the address itself.
     let seeds = address.into_iter().collect();
     agent_files::write_first_configuration(&Token {
         port: AGENT_PORT,
@@ -122,7 +122,7 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
 
     let current_token = self::token()?;
     // The token belongs to this host's cluster if it contains one of this host's keys. The two key lists need not be
-    // equal, because they differ during a key rotation.
+    // equal, because they differ during a key rotation. In a cluster with `insecure = true`, both lists are empty.
     let has_common_key =
         current_token.keys == token.keys || current_token.keys.iter().any(|key| token.keys.contains(key));
     if is_unanswered_join(&current_token)? {
@@ -170,7 +170,8 @@ fn signal_agent(signal: Signal) -> Result<(), Error> {
     sent.map_err(|error| Error::new(Code::Io, format!("cannot send {signal} to overlay-agent: {error}")))
 }
 
-/// Whether the agent reaches one of the token's hosts within [`ANSWER_TIMEOUT`], or the token lists only this host.
+/// Waits up to [`ANSWER_TIMEOUT`] until the agent reaches one of the hosts in `token`, and returns whether it did.
+/// Returns `true` at once if the token lists only this host's own addresses.
 fn reaches_a_seed(token: &Token) -> Result<bool, Error> {
     let is_reached = || {
         let hosts = agent::ask::<Status>(&Request::Status {}).map(|status| status.hosts).unwrap_or_default();
@@ -188,8 +189,8 @@ fn are_own_addresses(addresses: &[IpAddr]) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// Whether an earlier [`join`] wrote the agent's configuration, but no other host has ever answered. `current_token` is
-/// the result of [`token`], which reflects that configuration.
+/// Whether an earlier [`join`] wrote the agent's configuration file, but no other host has ever answered.
+/// `current_token` holds the port and the keys of that file.
 fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
     let has_contact = agent_files::remembers_hosts()
         || agent::ask::<Status>(&Request::Status {}).is_ok_and(|status| !status.hosts.is_empty());
@@ -197,8 +198,8 @@ fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
         return Ok(false);
     }
 
-    // Return `false` unless the file is exactly as `join` writes it. That excludes a file that somebody has edited, and
-    // a file from `cnm cluster init`, which begins with a "Written by" comment.
+    // Return `false` unless the configuration file is exactly as `join` writes it. That excludes a file that somebody
+    // has edited. It also excludes a file from `cnm cluster init`, which begins with a "Written by" comment.
     let Some(seeds) = agent_files::seeds_if_unedited(current_token) else { return Ok(false) };
     // COMPAT(0.2.0): in that version, `cnm cluster init` does not mark its configuration file with a comment, so the
     // file looks as if `join` had written it. Check `seeds` to tell the difference: only `join` lists another host
@@ -358,7 +359,7 @@ fn start_agent(runtime: &Runtime) -> Result<Started, Error> {
         })?;
         // `systemctl start` blocks until the agent is ready, or has failed.
         systemctl(&["start", agent::PROGRAM]).map_err(|error| Error::from(error).with_details(agent::diagnose()))?;
-        // Docker calls cnm's overlay driver through `cnm-overlay.socket`.
+        // If Docker is installed, enable the socket through which Docker calls cnm's overlay driver.
         if programs::find("dockerd", "docker.io").is_ok()
             && let Err(error) = systemctl(&["enable", "--now", "cnm-overlay.socket"])
         {

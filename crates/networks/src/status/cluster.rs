@@ -36,6 +36,7 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
     // Report the hosts whose heartbeats have stopped (`alive` is false). A host that had containers in one of
     // `networks` causes an error. Any other host causes only a warning.
     for host in status.hosts.iter().filter(|host| !host.alive) {
+        // A host has a tunnel address in each overlay in which it takes part.
         let common_overlays =
             Vec::from_iter(overlays.iter().filter(|(vni, _)| host.tunnel_addresses.contains_key(vni)));
         // `idle_networks` lists the overlays in which the host had no containers.
@@ -47,9 +48,9 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
         }
     }
 
-    // Besides the problems, `cnm status` prints what it has examined and what it has not. Record for these two lists
-    // whether the other hosts' VXLAN ports were tested. `host.ports` holds a host's test results, and is empty if the
-    // host was not tested.
+    // `cnm status` also lists what it has examined, and what it has not. Add the tests of the other hosts' VXLAN ports
+    // to the first list, and the untested hosts to the second. `host.ports` holds a host's test results, and is empty
+    // if the host was not tested.
     if status.hosts.iter().any(|host| !host.ports.is_empty()) {
         findings.record_check("the paths to other hosts", Ok(()));
     }
@@ -61,8 +62,10 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
     }
 }
 
-/// Describes a host whose agent sends no heartbeats. If the host does not answer pings either, `down` is true.
-/// Otherwise only its agent may have failed.
+/// Returns the problem to report for a host whose agent sends no heartbeats.
+///
+/// A host that does not answer pings either (`down`) is reported as down. For any other host, only the agent is
+/// reported as unreachable.
 fn unreachable_host_problem(Host { name, down, address, .. }: &Host) -> Problem {
     let problem = if *down {
         // The advice below suggests `cnm cluster rm HOST`. The shell would split a host name that contains a space, so

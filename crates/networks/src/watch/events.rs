@@ -3,7 +3,11 @@
 //! The watcher (`cnm repair --watch`) checks these containers in its next round, which is one pass of checks and
 //! repairs.
 //!
-//! Each change is an `Event`. An `EventSummary` collects the events between two rounds.
+//! Each change is an `Event`. An `EventSummary` collects the events between two rounds. It also assigns each event a
+//! *kind*, a string like `nft changed the firewall`. If events of one kind keep turning out to be harmless, the watcher
+//! reacts to them more slowly.
+//!
+//! A *sandbox* is a container's network namespace.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -67,6 +71,7 @@ pub(super) struct EventSummary {
     /// Whether another program has changed the firewall. If it has restored a saved ruleset, the rules of deleted
     /// containers may be back.
     pub(super) has_firewall_changed: bool,
+    /// Whether podman's network files have changed.
     pub(super) has_podman_changed: bool,
     /// Whether a runtime has saved or deleted the result of an ADD, so there may be new containers to check.
     pub(super) has_new_results: bool,
@@ -167,9 +172,9 @@ impl EventSummary {
     /// Returns a string that names the kind of the event. If events of one kind keep turning out to be harmless, the
     /// watcher reacts to them more slowly.
     fn add_link(&mut self, link: Link) -> String {
-        // For one of cnm's links, the kind of the event is the link's name. For another program's link, it is the
-        // link's type, like `veth`. Programs like Docker give each link a new name. If the name were used, each of
-        // their events would be of a new kind, and the watcher would never slow down its reaction to them.
+        // Return the link's name if the link is cnm's, and otherwise the link's type, like `veth`. Programs like Docker
+        // give each link a new name, so the name would hide from the watcher that the same harmless event keeps
+        // repeating.
         let event_kind = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
         // DEL moves a link to the link group `leaving_group` before it deletes the link.
         let is_being_removed =
@@ -190,9 +195,9 @@ fn is_cnm_program(name: &str) -> bool {
 /// Whether a container's attachment depends on the host link `link`. This is true in two cases:
 ///
 /// - The result of the attachment's ADD lists the link.
-/// - The link does not belong to a single container, but to the attachment's whole network, like a bridge (see
-///   [`is_link_of_network`]). A single container's link is recognised by the `OwnerTag` in its alias.
+/// - The link is shared by the attachment's whole network, like a bridge (see [`is_link_of_network`]).
 pub(super) fn needs_link(attachment: &Attachment, link: &Link) -> bool {
+    // An `OwnerTag` in the alias shows that a link belongs to one container, so such a link is not shared.
     attachment.interfaces().any(|interface| interface.name == link.name && !interface.is_in_sandbox)
         || (OwnerTag::read(&link.alias).is_none() && is_link_of_network(&attachment.network, &attachment.config, link))
 }

@@ -63,15 +63,15 @@ impl Pods {
             } else if attachment.ips().any(|ip| !pod_cidrs.iter().any(|subnet| subnet.contains(&ip))) {
                 outside_pod_cidr.push(pod);
             } else if endpoint.link_state != LinkState::Marked {
-                // Do nothing in this case: cnm does not recognise the pod's link as one that it manages. cnm marks its
-                // links by their name or alias, so an unmarked link may come from another project's plugin.
+                // Skip this pod, because another project's plugin may have connected it. cnm recognises the links that
+                // it manages by their name or alias, and has found no such link for this pod.
             } else if endpoint.netns_state != NetnsState::Exists {
                 // The pod exists, but its network namespace is not visible from cnm's container. Report this, because
                 // `cnm repair --watch` runs in cnm's container, too. Without access to the namespace, it cannot restore
                 // the pod's `hostPort` rules if they are deleted.
                 with_invisible_netns.push(format!("{pod} in {}", attachment.netns));
             } else if endpoint.is_renamed(&attachment.ifname) {
-                // Do nothing in this case: a pod that has renamed its interface, as KubeVirt does, manages the
+                // Skip this pod, because it has renamed its interface, as KubeVirt does. Such a pod manages the
                 // interface and its MTU itself.
             } else if let Err(error) = set_mtu(&runtime, &attachment, &endpoint.netns, mtu) {
                 problems.push(Problem::warning(

@@ -32,8 +32,10 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1300);
 /// A host is reported as unreachable after this time without a heartbeat. It is longer than [`HEARTBEAT_TIMEOUT`], so
 /// that a busy host or a restarting agent causes no false alarm.
 pub(in crate::cluster) const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a host must send heartbeats without a gap to count as steady. An unanswered test of a host's VXLAN port
-/// indicates a blocked port only if the host is steady, because a stopped agent does not answer either.
+/// How long a host must send heartbeats without a gap to count as *steady*.
+///
+/// For example, the test of a host's VXLAN port gets no answer if the port is blocked, but also if the host's agent is
+/// stopped. So the port is reported as blocked only if the host is steady.
 const STEADY_AFTER: Duration = Duration::from_secs(1);
 /// How long an agent's heartbeats can still arrive after it has exited, because other hosts relay them.
 const RELAYED_FOR: Duration = Duration::from_secs(3);
@@ -98,7 +100,8 @@ struct HeartbeatHistory {
     alive_since: Option<Duration>,
     /// The highest heartbeat counter from each agent process on the host, by the process's generation.
     heartbeats: HashMap<u64, Heartbeat>,
-    /// Whether [`Replicas::forget`] was called since the last heartbeat.
+    /// Whether [`Replicas::forget`] has removed the copy of the host's state. The state is not copied again until the
+    /// host's next heartbeat resets this flag.
     forgotten: bool,
 }
 
@@ -131,8 +134,9 @@ impl Replicas {
 
     /// Returns the live hosts, except the local host `this`.
     ///
-    /// Another machine can have the same host id as `this`, for example a cloned virtual machine. It is included once
-    /// its heartbeats prove that it is running.
+    /// A host with the same id as `this` is either a clone of this machine, or this host itself under a previous
+    /// address. Only a clone keeps sending heartbeats, so such a host is included only if
+    /// [`Self::outlives_relay_delay`] is true.
     pub(in crate::cluster) fn live_hosts(&self, this: &Member) -> impl Iterator<Item = &Member> + use<'_> {
         let address = this.address;
         let id = this.record.id;
@@ -166,12 +170,11 @@ impl Replicas {
         self.clock.now
     }
 
-    /// Whether heartbeats from `address` have kept arriving for at least [`RELAYED_FOR`]. That proves that an agent is
-    /// running there, because other hosts relay the heartbeats of an exited agent only for that long.
+    /// Whether heartbeats from `address` have kept arriving for at least [`RELAYED_FOR`]. If so, an agent is really
+    /// running there: other hosts relay the heartbeats of an exited agent only for that long.
     ///
-    /// The proof is needed for heartbeats that carry this host's own id, but another address. They may come from a
-    /// cloned machine, which is a real conflict. Or they may be old heartbeats that this host sent before its address
-    /// changed.
+    /// Callers use this if a host at another address has this host's id. If the result is true, that host is a clone of
+    /// this machine. If it is false, the heartbeats may be old ones that this host sent before its address changed.
     pub(in crate::cluster) fn outlives_relay_delay(&self, address: SocketAddr) -> bool {
         let Some(history) = self.histories.get(&address) else { return false };
         self.is_alive(address)
@@ -212,8 +215,9 @@ impl Replicas {
                 continue;
             }
 
-            // Get the state's `HostRecord`, which contains the epoch (the agent's restart counter). If the state is
-            // unchanged or has only partly arrived, use the record that was decoded earlier. Otherwise, decode it.
+            // The epoch (the agent's restart counter) is in the state's `HostRecord`. Decode that record only if the
+            // state has changed and has fully arrived. Otherwise, take it from `copy`, the stored copy of the same
+            // agent process's state.
             let copy = self.hosts.get(&address).filter(|replica| replica.source.generation == id.generation_id);
             let is_new = copy.is_none_or(|replica| replica.source.version != state.max_version());
             let new_record =
@@ -295,6 +299,7 @@ impl Replicas {
             let is_alive = self.is_alive(address);
             let Some(replica) = self.hosts.get_mut(&address) else { continue };
             let Some(network) = replica.host.networks.get(&vni) else { continue };
+            // Look up the gossip state that holds the host's endpoints in this network.
             let id = ChitchatId::new(address.to_string(), network.generation, address);
             let state = states.get(&id);
             let Some(state) = state.filter(|state| is_complete(state)) else {
