@@ -101,8 +101,11 @@ impl Redirection {
     /// If another DNS server occupies 127.0.0.11, also adds a route to the resolver's alternative address,
     /// 169.254.53.53.
     ///
-    /// `previous` is the sandbox's current redirection, if it has one, with the addresses of its open sockets. These
-    /// sockets are not opened again. `inherited` has the sockets of the resolver that ran before an upgrade.
+    /// Existing sockets are reused:
+    ///
+    /// - If the resolver already serves the sandbox, pass the current redirection and the addresses of the open sockets
+    ///   as `previous`.
+    /// - After an upgrade, sockets are taken from `inherited`, which holds the sockets of the old resolver process.
     pub(crate) fn install(
         &self,
         path: &str,
@@ -131,9 +134,10 @@ impl Redirection {
         }
         let installed = installed.map_err(|error| format!("cannot listen on {RESOLVER_ADDRESS} in {path}: {error}"))?;
 
-        // The sandbox needs the route to 169.254.53.53 (`ALTERNATIVE_ADDRESS`) only while queries to that address are
-        // redirected. Delete the route if the rules could not be installed, or if only the `previous` redirection used
-        // the address.
+        // Delete the route to the alternative address 169.254.53.53 if no rule redirects queries for that address.
+        // There are two such cases:
+        // - The route was added above, but the rules could not be installed.
+        // - The route is left from the `previous` redirection, and the new redirection uses 127.0.0.11.
         let had_route =
             self.has_foreign_resolver || previous.is_some_and(|(previous, _)| previous.has_foreign_resolver);
         let needs_route = self.has_foreign_resolver && installed.is_redirected;
@@ -194,6 +198,7 @@ impl Redirection {
                 BTreeSet::from([address])
             }
         };
+        // Close the sockets that were opened for a kind of rules that could not be installed.
         new_sockets.retain(|address, _| needed_addresses.contains(address));
         Ok(Installed { needed_addresses, new_sockets, is_redirected: redirected.is_ok() })
     }
@@ -306,10 +311,12 @@ fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, Stri
 
 /// Whether another DNS server, such as Docker's, listens on 127.0.0.11 in the calling thread's network namespace.
 ///
-/// The sign of such a server is an unconnected UDP socket on 127.0.0.11 whose port is not one of `LISTEN_PORTS`. There
-/// are two exceptions, in which the result is false despite such a socket:
-/// - `inherited` has a socket on 127.0.0.11:53. Then cnm's own resolver has listened there before an upgrade.
-/// - cnm's rules already redirect the queries for 127.0.0.11. Then the socket belongs to a DNS client, not to a server.
+/// Looks for an unconnected UDP socket on 127.0.0.11, and ignores the ports of cnm's own resolver (`LISTEN_PORTS`).
+/// Such a socket is assumed to belong to another DNS server, except in these cases:
+///
+/// - `inherited` has a socket on 127.0.0.11:53. This is the resolver's own socket from before an upgrade.
+/// - cnm's rules already redirect the queries for 127.0.0.11. cnm's resolver then serves that address, so the socket is
+///   assumed to belong to a DNS client.
 pub(crate) fn detect_foreign_resolver(inherited: &InheritedSockets) -> bool {
     // Search `/proc/net/udp` for an unconnected socket on 127.0.0.11. The second and third columns are the local and
     // the remote `ADDRESS:PORT`, in hexadecimal. An unconnected socket has only zeros in the remote column.

@@ -55,6 +55,8 @@ fn list_remote_overlays(runtime: &Runtime, status: &Status) -> Vec<RemoteOverlay
     networks
 }
 
+/// Formats the output: tables of the hosts, containers, ingress ports and overlays that this host does not use,
+/// followed by the agent's problems.
 fn text(status: &Status, remote_overlays: &[RemoteOverlay], style: Style) -> String {
     let hosts: Vec<_> = status.hosts.iter().map(host_row).collect();
     let mut text =

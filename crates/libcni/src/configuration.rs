@@ -38,8 +38,10 @@ const NO_TIME: &str = "0001-01-01T00:00:00Z";
 pub struct NetworkConfig {
     /// The network's name, from the key `name`.
     pub name: String,
-    /// The CNI version of the requests to the plugins: the highest supported version in `cniVersions` and `cniVersion`,
-    /// or else `cniVersion` as written. An empty string means 0.1.0.
+    /// The CNI version of the requests to the plugins. An empty string means 0.1.0.
+    ///
+    /// The keys `cniVersions` and `cniVersion` offer versions, and cnm takes the highest one that it supports. If cnm
+    /// supports none of them, this is the unchanged value of `cniVersion`.
     pub version: String,
     /// `disableCheck`: CHECK succeeds without calling the plugins.
     pub disable_check: bool,
@@ -49,7 +51,8 @@ pub struct NetworkConfig {
     pub plugins: Vec<Plugin>,
     /// The configuration that is saved with each attachment, because DEL may come after the file was deleted.
     pub bytes: Vec<u8>,
-    /// The configuration file. Empty if the network is built in, or was read from a saved attachment.
+    /// The path of the configuration file. Empty for a built-in network, and for the copy of a configuration that the
+    /// runtime saved at ADD.
     pub file: PathBuf,
     /// Whether the network has no file in cnm's configuration directory, and is known only from the copy of its
     /// configuration that the runtime saved at ADD. The file may have been deleted, or the runtime may use another
@@ -189,8 +192,10 @@ impl NetworkConfig {
         })
     }
 
-    /// Whether this is one of cnm's built-in networks `bridge`, `host` and `none`. A network counts as built in if it
-    /// has no file, and `is_from_cached_result` is false.
+    /// Whether this is one of cnm's built-in networks `bridge`, `host` and `none`.
+    ///
+    /// Two kinds of networks have no file: the built-in ones, and those that are known only from the configuration that
+    /// a runtime saved at ADD. `is_from_cached_result` tells the two kinds apart.
     pub fn is_built_in(&self) -> bool {
         self.file.as_os_str().is_empty() && !self.is_from_cached_result
     }
@@ -249,11 +254,13 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Adds the network from one configuration file. If an earlier file has the same network name, the later file is
-    /// normally reported as invalid.
+    /// Adds the network from one configuration file.
     ///
-    /// Multus and Istio are exceptions. They generate a second file from the pod network's file, and may keep the
-    /// network name. The original file is then used, and the generated file is ignored.
+    /// If two files have the same network name, only one of them is used:
+    ///
+    /// - Normally, the earlier file is used, and the later file is reported as invalid.
+    /// - Multus and Istio generate their own file from the pod network's file, sometimes with the same network name.
+    ///   The original file is then used, and the generated file is silently ignored.
     fn add_network(&mut self, network: NetworkConfig) {
         let Some(earlier) = self.networks.iter_mut().find(|earlier| earlier.name == network.name) else {
             return self.networks.push(network);
@@ -268,8 +275,8 @@ impl Directory {
         match (earlier.has_plugin(PluginKind::Multus), network.has_plugin(PluginKind::Multus)) {
             (true, false) => *earlier = network,
             (false, true) => {}
-            // `earlier` is a copy of `network` to which Istio has appended its plugin. Keep the original, so that
-            // `cnm network rm` does not delete Istio's file.
+            // `earlier` is Istio's copy of the file, with Istio's plugin appended. Use the original file instead.
+            // `cnm network rm` deletes the network's file, and must not delete a file that belongs to Istio.
             _ if is_extended_copy => *earlier = network,
             _ => {
                 let reason = format!("{} already defines the network {}", earlier.file.display(), network.name);
@@ -337,9 +344,9 @@ pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
     for text in BUILT_IN {
         let network = NetworkConfig::from_saved(text.as_bytes(), directory)?;
         if content.networks.iter().all(|other| other.name != network.name) {
-            // Enable GC, although the built-in `bridge.conflist` sets `disableGC`. That key matters only if a user
-            // copies the file to `/etc/cni/net.d`: CRI-O would find it there, and its GC would disconnect the
-            // containers of other runtimes. CRI-O never sees a built-in network, so GC is safe here.
+            // Ignore `disableGC` in the built-in `bridge.conflist`. The key is there for users who copy that file to
+            // `/etc/cni/net.d`, where CRI-O would find it. CRI-O's GC would then disconnect the containers of other
+            // runtimes. A built-in network is invisible to CRI-O, so it needs no such protection.
             content.networks.push(NetworkConfig { disable_gc: false, ..network });
         }
     }
@@ -404,7 +411,8 @@ fn read_flag(conf: &Node<'_>, key: &str) -> Result<bool, Error> {
     }
 }
 
-/// Returns the highest supported version in `cniVersions` and `cniVersion`, or else `cniVersion` as written.
+/// Returns the highest supported version among those in the keys `cniVersions` and `cniVersion`. If none of them is
+/// supported, returns the unchanged value of `cniVersion`.
 fn choose_version(conf: &Node<'_>) -> Result<String, Error> {
     let cni_version = conf.text("cniVersion")?.unwrap_or_default();
     let cni_versions = conf.strings("cniVersions")?;

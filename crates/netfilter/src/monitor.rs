@@ -50,7 +50,8 @@ pub struct FirewallChange {
     pub sender: Option<String>,
 }
 
-/// A socket for the notifications of nf_tables.
+/// Receives the kernel's notifications about changes of the nftables ruleset, and reports the transactions that may
+/// have broken the containers' networking.
 #[derive(Debug)]
 pub struct FirewallMonitor {
     socket: Netlink,
@@ -155,11 +156,11 @@ fn damage_of(
         Event::RuleDeleted(_) if table == FIREWALLD.name => Some(FirewallDamage::Possible),
         // A new rule jumps to `UFW_CHAIN`, which exists only while ufw is enabled. So ufw has become active.
         Event::RuleAdded(rule) if rule.target() == Some(UFW_CHAIN) => Some(FirewallDamage::Possible),
-        // A rule was added to or deleted from a forward chain:
-        // - In another program's chain, cnm's accept rules may have to move. They belong directly before the rule that
-        //   drops all remaining packets. If the chain's policy drops these packets instead, the accept rules belong at
-        //   the end of the chain.
-        // - In cnm's own chain, a new rule may mean that somebody has loaded a saved ruleset with stale rules.
+        // A rule was added to or deleted from a chain that filters forwarded packets:
+        // - If the chain is another program's, the rules that cnm has added there to accept the containers' packets may
+        //   be in the wrong position. They must come last, or directly before the chain's catch-all drop rule if there
+        //   is one.
+        // - If the chain is cnm's own, somebody may have loaded a saved ruleset that contains stale rules.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule)
             if forward_chains.contains(&(table.clone(), rule.chain.clone())) =>
         {
@@ -168,10 +169,10 @@ fn damage_of(
         // Ignore all other changes in cnm's own tables. Also ignore the table `nat`, in which the reference plugins
         // routinely delete chains.
         _ if is_cnm_table || table == "nat" => None,
-        // A rule that drops or rejects every packet was added or deleted. In an output chain, such a rule makes the
-        // table look like a VPN's kill switch, which blocks all traffic outside the VPN. cnm adds no accept rules to a
-        // kill switch, because containers would then bypass it. So cnm may have to add or remove its accept rules in
-        // this table.
+        // A rule that drops or rejects every packet was added or deleted. This can change whether cnm may add its
+        // accept rules to the table. If a table has such a rule in an output chain, cnm treats the table as a VPN's
+        // kill switch, which blocks all traffic outside the VPN. Containers must not bypass a kill switch, so such a
+        // table gets no accept rules.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule) if rule.refuses_all() => Some(FirewallDamage::Possible),
         // Another program has deleted a chain, has created a filter chain, or has changed a filter chain's policy.
         Event::ChainDeleted | Event::FilterChanged(_) => Some(FirewallDamage::Possible),

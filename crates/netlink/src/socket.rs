@@ -61,7 +61,7 @@ impl Netlink {
         Ok(Self { socket, sequence: 1, buffer: Vec::with_capacity(DATAGRAM_BUFFER_SIZE) })
     }
 
-    /// Joins a multicast group. [`Netlink::receive_now`] returns its events.
+    /// Joins a multicast group. Read the group's events with [`Netlink::receive_now`].
     pub fn join(&mut self, group: u32) -> io::Result<()> {
         // Only a bound socket receives events. With port id 0, the kernel chooses the id.
         self.socket.bind(&SocketAddr::new(0, 0))?;
@@ -84,7 +84,8 @@ impl Netlink {
     /// request has.
     pub const fn batch_for_other_process(&mut self) -> Batch {
         self.sequence = self.sequence.wrapping_add(1);
-        // Flip the highest bit, to stay far from the numbers of the following requests.
+        // Later requests count up from `self.sequence`. Flip the highest bit, so that they reach this message's
+        // sequence number only after about two billion messages.
         Batch::new(self.sequence ^ (1 << 31))
     }
 
@@ -164,10 +165,10 @@ impl Netlink {
 
     /// Sends a batch and returns one result for each message, in order. All messages must have [`flags::ACK`].
     ///
-    /// If the caller lacks privileges, netfilter refuses the first message and does not answer the others. So the first
-    /// message's result is also returned for every unanswered message.
-    ///
     /// Calls `each` for the objects that the kernel sends back ([`flags::ECHO`]).
+    ///
+    /// A message that the kernel does not answer gets the same result as the batch's first message. This is needed for
+    /// netfilter: if the caller lacks privileges, netfilter refuses the first message and ignores the rest.
     pub fn exchange(
         &mut self,
         batch: &Batch,
@@ -180,7 +181,8 @@ impl Netlink {
         let mut has_received = true;
         while missing > 0 && has_received {
             has_received = self.receive_now(|message| {
-                // An index beyond this batch belongs to a late reply to an earlier request.
+                // The sequence number shows which message of the batch the kernel is answering. If the number is
+                // outside the batch, this is a late reply to an earlier request, so ignore it.
                 let index = message.sequence.wrapping_sub(batch.first_sequence) as usize;
                 if index < replies.len() {
                     match acknowledgement(&message) {

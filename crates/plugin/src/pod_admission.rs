@@ -50,10 +50,12 @@ impl NewPod {
         let uid = arguments.get("K8S_POD_UID").unwrap_or_default();
         let pod = Self { namespace: namespace.to_owned(), link: owner.host_link() };
 
-        // The pod's namespace may get its first NetworkPolicy during this ADD. `cnm-kubernetes` then creates a marker
-        // file for the namespace, and afterwards reads the pods' record files. ADD uses the opposite order: it writes
-        // the pod's record file first, and then looks for the marker. So either ADD sees the marker and waits for the
-        // firewall rules, or `cnm-kubernetes` sees the pod.
+        // Write the pod's record file before checking for a NetworkPolicy. This order avoids a race if the namespace
+        // gets its first policy during this ADD.
+        //
+        // For a first policy, `cnm-kubernetes` creates the namespace's marker file, and then reads the pods' record
+        // files. Each side thus writes its own file before it looks for the other side's file. So either ADD finds the
+        // marker and waits for the firewall rules, or `cnm-kubernetes` finds the pod.
         let path = record_path(&pod.link);
         let record = format!("{namespace}/{name}/{uid}");
         file::replace(&path, &path.with_extension("new"), record.as_bytes(), Access::Public, Durability::Volatile)

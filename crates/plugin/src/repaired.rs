@@ -1,17 +1,19 @@
 //! Makes sure that objects restored by `cnm repair` are deleted together with their *endpoint*, the container's
 //! interface in a network.
 //!
-//! `cnm repair` calls a chained plugin, such as `portmap`, with REPAIR, cnm's extension of CNI. The plugin then
-//! restores its objects, such as firewall rules. Its DEL normally deletes them, but misses them in two cases:
+//! `cnm repair` calls a chained plugin, such as `portmap`, with the command REPAIR, cnm's extension of CNI. The plugin
+//! then restores its objects, such as firewall rules. Normally, the same plugin's DEL deletes them later. In two cases,
+//! the objects would be left behind:
 //!
-//! - The DEL ran just before the repair.
-//! - The runtime sends the DEL to the reference plugin of the same name instead of cnm's plugin.
+//! - The container is deleted during the repair, and the plugin's DEL has run before the objects are restored.
+//! - The runtime uses the CNI project's plugin of the same name, so cnm's plugin never gets the DEL.
 //!
-//! So the main plugin, such as `bridge`, deletes these objects, too. It can be relied on for two reasons: runtimes call
-//! its DEL after the chained plugins' DEL, and cnm repairs only endpoints whose main plugin is cnm's own.
+//! So the network's *main plugin*, which creates the interface (for example `bridge`), deletes these objects, too.
+//! Before a chained plugin restores anything, it lists its objects in the endpoint's *cleanup file*. The main plugin's
+//! DEL and GC delete whatever that file lists.
 //!
-//! Before a chained plugin restores anything, it writes into the endpoint's *cleanup file* what must be deleted later.
-//! The main plugin's DEL and GC work through that file.
+//! This covers both cases. Runtimes call the main plugin's DEL after the chained plugins' DEL. And the main plugin is
+//! always cnm's own, because cnm repairs no other endpoints.
 //!
 //! The first line of a cleanup file has the container id and the interface name. Each other line is a [`Cleanup`]: a
 //! kind of object to delete, such as `portmap` (published ports) or `vrf blue` (membership in the VRF `blue`).
@@ -39,9 +41,11 @@ const TEMPORARY_EXTENSION: &str = "new";
 /// `cleanups` names the kinds of these objects, such as the rules of `portmap`. They are saved in the endpoint's
 /// cleanup file. The main plugin's DEL reads that file and removes the objects.
 pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
-    // DEL runs on the host and must find the cleanup file. So write to /run only if it is the host's /run. cnm's
-    // Kubernetes pod has a private /run, into which the host's lock file `/run/cnm.lock` is mounted. A private /run is
-    // therefore recognised by being on a different file system than the lock file.
+    // Write the cleanup file to `/run` only if this process sees the host's `/run`, because DEL runs on the host and
+    // must find the file.
+    //
+    // cnm's Kubernetes pod has a private `/run`, into which the host's lock file `/run/cnm.lock` is mounted. So if
+    // `/run` and the lock file are on different file systems, `/run` is not the host's.
     let is_host_run = file_system_of(HOST_LOCK).is_none_or(|lock| Some(lock) == file_system_of("/run"));
     let [preferred, fallback] = DIRECTORIES;
     if is_host_run && record_in(preferred, owner, cleanups).is_ok() {

@@ -26,7 +26,7 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
 
     let Store { files, paths, boot, find_lan_user } = store;
     // Read the index (the cache of reserved addresses) only if the network's lock is free. A process that holds the
-    // lock may be writing the index.
+    // lock may be writing the index. If the lock is not free, `directory` is `None`, and the index file is skipped.
     let lock = files.open(&paths.lock).ok().filter(|lock| lock.try_lock_shared().is_ok());
     let directory = if lock.is_some() { files.stat(&paths.directory).ok() } else { None };
     let mut index = match directory.and_then(|directory| Index::open(files, &paths.index, &directory, boot)) {
@@ -41,9 +41,9 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
     };
     for set in sets {
         let free = next_free(set, None, *find_lan_user, |from, to| index.next_free(from, to))?;
-        // If no address is free, ADD releases the reservations from before the last boot, and may still succeed. So
-        // fail only if there is no sign of such reservations: neither the index file nor any reservation file is older
-        // than the boot.
+        // A full range set is not always an error: ADD would release the reservations from before the last boot, and
+        // try again. Such reservations may exist if the index file or a reservation file is older than the boot. In
+        // that case, STATUS succeeds.
         if free.is_none() && !index_predates_boot() && index.oldest_mtime >= boot.stale_cutoff() {
             return Err(Error::Exhausted { set: set.to_string() });
         }

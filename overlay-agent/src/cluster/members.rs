@@ -6,7 +6,7 @@
 //! - *unreachable*: it has sent no heartbeat for five seconds, which is long enough to report it to the user.
 //! - *down*: it ignores pings or has no valid cluster key. Only then are its containers disconnected.
 //!
-//! [`Members`] stores the other hosts in two fields:
+//! [`Members`] stores what this host advertises in the field `this`. It stores the other hosts in two fields:
 //!
 //! - `replicas` has a copy of each host's latest gossip state (a [`Member`]). The copy is dropped when the host goes
 //!   down.
@@ -69,10 +69,11 @@ pub struct Members {
     pub(crate) known: KnownHosts,
     /// The list of all networks in the cluster.
     pub(super) catalog: Catalog,
-    /// For each network that the user has removed on this host: its name, and its settings at the time of the removal.
+    /// The last settings of each network that the user has removed on this host, by network name.
     ///
-    /// The user may then create the network again with different settings. These replace the cluster's settings only if
-    /// the old settings, which are kept here, do not conflict with the cluster's current settings.
+    /// A user changes a network for the whole cluster by removing it on one host, and creating it there with new
+    /// settings. That is allowed only on a host whose old settings agree with the cluster's settings. This map keeps
+    /// the old settings for that check.
     pub(super) removed_here: BTreeMap<String, OverlayDefinition>,
     /// This host's settings for each network that `cnm network rm` is in the middle of removing, by network name.
     ///
@@ -152,8 +153,11 @@ impl Members {
         self.gossip.push(&written, self.others().map(|host| host.address));
     }
 
-    /// Makes this process's epoch (its restart counter) higher than the previous agent process's epoch, so that other
-    /// hosts prefer this process's state. Returns whether the epoch has changed.
+    /// Raises this agent's epoch (a restart counter) above the epoch that the agent had before its restart. Returns
+    /// whether the epoch has changed.
+    ///
+    /// Other hosts may still have this host's gossip state from before the restart. They prefer the state with the
+    /// higher epoch.
     pub(super) fn raise_epoch(&mut self) -> bool {
         // The previous process's state comes back by gossip, stored under this host's own address.
         let previous = self.replicas.get(self.this.address).map_or(0, |host| host.record.epoch);
@@ -171,26 +175,26 @@ impl Members {
         (before != self.alive).then(|| self.alive.difference(&before).copied().collect())
     }
 
-    /// Updates `known`, the list that remembers each host for 30 days, with what the live hosts advertise. Also updates
-    /// `this.absent`, the list of stopped and removed hosts that this host advertises. Returns whether `this.absent`
-    /// has changed.
+    /// Updates the list of known hosts (`known`) from what the live hosts advertise. Then chooses which stopped and
+    /// removed hosts this host advertises (`this.absent`), and returns whether that choice has changed.
     ///
-    /// `this.absent` is needed because gossip soon forgets a host that sends no heartbeats, so a new member would never
-    /// learn of that host. Normally, only the live host with the lowest id advertises such a list.
+    /// Gossip soon forgets a host that sends no heartbeats. A new member can therefore learn of a stopped or removed
+    /// host only if a live host advertises it. Normally, the live host with the lowest id does this for the whole
+    /// cluster.
     pub(super) fn update_known_hosts(&mut self) -> bool {
         let Self { id, this, replicas, known, socket, .. } = self;
         let alive: Vec<&Member> = replicas.live_hosts(this).collect();
 
         alive.iter().for_each(|host| known.add_live(host));
         for absent in alive.iter().flat_map(|host| &host.absent) {
-            // Another host may list this host as absent. Ignore that record. After a reinstallation, the record has
-            // this host's old id, so compare the address and the name as well.
+            // Ignore a record that describes this host itself. Compare the address and the name as well as the id,
+            // because a reinstallation gives this host a new id.
             let is_own = absent.id == Some(*id) || absent.is_replaced_by(this.address, &this.record.name);
-            // A removed host may join the cluster again. Once it is back, ignore the record of its removal.
+            // Ignore the record of a removal if the removed host has joined the cluster again.
             //
-            // A host does not count as back while its subnet reservations are dated before its removal
-            // (`still_excludes`). Other hosts may have reserved the same subnets since, and would lose them to the
-            // older reservations.
+            // The host counts as back only after it has renewed its subnet reservations (`still_excludes` checks this).
+            // If two hosts reserve the same subnet, the older reservation wins. So with its old reservations, the host
+            // could take a subnet away from a host that has reserved it in the meantime.
             let is_back = |host: &&Member| {
                 let is_same = absent.id == host.record.id || absent.is_replaced_by(host.address, &host.record.name);
                 host.address == absent.address && is_same && !absent.still_excludes(host)
@@ -213,8 +217,8 @@ impl Members {
         let absent: Vec<KnownHost> = if has_lowest_id {
             known.absent().chain(removals).cloned().collect()
         } else {
-            // Normally, the host with the lowest id advertises the removed hosts. But that host may not have learned of
-            // a removal yet, so this host advertises the removals that no other live host advertises.
+            // Advertising the removed hosts is the job of the host with the lowest id, but that host may not know of
+            // every removal yet. So this host adds the removals that are missing from all other live hosts' lists.
             let advertised = alive.iter().flat_map(|host| &host.absent).filter(|host| host.is_removed);
             let advertised: BTreeSet<_> = advertised.map(|host| (host.address, host.id)).collect();
             removals.filter(|host| !advertised.contains(&(host.address, host.id))).cloned().collect()
@@ -237,9 +241,11 @@ impl Members {
         }
     }
 
-    /// Merges the live hosts' lists of networks (catalogs) into this host's catalog. To avoid duplicates, this host
-    /// advertises only the entries that no live host with a lower id advertises. Returns whether those entries have
-    /// changed.
+    /// Merges the live hosts' lists of networks (catalogs) into this host's catalog. Then chooses which entries of the
+    /// catalog this host advertises, and returns whether that choice has changed.
+    ///
+    /// One host is enough to advertise an entry. So this host omits an entry if a live host with a lower id already
+    /// advertises it.
     pub(super) fn merge_catalogs(&mut self) -> bool {
         self.catalog.merge(self.replicas.live_hosts(&self.this).map(|host| &host.catalog));
         let hosts_with_lower_id = self.replicas.live_hosts(&self.this).filter(|host| host.record.id < Some(self.id));
@@ -250,19 +256,20 @@ impl Members {
         has_changed
     }
 
-    /// Drops two kinds of stale gossip state, and returns whether anything was dropped:
+    /// Drops the stale gossip state of hosts that were removed from the cluster or have changed their IP address.
+    /// Returns whether anything was dropped.
     ///
-    /// - the state of a host that was removed from the cluster;
-    /// - the state that is stored under a host's old IP address, after the host has moved to a new address.
+    /// Normally, a host's state is dropped when its address stops answering pings. But the address of a removed host,
+    /// or the old address of a moved host, may keep answering.
     ///
-    /// A host's state is normally dropped when the host ignores pings. That is not enough here, because the old address
-    /// may still answer pings.
-    ///
-    /// `is_complete` says whether the list of a host's containers has fully arrived from its new address. Until then,
-    /// the old state is kept, so that these containers stay connected.
-    pub(super) fn forget_previous_addresses(&mut self, is_complete: impl Fn(&Member) -> bool) -> bool {
-        let complete = self.replicas.live_hosts(&self.this).filter(|host| is_complete(host));
+    /// For a moved host, the state under the old address is dropped only after the host has advertised all its
+    /// containers from the new address. This keeps the containers connected. `has_all_containers_of` must return
+    /// whether all of a host's containers have been received.
+    pub(super) fn forget_previous_addresses(&mut self, has_all_containers_of: impl Fn(&Member) -> bool) -> bool {
+        let complete = self.replicas.live_hosts(&self.this).filter(|host| has_all_containers_of(host));
         let ids: BTreeSet<HostId> = complete.filter_map(|host| host.record.id).chain([self.id]).collect();
+        // A moved host has two states with the same id. Only the state under the new address is alive, so the filter
+        // `!is_alive` below selects the old state.
         let removed_or_moved = self
             .others()
             .filter(|host| self.known.is_removed(host) || host.record.id.is_some_and(|id| ids.contains(&id)));
@@ -352,6 +359,8 @@ impl Members {
 
     /// Returns the hosts that are down. Omits a host that has been down for more than a day, unless it still has host
     /// subnets reserved.
+    ///
+    /// Returns no hosts just after the agent's start, when the other hosts may not have answered yet.
     pub(crate) fn hosts_down(&self) -> impl Iterator<Item = &KnownHost> {
         self.known.iter().filter(|host| {
             let is_recent = unix_time().saturating_sub(host.last_heartbeat) < RECENTLY_DOWN_SECONDS;
@@ -361,11 +370,11 @@ impl Members {
     }
 
     /// Chooses this host's VXLAN tunnel address (VTEP) for a network whose configuration sets none. Normally, this is
-    /// the agent's own address.
+    /// the underlay address on which the agent receives gossip.
     ///
-    /// Returns `None` if another host's VTEP differs from its agent's address. The cluster may then use one network for
-    /// gossip and another for VXLAN, so the agent's address could be the wrong choice. The plugin `vxlan-overlay` then
-    /// takes an address of the link that has the default route.
+    /// Returns `None` if some other host uses different addresses for gossip and for VXLAN. The cluster may then have a
+    /// separate underlay network for VXLAN, in which the gossip address would be wrong. With `None`, the plugin
+    /// `vxlan-overlay` takes an address of the link that has the default route.
     pub(crate) fn default_tunnel_address(&self, vni: Vni) -> Option<IpAddr> {
         let may_use_other_underlay = |host: &KnownHost| {
             let is_recent = unix_time().saturating_sub(host.last_heartbeat) < RECENTLY_DOWN_SECONDS;

@@ -42,13 +42,14 @@ pub struct Overlay {
     /// The interface that has this host's tunnel address (the source address of its VXLAN packets). `None` if the
     /// address is on `lo` or on a dummy device, because other hosts' packets do not arrive there.
     pub(crate) local_device: Option<String>,
-    /// The interfaces on which the firewall accepts VXLAN packets from any sender, as long as the control plane
-    /// (`overlay-agent` or EVPN) has not provided the other hosts' addresses.
+    /// The interfaces on which the firewall expects VXLAN packets:
     ///
-    /// The list is usually empty. The exceptions are:
+    /// - In an encrypted network, the WireGuard device.
+    /// - With EVPN, or with `overlay-agent` 0.1.0-beta, the underlay's interfaces.
+    /// - In all other networks, none.
     ///
-    /// - In an encrypted network, it contains the WireGuard device.
-    /// - With EVPN, or with `overlay-agent` 0.1.0-beta, it contains the underlay's interfaces.
+    /// At first, the firewall accepts any sender on these interfaces. Once `overlay-agent` has listed the overlay's
+    /// hosts, the firewall accepts only those hosts.
     pub(crate) sender_devices: Vec<String>,
     /// `unreachable` routes to the subnets of a VPN underlay. They keep VXLAN packets from leaking through the default
     /// route while the VPN is down.
@@ -262,8 +263,10 @@ impl Tunnel {
         Ok(Self { vxlan, peers, underlay_conf, underlay, mtu })
     }
 
-    /// Asks `overlay-agent` to compare the network's settings with the other hosts' settings, and to return the address
-    /// ranges for this host's containers. `None` if the network does not use the agent.
+    /// Sends the network's settings to `overlay-agent`, which checks them for conflicts with the other hosts. The
+    /// agent's response contains the address ranges for this host's containers.
+    ///
+    /// Returns `None` if the network does not use the agent.
     fn ask_agent(
         &self,
         request: &Request,
@@ -288,17 +291,17 @@ impl Tunnel {
         settings.ask(request, context).map(Some)
     }
 
-    /// Returns the interfaces on which the firewall accepts VXLAN packets from any sender while the other hosts are
-    /// unknown. The list is usually empty; see [`Overlay::sender_devices`].
+    /// Returns the interfaces on which the firewall accepts VXLAN packets from any sender, until `overlay-agent` has
+    /// given the firewall the list of the overlay's hosts. Usually there are none; see [`Overlay::sender_devices`].
     fn sender_devices(&self, conf: &Node<'_>, response: Option<&Response>) -> Result<Vec<String>, Error> {
         let interfaces = &self.underlay.interfaces;
         // COMPAT(0.1.0-beta): that release's agent writes the allowed VXLAN senders to nftables sets that the current
         // rules do not read. With such an agent, accept VXLAN packets by their incoming interface instead.
         let has_old_agent = response.is_some_and(|response| response.has_old_firewall_layout);
         match self.peers.control_plane() {
-            // In an encrypted network, VXLAN packets always arrive on the WireGuard device, so the firewall can accept
-            // them by their interface. That is faster than the usual reverse path check, which looks up the route back
-            // to each packet's sender.
+            // In an encrypted network, VXLAN packets always arrive on the WireGuard device. So the firewall can check
+            // their incoming interface instead of doing the usual reverse path check. That is faster, because the
+            // reverse path check looks up the route back to each packet's sender.
             Some(ControlPlane::OverlayAgent) if self.underlay_conf.encrypted || has_old_agent => Ok(interfaces.clone()),
             Some(ControlPlane::Evpn) if interfaces.is_empty() => {
                 Err(conf

@@ -25,11 +25,11 @@ pub struct Forwarding {
     pub shared: bool,
     /// Which packets from other bridges of the host are accepted.
     pub ingress: Ingress,
-    /// Whether cnm accepts connections to the network's published ports in another firewall that drops forwarded
+    /// Whether cnm opens the network's published ports in another program's firewall, if that firewall drops forwarded
     /// packets by default.
     ///
-    /// With `None`, the host-wide setting in `/etc/cni/cnm-firewall.json` applies. If that is not set either, cnm
-    /// accepts these connections unless ufw is active.
+    /// With `None`, the host-wide setting in `/etc/cni/cnm-firewall.json` applies. If that is not set either, cnm opens
+    /// the ports unless ufw is active.
     pub accepts_published: Option<bool>,
     /// The firewall backend in which the rules are created.
     pub forwarding_backend: ForwardingBackend,
@@ -44,7 +44,8 @@ pub struct Forwarding {
 pub enum Ingress {
     /// Accepts packets from all bridges.
     Open,
-    /// Drops packets from other bridges whose own `ingressPolicy` is `same-bridge` or `isolated`.
+    /// Drops packets from another bridge if that bridge's `ingressPolicy` is `same-bridge` or `isolated`. Packets from
+    /// a bridge with the policy `open` still pass.
     SameBridge,
     /// Like [`Ingress::SameBridge`], and also drops packets between the containers on the network's own bridge.
     Isolated,
@@ -68,13 +69,12 @@ pub enum ForwardingBackend {
     /// cnm chooses nftables or iptables, depending on the host.
     Auto,
     /// cnm writes nftables rules through netlink. It also uses netlink to add its accept rules to the chains of
-    /// `iptables-nft`, such as `FORWARD`.
+    /// `iptables-nft`, such as `FORWARD`. If cnm detects firewalld, it adds the addresses to a firewalld zone as well.
     Nftables,
     /// cnm uses iptables and ip6tables, with the same chains as the CNI project's `firewall` plugin.
     Iptables,
-    /// cnm writes the same rules as for [`ForwardingBackend::Nftables`], and always adds the addresses to a firewalld
-    /// zone ([`Forwarding::zone`]). It fails if firewalld is not running. With `Nftables`, cnm uses the zone only if it
-    /// detects firewalld.
+    /// Like [`ForwardingBackend::Nftables`], but firewalld is required: cnm always adds the addresses to a firewalld
+    /// zone ([`Forwarding::zone`]), and fails if firewalld is not running.
     Firewalld,
 }
 

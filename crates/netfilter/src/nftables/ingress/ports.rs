@@ -1,10 +1,10 @@
 //! Writes the nftables rules for ingress ports: ports that all hosts of an overlay publish (routing mesh).
 //!
-//! The map `ingress_ports` sends each port's connections to a chain that load-balances between the port's containers. A
-//! range of consecutive ports can share one chain. In these rules, a container on another host appears with its
-//! *ingress address*: a stand-in address by which this host reaches that container.
+//! The map [`PORTS`] (`ingress_ports` in the kernel) sends each port's connections to a chain that load-balances
+//! between the port's containers. A range of consecutive ports can share one chain. In these rules, a container on
+//! another host appears with its *ingress address*: a stand-in address by which this host reaches that container.
 //!
-//! Besides that map, the ports have elements in these *auxiliary sets*:
+//! Besides that map, the ports have elements in these sets and maps:
 //!
 //! - `hairpins4` and `hairpins6`: the container ports for which connections from their own network are masqueraded.
 //! - `LOCAL_PORTS`: the ports that have a container on this host.
@@ -114,11 +114,8 @@ fn commit(nft: &mut Nft, changes: Vec<Change>) -> Result<(), KernelError> {
 /// Plans the changes that create the `wanted` load-balancing chains, point the map [`PORTS`] at them, and delete stale
 /// chains. If a port's rules change, the port is added to `written`.
 ///
-/// `earlier_chains` is the value that `wanted` had in the previous update. If a chain is the same in both, it is
-/// rewritten only if it has no rules in the kernel.
-///
-/// A chain is created in the same transaction as the first map element that jumps to it, and is deleted together with
-/// the last such element. So every chain has an element in [`PORTS`], and reading that map finds all stale chains.
+/// `earlier_chains` contains the chains of the previous update. If a chain has not changed since then, its rules are
+/// written only if they are missing in the kernel.
 fn plan_chains(
     nft: &mut Nft,
     earlier_chains: &BTreeMap<String, PortChain<'_>>,
@@ -128,6 +125,8 @@ fn plan_chains(
     let replies = nft.ask(&wanted.keys().map(|name| Request::Chain(INET, name)).collect::<Vec<_>>())?.replies;
     let mut existing: BTreeMap<Vec<u8>, Element> =
         nft.elements(&[&PORTS])?.into_iter().map(|element| (element.key.clone(), element)).collect();
+    // The map `PORTS` is enough to find all stale chains, because every chain has at least one map element that jumps
+    // to it. A chain is created in the same transaction as its first element, and deleted together with its last.
     let mut jumps = JumpCounts::count(existing.values(), wanted);
 
     let mut changes = Vec::new();
@@ -211,7 +210,13 @@ fn port_of(element: &Element) -> Option<(Protocol, u16)> {
     Some((Protocol::of_number(protocol)?, u16::from_be_bytes([high, low])))
 }
 
-/// Returns the set elements that the ingress `ports` need for hairpin NAT, local containers, retries and port ranges.
+/// Returns the elements that the ingress `ports` need in these sets and maps:
+///
+/// - `hairpins4` and `hairpins6`: the containers on other hosts, for hairpin NAT.
+/// - `LOCAL_PORTS`: the ports that have a container on this host.
+/// - `RETRY_PORTS`: the TCP ports on which a refused connection gets a second try.
+/// - `TARGET_PORTS`: the container port for each host port of a range.
+///
 /// The elements of the main map [`PORTS`] are not included; `plan_chains` creates those.
 fn required_elements(ports: &IngressPorts, chains: &BTreeMap<String, PortChain<'_>>) -> Vec<Element> {
     let mut elements: Vec<Element> = chains.values().flat_map(|chain| chain.target_ports(ports)).collect();
@@ -224,9 +229,9 @@ fn required_elements(ports: &IngressPorts, chains: &BTreeMap<String, PortChain<'
             elements
                 .push(Element::new(&maps(Family::of(target.ip())).hairpins, key.bytes(&target.port().to_be_bytes())));
         }
-        // List the port in `LOCAL_PORTS` if one of its containers is on this host. Docker may have its own DNAT rule
-        // for such a port, which would send every connection to the local container. So cnm load-balances the ports in
-        // this set in a chain that runs before Docker's rule.
+        // List the port in `LOCAL_PORTS` if one of its containers is on this host. cnm load-balances the ports in this
+        // set before Docker's rules see the packets. Otherwise, Docker's own DNAT rule for the port could send every
+        // connection to the local container.
         if port.reachable().any(|target| !is_ingress_address(target.ip())) {
             elements.push(Element::new(&LOCAL_PORTS, port_key((protocol, number))));
         }
