@@ -98,6 +98,7 @@ impl Server {
     }
 }
 
+/// Locks the file `path`, to make sure that only one agent runs on this host. Dropping the result releases the lock.
 fn lock(path: &Path) -> anyhow::Result<File> {
     let file = File::create(path).with_context(|| format!("create {}", path.display()))?;
     match file.try_lock() {
@@ -128,6 +129,7 @@ async fn accept_connections(listener: UnixListener, client: Client) {
     }
 }
 
+/// Reads one request from a connection, passes it to the agent's main loop, and writes the response.
 async fn serve(mut stream: UnixStream, client: Client) -> io::Result<()> {
     let mut line = String::new();
     BufReader::new((&mut stream).take(MAX_REQUEST_BYTES)).read_line(&mut line).await?;

@@ -91,6 +91,8 @@ impl Device {
             self.enable_ipv6()?;
             changes.push(Change::AddAddress(name, Address::without_dad(self.address)));
         }
+        // The kernel adds the subnet's route together with the address. Add the same route here, in case another
+        // program has deleted it.
         let route = Route { link: link.index, priority: PREFIX_METRIC, ..Route::new(self.address.trunc(), None) };
         changes.push(Change::AddRoute(route));
 
@@ -135,8 +137,8 @@ impl Device {
         self.set_keepalive(keepalives)
     }
 
-    /// Applies `changes` to the WireGuard peers. If a peer's endpoint changes, its keepalive is switched off and on,
-    /// which makes the kernel send a packet to the new endpoint at once.
+    /// Applies `changes` to the WireGuard peers, whose current settings are in `peers`. If a peer's endpoint changes,
+    /// its keepalive is switched off and on, which makes the kernel send a packet to the new endpoint at once.
     pub(super) fn change_peers(
         &mut self,
         mut changes: Vec<(PublicKey, PeerChange)>,

@@ -91,9 +91,9 @@ impl Planner {
         self.attempts.retain(|id, _| hosts.iter().any(|host| host.id == *id));
 
         for host in hosts {
-            // The preshared key is derived from the cluster's secret key. During a key rotation, each host has a list
-            // of such keys, and both ends of a connection must pick the same one. So the host with the lower id
-            // decides: both hosts go through its list, and take the first key that they share.
+            // The preshared key is derived from the cluster key. During a key rotation, each host has a list of cluster
+            // keys, and both ends of a connection must pick the same key. So both use the list of the host with the
+            // lower id, and take the first key in it that they have in common.
             let order = if this.id < host.id { KeyOrder::ThisHost } else { KeyOrder::OtherHost };
             // Skip a host that shares no cluster key with this host, for example after a key rotation. Its WireGuard
             // peer is then removed below.
@@ -116,6 +116,8 @@ impl Planner {
             }
         }
 
+        // Remove the peers that are not wanted. With `UnknownPeers::Keep`, spare the peers that belong to no known
+        // host.
         let stale = peers.keys().filter(|key| {
             let is_kept =
                 unknown_peers == UnknownPeers::Keep && !hosts.iter().any(|host| host.tunnel.public_key == **key);
@@ -133,8 +135,8 @@ impl Planner {
     /// Chooses the endpoint (UDP address) to set for the WireGuard peer of `host`. Returns `None` to keep the peer's
     /// current endpoint.
     ///
-    /// [`candidate_endpoints`] lists the possible endpoints. The first one is chosen if the host is new, or if that
-    /// list has changed. If the host does not answer in time, the next one is chosen.
+    /// Tries the [`candidate_endpoints`] of `host` in turn, and moves on to the next candidate if `host` does not
+    /// answer in time. Starts with the first candidate if `host` is new, or if its candidates have changed.
     fn choose_endpoint(
         &mut self,
         this: &OwnHost<'_>,
@@ -151,12 +153,14 @@ impl Planner {
         if has_changed || is_connected(peer) {
             *attempts = no_attempts;
         }
-        // A connected host keeps its endpoint as long as its list of possible endpoints stays the same. A connected
-        // host behind NAT always keeps it, because WireGuard learns the endpoint from that host's packets.
+        // Keep the endpoint of a working connection if the candidate endpoints are unchanged. If `host` is behind NAT,
+        // keep the endpoint in any case, because WireGuard learns it from the packets that `host` sends.
         if is_connected(peer) && (host.is_behind_nat || !has_changed) {
             return None;
         }
 
+        // Set an endpoint if the peer has none, or if the candidates have changed. Otherwise, try the next candidate
+        // only if the connection is needed and the last attempt has timed out.
         let is_new = peer.is_none_or(|peer| peer.endpoint.is_none());
         let is_due = attempts.time.is_none_or(|time| now.saturating_sub(time) >= ATTEMPT_TIMEOUT);
         if !(is_new || has_changed || (needs_connection(this, host) && is_due)) {
@@ -169,11 +173,12 @@ impl Planner {
         Some(chosen)
     }
 
-    /// Returns a relay if this host and `host` are both behind NAT, and no endpoint of `host` has answered.
+    /// Chooses a host that relays the packets between this host and `host`. Returns `None` unless both are behind NAT
+    /// and no endpoint of `host` has answered.
     ///
-    /// The relay must be connected to both hosts. Each seed (a host that agents contact first) advertises in `observed`
-    /// which hosts behind NAT it is connected to. If several seeds list both hosts, the seed with the lowest id is
-    /// chosen, so that both hosts choose the same relay.
+    /// The relay is a seed (a host that agents contact first) that is connected to both hosts. A seed's map `observed`
+    /// lists its connections to hosts behind NAT. If several seeds qualify, the one with the lowest id is chosen, so
+    /// that both hosts choose the same relay.
     fn find_relay(
         &self,
         this: &OwnHost<'_>,
@@ -192,8 +197,10 @@ impl Planner {
     }
 }
 
-/// Whether the WireGuard connection to a host must stay open. It must if the two hosts share an encrypted network. It
-/// also must if either host is behind NAT, because their agents then gossip through WireGuard.
+/// Whether the WireGuard connection to `host` must stay open. The connection is needed in two cases:
+///
+/// - The two hosts share an encrypted network.
+/// - At least one of them is behind NAT, so their agents gossip through WireGuard.
 const fn needs_connection(this: &OwnHost<'_>, host: &TunnelHost) -> bool {
     host.shares_encrypted_network || host.is_behind_nat || this.is_behind_nat
 }
@@ -208,16 +215,17 @@ fn without_unchanged(mut change: PeerChange, peer: Option<&Peer>) -> Option<Peer
     (change != PeerChange::default()).then_some(change)
 }
 
+/// Whether the peer's last handshake is recent enough for its WireGuard session to be valid.
 fn is_connected(peer: Option<&Peer>) -> bool {
     peer.is_some_and(|peer| peer.handshake.is_some_and(|age| age < SESSION_TIMEOUT))
 }
 
 /// Returns the endpoints (UDP addresses) at which `host` may be reachable, in the order in which to try them:
 ///
-/// - Its public address from the agent's setting `seeds`, which lists the hosts to contact first. This applies only if
-///   `host` is one of these seeds and is behind NAT.
-/// - If `host` is behind NAT: the public endpoints from which the seeds receive its packets.
-/// - The endpoint that `host` itself advertises. If `host` is behind NAT, this endpoint works only within its LAN.
+/// 1. If `host` is a seed behind NAT: the public address under which the setting `seeds` lists it. A seed is a host
+///    that agents contact first.
+/// 2. If `host` is behind NAT: the public endpoints from which the seeds receive its packets.
+/// 3. The endpoint that `host` itself advertises. If `host` is behind NAT, this endpoint works only within its LAN.
 fn candidate_endpoints(this: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHost]) -> Vec<SocketAddr> {
     let public = host.public_address.map(|address| SocketAddr::new(address, host.tunnel.endpoint.port()));
     let mut endpoints = Vec::from_iter(public);
@@ -225,8 +233,8 @@ fn candidate_endpoints(this: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHos
         let observed = hosts.iter().filter_map(|seed| seed.tunnel.observed.get(&host.id));
         endpoints.extend(observed);
     }
-    // Skip the host's private endpoint if it equals this host's own endpoint, which can happen behind different NATs.
-    // This host would otherwise send packets to itself.
+    // Two hosts in different private networks can advertise the same endpoint, such as 192.168.1.2 with the same port.
+    // Skip the endpoint in that case, or this host would send the packets to itself.
     if host.tunnel.endpoint != this.endpoint {
         endpoints.push(host.tunnel.endpoint);
     }

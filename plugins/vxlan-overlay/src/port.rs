@@ -25,7 +25,8 @@ pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan
     };
     for device in devices.iter().filter(|device| device.name != format!("vx{vni}")) {
         let LinkKind::Vxlan(other) = device.kind else { continue };
-        // A device in `external` mode has VNI 0, and sockets of both address families.
+        // Two devices conflict only if they use the same address family. A device in `external` mode, which is
+        // recognised by its VNI 0, uses both families.
         let has_same_family = other.vni == 0 || other.local.is_ipv4() == local.is_ipv4();
         let advice = format!("delete {} if nothing needs it", device.name);
         // A device with a flag such as `external` or `gbp` cannot share its UDP port with cnm's devices.
@@ -40,9 +41,11 @@ pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan
         }
     }
 
-    // Check whether another program has bound the port, but only for `cnm status`, which asks for all problems. This
-    // check can raise a false alarm, because the socket of a deleted VXLAN device stays open for a moment. If a
-    // runtime's STATUS call got that error, the runtime would report the node as not ready.
+    // If no VXLAN device uses the port, check whether another program has bound it. This check can raise a false alarm,
+    // because the socket of a deleted VXLAN device stays open for a moment.
+    //
+    // A false alarm in a runtime's STATUS call would mark the node as not ready. So run the check only for
+    // `cnm status`, which asks for all problems.
     if devices.is_empty() && request.asks_for_all_problems() && is_bound(context, vxlan) {
         return refuse("another program".into(), &format!("stop that program (see `ss -lunp sport = :{port}`)"));
     }

@@ -88,6 +88,7 @@ fn give_back_locked(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error>
     if kernel.has_sandbox() {
         // Search all links of the sandbox for the link that cnm or the reference plugin has moved.
         for link in kernel.links(Netns::Sandbox, ALL_LINKS)? {
+            // Read the name that the link had on the host. cnm and the reference plugin both save it in the alias.
             let name = match HostSettings::read(&link.alias) {
                 Some(settings) if OwnerTag::read(&link.alias).as_ref() == Some(&tag) => settings.name,
                 None if link.name == owner.ifname && is_from_reference_plugin(&link) => link.alias.clone(),

@@ -47,8 +47,9 @@ impl<D: Driver> Verbs<'_, D> {
         let link = PendingRepair { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope }
             .find_link(kernel)?;
 
-        // Reserve the container's addresses again. If that fails with DHCP, return the error only at the end: a fault
-        // on the host may be why the DHCP server is unreachable. With any other IPAM plugin, fail at once.
+        // Reserve the container's addresses again. A failure normally ends the repair at once. DHCP is the exception:
+        // its server may be unreachable because of the very fault that is to be repaired. So after a DHCP error,
+        // continue, and return the error at the end.
         let lease_outcome = match ipam {
             Some(ipam) if ipam.is_dhcp() => restore_lease(ipam),
             Some(ipam) => {
@@ -98,17 +99,19 @@ impl PendingRepair<'_> {
         // were just restored.
         let mut lock = HostLock::take(kernel, LockMode::Shared)?;
         let session = &mut Session::new(lock.kernel(), &mut state);
-        // A network may use *foreign* links, which another program has created, such as an administrator's bridge. cnm
-        // does not restore a foreign link, so fail if one is missing or down. Once a link is deleted, the kernel cannot
-        // tell who created it. So ADD has listed the names of the foreign links in the host-side veth's `alias`.
+        // Fail if a *foreign* link is missing or down, because cnm does not restore such links. A link is foreign if
+        // the network uses it but another program has created it, such as an administrator's bridge.
+        //
+        // A deleted link cannot show who created it. For that case, ADD has saved the names of the foreign links in the
+        // host-side veth's `alias`.
         let foreign = link::foreign_links(session, &network.resources, alias)?;
         link::require_foreign(session, &network.resources, &foreign)?;
         self.keep_bridge_macs(session, &mut network)?;
         resources::repair_all_shared(session, &owner.network, network.lifetime, &network.resources)?;
         let addresses: Vec<_> = previous.ips.iter().map(|ip| ip.address).collect();
-        // `repair_link` also restores the host-side veth's alias. That alias must still list the foreign links, such as
-        // an administrator's bridge. Otherwise, if such a link is deleted later, the next repair would take it for one
-        // of cnm's links and recreate it.
+        // Restore the container's link, including the host-side veth's alias. Keep the list of `foreign` links (links
+        // that other programs have created) in that alias. Later repairs need the list, so that they do not recreate a
+        // deleted link that belongs to another program.
         let host_veth = self.repair_link(session, owner.full_alias(&addresses, join.name.as_deref(), &foreign))?;
         drop(lock);
 
@@ -121,8 +124,8 @@ impl PendingRepair<'_> {
             // veth may have a different name (`host_veth`), so put the actual name into the objects to repair.
             replace_link_name(&mut link_resources, &link.name, &host_veth);
             replace_link_name(&mut address_resources, &link.name, &host_veth);
-            // If the veth does not have cnm's name, the reference plugin has created it. Add no `macspoofchk` rules for
-            // such a veth, because the reference plugin has these rules in its own tables.
+            // If the two names differ, the veth was created by the reference plugin. That plugin keeps the veth's
+            // `macspoofchk` rules in its own tables, so cnm must not add them again.
             intents.retain(|intent| host_veth == link.name || !matches!(intent, Intent::SpoofCheck { .. }));
         }
 
@@ -135,14 +138,15 @@ impl PendingRepair<'_> {
         firewall::repair(kernel, owner, &intents)?;
 
         let session = &mut Session::new(kernel, &mut state);
+        // Restore the objects that depend on the IP addresses: first the network's, then the container's.
         resources::repair_all_shared(session, &owner.network, network.lifetime, &join.network)?;
         route::omit_replaced_defaults(session, self.request, &mut address_resources)?;
         route::set_missing_default_metrics(session, self.request, &mut address_resources)?;
         resources::repair_all(session, &address_resources)
     }
 
-    /// Returns the link that ADD has set up: the host's end of a veth pair, or else the interface in the container.
-    /// Returns `None` if the plugin creates no link.
+    /// Returns the link that ADD has set up. For a veth pair, this is the host-side veth. For other kinds, such as
+    /// macvlan, it is the interface in the container. Returns `None` if the plugin creates no link.
     ///
     /// Fails if the link is missing, or if a DEL has begun to delete it. Also fails if the container's interface or
     /// network namespace has been replaced since ADD.
@@ -162,11 +166,12 @@ impl PendingRepair<'_> {
                 .with_details("it needs no repair; if this persists, disconnect the container again (CNI DEL)"));
         }
 
-        // Check that the container still has the interface that ADD created. With a veth pair, the other end must be in
-        // the container's namespace. Any other link must have this attachment's tag in its alias.
+        // Check that the container still has the interface that ADD created.
         let is_original = match (spec.netns, OwnerTag::read(&link.alias)) {
-            // `parent_netns` is the id of the namespace that holds the veth's other end.
+            // `link` is a host-side veth. Its peer must be in the container's network namespace, unless only the host
+            // is repaired. `parent_netns` is the id of the peer's namespace.
             (Netns::Host, _) => self.scope == Scope::Host || link.parent_netns == session.kernel.sandbox_id()?,
+            // `link` is in the container. The tag in its alias identifies the attachment to which it belongs.
             (Netns::Sandbox, Some(tag)) => tag == self.owner.tag(),
             // The reference plugins set no alias, so recognise their link by the MAC address in prevResult.
             (Netns::Sandbox, None) => recorded_mac(self.interface).is_none_or(|mac| link.mac == Some(mac)),

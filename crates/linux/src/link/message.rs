@@ -2,6 +2,7 @@
 //! (see `linux/if_link.h`).
 //!
 //! A function that takes a [`Batch`] only appends a request or its attributes to the batch. The caller sends the batch.
+//! The *sandbox* is the container's network namespace.
 
 use std::net::IpAddr;
 use std::os::fd::RawFd;
@@ -61,10 +62,10 @@ pub(super) struct References {
     pub(super) sandbox: Option<RawFd>,
 }
 
-/// Creates a link under `name`. The kernel refuses it with `EEXIST` if the name is taken.
+/// Creates a link named `name`. The request fails with `EEXIST` if the name is taken.
 ///
-/// If the link is created in the socket's own network namespace, the kernel replies with the new link (`NLM_F_ECHO`).
-/// This saves a lookup.
+/// The request sets `NLM_F_ECHO`, so that the kernel replies with the new link and the caller need not look it up. The
+/// kernel sends that reply only if the link is created in the netlink socket's own network namespace.
 pub(super) fn create(batch: &mut Batch, spec: &LinkSpec, name: &str, references: References) {
     let link_flags = if spec.up { IFF_UP } else { 0 } | if spec.promisc { IFF_PROMISC } else { 0 };
     let link_flags = link_flags.cast_unsigned();
@@ -76,8 +77,8 @@ pub(super) fn create(batch: &mut Batch, spec: &LinkSpec, name: &str, references:
     if spec.peer.is_some() {
         one_queue(batch);
     }
-    // A link with a parent, like a macvlan, is requested in the parent's network namespace. If the new link belongs in
-    // the sandbox instead, pass the sandbox's file descriptor, so that the kernel creates the link there.
+    // If the link has a parent, as a macvlan does, this request is sent through a socket in the parent's network
+    // namespace. To create the link in the sandbox instead, the request must pass the sandbox's file descriptor.
     if spec.netns != spec.requested_in() {
         batch.u32(IFLA_NET_NS_FD, references.sandbox.unwrap_or(-1).cast_unsigned());
     }

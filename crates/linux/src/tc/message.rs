@@ -75,8 +75,8 @@ pub(super) fn request_qdisc(batch: &mut Batch, link: u32, parent: u32) {
 /// The request always fails, so it never replaces an existing qdisc of `lo`. The error is `EINVAL` if the kernel
 /// supports the kind, and `ENOENT` if it does not.
 pub(crate) fn request_qdisc_without_options(batch: &mut Batch, kind: &str) {
-    // With both `REPLACE` and `EXCL`, the kernel tries to create a new qdisc even if `lo` already has one. That attempt
-    // is what makes the kernel look up `kind`.
+    // The kernel looks up `kind` only when it tries to create the qdisc. Combining `REPLACE` with `EXCL` makes it try
+    // even if `lo` already has a qdisc.
     let create = flags::ACK | flags::CREATE | flags::REPLACE | flags::EXCL;
     batch.message(RTM_NEWQDISC, create, &header(LOOPBACK, 0, TC_H_ROOT, 0));
     batch.text(TCA_KIND, kind);

@@ -39,8 +39,9 @@ fn call(object: [&str; 3], method: &str, arguments: &[&str]) -> Result<String, K
 /// Whether firewalld is running. Avoids starting `busctl` on a host without firewalld or without a system bus.
 pub(crate) fn is_running() -> bool {
     let exists = |file: &str| Path::new(file).exists();
-    // Under a rootless runtime, `run_path` returns a private path, so the host's D-Bus socket is not found. That is
-    // intended: the host's firewalld does not filter packets in the runtime's network namespace.
+    // The host's firewalld does not filter packets in a rootless runtime's network namespace, so it should count as not
+    // running there. `run_path` achieves this: under such a runtime, it maps `SOCKET` into a private directory, which
+    // does not have the host's D-Bus socket.
     let can_run = POLICIES.into_iter().any(exists) && system::user_namespace::run_path(SOCKET).exists();
     (can_run || std::env::var_os("DBUS_SYSTEM_BUS_ADDRESS").is_some())
         && call(BUS, "NameHasOwner", &[FIREWALLD]).is_ok_and(|reply| reply == "b true")

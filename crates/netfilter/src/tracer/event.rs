@@ -34,7 +34,7 @@ pub struct Checkpoint {
     pub layer: Layer,
     /// The netfilter hook that the packet is passing. A device's ingress hook is reported as `Prerouting`.
     pub hook: HookPoint,
-    /// Whether the packet is at the beginning of the hook, or at the end, after all other programs' chains.
+    /// Whether the packet was seen before or after it passed the hook's firewall chains.
     pub position: Position,
     /// The packet's headers at this point.
     pub headers: Headers,
@@ -44,8 +44,8 @@ pub struct Checkpoint {
     pub output: u32,
     /// The packet's firewall mark.
     pub mark: u32,
-    /// Whether the `Tracer` itself has dropped the packet here, rather than a firewall. The tracer's user can request
-    /// such a drop (`Pattern::stop`), to keep a test packet from reaching its destination.
+    /// Whether the `Tracer` itself has dropped the packet here. It does so if `Pattern::stop` asks for it, to keep a
+    /// test packet from reaching its destination.
     pub is_stopped: bool,
 }
 
@@ -112,9 +112,9 @@ pub enum Action {
 /// Parses a trace event. Returns the event, and the index of the `Pattern` that has selected the packet for tracing.
 /// Returns `None` for packets that another process traces.
 ///
-/// `own_table` is the name of the tracer's nftables table. Only the events from that table reveal which pattern the
-/// packet has matched. But all events of a packet carry the same trace id. So the function stores the pattern's index
-/// under that id in `pattern_by_id`, and looks it up for events from other tables.
+/// `own_table` is the name of the tracer's nftables table. An event from that table names the packet's pattern, and
+/// this function records the pattern in `pattern_by_id`, under the packet's trace id. An event from another table has
+/// only the trace id, so its pattern is looked up in that map.
 pub(super) fn parse(
     message: &Message<'_>,
     own_table: &str,

@@ -30,8 +30,8 @@ impl MatchedRule {
         self.table.name
     }
 
-    /// Whether this rule drops, rejects or jumps without any condition, and so applies to every packet. Also true if
-    /// `self` stands for the chain's policy, which has no handle.
+    /// Whether this is a drop, reject or jump rule that applies to every packet. A chain's policy also counts as
+    /// unconditional.
     pub fn is_unconditional(&self) -> Result<bool, KernelError> {
         let Some(handle) = self.handle else { return Ok(true) };
         let (mut nft, _) = Nft::open(&[])?;
@@ -41,9 +41,11 @@ impl MatchedRule {
             .any(|rule| rule.handle == handle && matches!(rule.effect, Effect::RefuseAll | Effect::Jump(_))))
     }
 
-    /// Whether the rule is in a table to which cnm must not add its rules that accept container traffic. That is the
-    /// case if the host's firewall settings list the table in `forbiddenTables`, or if the table looks like a VPN's
-    /// kill switch.
+    /// Whether the rule's table is off limits to cnm.
+    ///
+    /// cnm normally adds rules to other firewalls' tables, to accept container traffic. It leaves a table alone if the
+    /// host's firewall settings list the table in `forbiddenTables`. It also leaves alone a table that looks like a
+    /// VPN's kill switch, unless the settings list that table in `allowedTables`.
     pub fn is_in_excluded_table(&self, family: Family) -> Result<bool, KernelError> {
         let (mut nft, _) = Nft::open(&[])?;
         match ForwardChain::list(&mut nft)?.iter().find(|chain| chain.table == self.table) {

@@ -19,16 +19,18 @@ const DNS_PORT: u16 = 53;
 
 /// Fails if a process listens on a host port of `mappings`, or if another container publishes the port.
 ///
-/// `held` lists the ports that other containers publish with nftables or iptables. The plugin `portmap` also looks for
-/// such conflicts, but it reads the rules of only one of these two backends. `default_host_ip` is the host address at
-/// which the network publishes mappings without `hostIP`.
+/// `default_host_ip` is the host address at which the network publishes mappings without `hostIP`. `held` lists the
+/// ports that other containers publish, whether with nftables or with iptables.
+///
+/// The plugin `portmap` also checks for other containers' ports. Its check is not enough, because it reads either the
+/// nftables rules or the iptables rules, but not both.
 pub(crate) fn check_host_ports(
     mappings: &[PortMapping],
     default_host_ip: Option<IpAddr>,
     held: &[HeldPort<'_>],
 ) -> Result<(), Error> {
-    // COMPAT(0.1.0-beta): for containers that were connected by that release, `cnm-resolver` listens on port 53 of
-    // their gateway addresses. Those sockets must not prevent publishing port 53.
+    // COMPAT(0.1.0-beta): containers that were connected by 0.1.0-beta send DNS queries to their gateway address, so
+    // `cnm-resolver` listens on port 53 there. Those sockets must not prevent publishing port 53.
     let resolver_addresses = dns::gateways()?;
     for mapping in mappings {
         let port = mapping.host_port;
@@ -62,8 +64,8 @@ pub(crate) fn check_host_ports(
 /// Looks for a process whose socket conflicts with publishing `port` at `host_ip`. Returns the address at which the
 /// port is in use.
 ///
-/// If `host_ip` is `None` or a wildcard, all [`published_addresses`] are tested. This test ignores listeners on port 53
-/// of the `resolver_addresses`, because they may belong to cnm's own DNS server.
+/// If `host_ip` is `None` or a wildcard, the port is tested at all [`published_addresses`]. In that case, port 53 is
+/// not tested at the `resolver_addresses`, where cnm's own DNS server may be listening.
 fn find_listener(
     protocol: &str,
     host_ip: Option<IpAddr>,
@@ -76,16 +78,16 @@ fn find_listener(
         return Ok(is_port_in_use(protocol, ip, port).then_some(ip));
     }
 
-    // First try the wildcard addresses: if they can be bound, no process listens on the port at all. Otherwise the
-    // listener may still be harmless, because ports are not published at every address (not at 127.0.0.53, for
-    // example). So in that case, test each address at which the port will be published.
+    // If the port can be bound at the wildcard addresses, no process listens on it at any address.
     let wildcards = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     if !wildcards.into_iter().any(|ip| is_port_in_use(protocol, ip, port)) {
         return Ok(None);
     }
+    // Some process listens on the port. That is a conflict only at an address where the port will be published. For
+    // example, a listener at 127.0.0.53 is harmless.
     for ip in published_addresses()? {
-        // COMPAT(0.1.0-beta): `cnm-resolver` listens on port 53 at the gateways of containers that that release has
-        // connected. Those sockets are not a conflict.
+        // COMPAT(0.1.0-beta): `cnm-resolver` listens on port 53 of the gateway addresses, for containers that were
+        // connected by 0.1.0-beta. Those sockets are not a conflict.
         let is_resolver = port == DNS_PORT && resolver_addresses.contains(&ip);
         if !is_resolver && is_port_in_use(protocol, ip, port) {
             return Ok(Some(ip));
@@ -105,8 +107,8 @@ fn is_port_in_use(protocol: &str, ip: IpAddr, port: u16) -> bool {
     result.is_err_and(|error| error.kind() == AddrInUse)
 }
 
-/// Returns the addresses at which a port without `hostIP` is published: all host addresses except IPv6 link-local
-/// addresses and loopback addresses other than 127.0.0.1.
+/// Returns the addresses at which a port without `hostIP` is published. These are the host's addresses, with two
+/// exceptions: IPv6 link-local addresses are left out, and 127.0.0.1 is the only loopback address included.
 fn published_addresses() -> Result<Vec<IpAddr>, Error> {
     let mut host = Linux::open(None)?;
     let mut addresses = vec![Ipv4Addr::LOCALHOST.into()];

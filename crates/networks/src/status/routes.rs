@@ -124,9 +124,11 @@ impl HostRouting<'_> {
             mark: 0,
         };
         let Some(route) = self.table.route(packet)? else {
-            // The host has no route for the container's packet. Do not report that as a fault in two cases: if the link
-            // with the container's gateway address is in a VRF (it then has a master), or if the host's own packets
-            // have no route to the Internet either.
+            // The host has no route for the container's packet. This counts as a fault only if the host has a route to
+            // the Internet for its own packets.
+            //
+            // If the container's gateway is in a VRF (its link then has a master), report no fault. The host's own
+            // packets use another routing table, so their route proves nothing.
             if gateway_link.master != 0 {
                 return Ok(None);
             }

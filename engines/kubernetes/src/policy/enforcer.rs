@@ -8,6 +8,8 @@
 //!
 //! The rules filter only new connections. So when a pod's address is reused, its conntrack entries must be deleted, or
 //! the new pod would inherit connections that were allowed for the old pod.
+//!
+//! A *sandbox* is the network namespace of a pod on this node. The enforcer identifies it by the pod's host-side veth.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -42,7 +44,8 @@ pub enum Enforcement {
     On,
     /// Policies are not enforced. If the cluster has any, cnm warns about them.
     Off,
-    /// The mode `overlay` cannot enforce policies. If the cluster has any, cnm warns about them.
+    /// Policies are not enforced, because cnm runs in the mode `overlay`, which does not support them. If the cluster
+    /// has policies, cnm warns about them.
     Unsupported,
 }
 
@@ -84,7 +87,7 @@ pub struct Enforcer {
     /// The object kinds (policies, pods, namespaces) for which the API has delivered a complete list.
     listed_kinds: BTreeSet<Kind>,
     watch_errors: BTreeMap<Kind, String>,
-    /// The error of the last [`Enforcer::synchronize`].
+    /// The error of the last [`Enforcer::synchronize`] or [`Enforcer::inspect`].
     error: Option<String>,
     /// Whether the next `synchronize` must also search the node for pods' interfaces, and update the files from which
     /// the CNI plugin learns which namespaces have policies.
@@ -94,8 +97,6 @@ pub struct Enforcer {
     ///
     /// A pod that was deleted before this process started may have left conntrack entries. This set shows whether a new
     /// pod's address has such entries, so that the conntrack table need not be searched for each new pod.
-    ///
-    /// With this snapshot, the conntrack table need not be searched for each new pod.
     initial_conntrack_addresses: Option<BTreeSet<IpAddr>>,
     /// One of the pods that were connected by another project's `ptp` plugin instead of cnm's, if there are any.
     /// [`Enforcer::report`] names this pod in an error message.
@@ -134,8 +135,10 @@ impl Enforcer {
     /// Records an API event without changing the kernel. Pass all events that have already arrived, and then call
     /// [`Enforcer::synchronize`] once.
     pub fn handle(&mut self, kind: Kind, event: ObjectEvent) {
-        // A policy event can change which namespaces have policies, so it needs a scan. So does an event of a kind that
-        // is not completely listed yet: the event may complete the list, after which the pods' rules can be written.
+        // Set `needs_scan` in two cases:
+        // - For a policy event, because the files that list the namespaces with policies may need an update.
+        // - While the API is still listing the objects of this kind. If this event completes the list, the pods' rules
+        //   can be written, which requires a search for the pods' interfaces.
         self.needs_scan |= kind == Kind::Policy || !self.listed_kinds.contains(&kind);
         self.watch_errors.remove(&kind);
         match event {
@@ -180,8 +183,8 @@ impl Enforcer {
             _ => return Ok(()),
         }
 
-        // Tell the CNI plugin which namespaces have policies, with one file for each. That can fail on a full disk.
-        // Update the pods' firewall rules anyway, and return the write error afterwards.
+        // Write a file for each namespace that has a policy. The CNI plugin reads these files during ADD. If writing
+        // fails, for example on a full disk, still update the firewall rules, and return the error afterwards.
         let mut written = Ok(());
         if self.needs_scan {
             let namespaces = self.cluster.namespaces_with_policies().map(String::as_str).collect();
@@ -312,6 +315,8 @@ impl Enforcer {
             Some(addresses) => addresses,
             None => self.initial_conntrack_addresses.insert(Conntrack::open()?.addresses()?),
         };
+        // An address that was in the initial conntrack table may have belonged to a pod that this process never saw.
+        // Add it to `cluster.released`, the addresses whose conntrack entries are to be deleted.
         for address in addresses {
             let had_connections = initial_conntrack_addresses.remove(address);
             if had_connections {

@@ -1,11 +1,13 @@
 //! Finds plugin binaries that the node's CNI configuration needs, but that another DaemonSet has replaced or deleted.
 //!
 //! Two cases are reported:
-//! - cnm's `ptp` was overwritten, for example by the reference plugin. This matters after a boot, while the routes to
-//!   other nodes are still missing. During that time, cnm's `ptp` adds `unreachable` routes for the pod subnets.
-//!   Another `ptp` does not, so packets for other nodes' pods take the default route.
+//! - cnm's `ptp` was overwritten, for example by the reference plugin.
 //! - Another program, such as a service mesh, has added its plugin to the configuration, but the plugin's binary is
 //!   missing. This happens when that program is uninstalled.
+//!
+//! An overwritten `ptp` is a problem after a boot, when pods can start before the routes to other nodes exist. Packets
+//! for other nodes' pods would then take the default route. cnm's `ptp` prevents this by adding `unreachable` routes
+//! for the pod subnets, but other `ptp` plugins do not.
 
 use libcni::runtime::Runtime;
 use pod_routes::{Advertisement, Mode};
@@ -40,8 +42,8 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
         problems.push(Problem::new(severity, msg, "delete cnm's pod on this node; the new pod installs the plugins"));
     }
 
-    // Check the plugins that other programs have added to the configuration. If a binary is not in /opt/cni/bin, only
-    // warn, because the runtime may find it in another directory.
+    // Check that each plugin that another program has added to the configuration has a binary in /opt/cni/bin. A
+    // missing binary is only a warning, because the runtime may find it in another directory.
     for name in plugin_types(&files::read_installed_conflist().unwrap_or_default()) {
         if !generated_types.contains(&name) && !runtime.has_plugin(name) {
             let msg = format!(

@@ -24,12 +24,13 @@ pub struct PortTargets {
     pub standby: BTreeSet<SocketAddr>,
     /// The containers on unreachable hosts. Their established connections are kept, in case the host comes back.
     pub unreachable: BTreeSet<SocketAddr>,
-    /// Whether a refused TCP connection gets a second try. The firewall then drops the container's first reset, so the
-    /// client repeats its SYN, which can reach another container.
+    /// Whether a TCP connection gets a second try when a container refuses it. If true, the firewall drops the
+    /// container's first TCP reset. The client then repeats its SYN, which can be load-balanced to another container.
     pub retries: bool,
 }
 
 impl PortTargets {
+    /// Returns the containers on reachable hosts: `targets` and `standby`.
     pub(crate) fn reachable(&self) -> impl Iterator<Item = &SocketAddr> {
         self.targets.iter().chain(&self.standby)
     }

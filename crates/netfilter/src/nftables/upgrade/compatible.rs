@@ -5,7 +5,7 @@
 //!
 //! - Chains and sets keep their names, and sets keep their elements.
 //! - Some base chains get new rules.
-//! - The masqueraded subnets are added to the sets that the chain `firewall-forward` uses.
+//! - The chain `firewall-forward` needs sets of all masqueraded subnets, so the upgrade fills these sets.
 //!
 //! The upgrade handles one firewall feature at a time, such as masquerading. A [`Base`] describes a feature's base
 //! chains and sets.
@@ -19,8 +19,10 @@ use crate::nftables::upgrade::LOOPBACK_CHAIN;
 use crate::nftables::{ingress, port_maps};
 use crate::wire::{Nft, Step, Table};
 
-/// The firewall features whose base chains have changed since cnm 0.1.0, and the features that depend on them. The
-/// upgrade updates only the features that the old table uses.
+/// The firewall features that need an upgrade. A feature is listed if its base chains have changed since cnm 0.1.0, or
+/// if it depends on a feature whose base chains have changed.
+///
+/// [`plan`] upgrades only the listed features that are in use, which means that the table has one of their chains.
 static CHANGED: [&Base; 6] = [
     &forward_filter::MINIMAL_BASE,
     &gateway_mode::BASE,
@@ -50,6 +52,7 @@ pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError
     if exists(LOOPBACK_CHAIN) {
         steps.push(Step::DeleteChain(table, LOOPBACK_CHAIN.into()));
     }
+    // Create the missing sets and chains, and replace the rules of the base chains that exist already.
     for base in required.bases {
         steps.extend(base.create_objects());
         for chain in (base.chains)() {
@@ -62,8 +65,8 @@ pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError
         }
     }
 
-    // The chain `firewall-forward` drops invalid packets and clamps the MSS for masqueraded subnets, which it looks up
-    // in sets. Fill these sets. The subnets can be read from the names of the existing masquerading chains, like
+    // Fill the sets of masqueraded subnets. The chain `firewall-forward` uses these sets to decide where to drop
+    // invalid packets and clamp the MSS. Take the subnets from the names of the existing masquerading chains, like
     // `ipmasq-cni0-10.1.2.0/24`.
     let shared = existing.iter().filter_map(|chain| SharedChain::parse(&chain.name, &KINDS));
     let filtered =
