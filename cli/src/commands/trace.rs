@@ -1,4 +1,6 @@
-//! `cnm trace`: follows one connection through the host, and names what stops it.
+//! `cnm trace`: follows a test packet through the host, and reports what drops it.
+//!
+//! The crate `networks` runs the trace. This file passes the arguments to it, and formats its report as text and JSON.
 
 use cni::Error;
 use libcni::runtime::Runtime;
@@ -34,9 +36,11 @@ pub(crate) fn trace(runtime: &Runtime, arguments: TraceArguments, style: Style) 
     let mut json = json!(report);
     json["verdict"] = json!(report.verdict());
     json["continue"] = json!(continuation);
+    // Exit with a failure status if the packet or its reply did not get through. `report.cause` is set in that case.
     Ok(Output::new(text, json).with_problems(report.cause.as_slice()))
 }
 
+/// Formats the steps of the packet's path, one per line, followed by the verdict.
 fn format_report(report: &Report, style: Style) -> String {
     let mut text = String::new();
     for step in &report.steps {
@@ -56,6 +60,7 @@ fn format_report(report: &Report, style: Style) -> String {
     text
 }
 
+/// Formats the verdict of a failed trace, such as `DROPPED by RULE`, and the remedy if one is known.
 fn format_cause(cause: &Cause, style: Style) -> String {
     let packet = if cause.is_for_reply { "REPLY " } else { "" };
     let verdict = if cause.verdict() == Verdict::Unknown { "UNKNOWN" } else { "DROPPED" };

@@ -15,7 +15,7 @@ use system::lock::lock_sandbox;
 pub struct Sandbox {
     /// The name or path as the user typed it, for messages.
     pub name: String,
-    /// Absolute path without `.` and `..`.
+    /// The network namespace's absolute path, without `.` and `..` components.
     pub path: String,
 }
 
@@ -145,7 +145,8 @@ pub fn short_name(path: &str) -> &str {
     }
 }
 
-/// Replaces `/var/run/` at the beginning by `/run/`.
+/// Turns a path like `/var/run/netns/web` into `/run/netns/web`, which is the same file. Any other path is returned
+/// unchanged.
 fn without_var(path: &str) -> &str {
     if path.starts_with("/var/run/") { &path["/var".len()..] } else { path }
 }

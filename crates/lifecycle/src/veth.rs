@@ -1,4 +1,4 @@
-//! Finds the host's end of a veth pair from its end in the sandbox.
+//! Finds the host's end of a veth pair, given the end in the sandbox (the container's network namespace).
 
 use cni::Error;
 use model::{Kernel, Link, LinkKind, LinkName, Netns};
@@ -19,6 +19,6 @@ pub(crate) fn host_end(kernel: &mut dyn Kernel, sandbox_end: &Link) -> Result<Op
     else {
         return Ok(None);
     };
-    let sandbox = kernel.sandbox_id()?;
-    Ok(Some(host_veth).filter(|host_veth| sandbox.is_some() && host_veth.parent_netns == sandbox))
+    let sandbox_id = kernel.sandbox_id()?;
+    Ok(Some(host_veth).filter(|host_veth| sandbox_id.is_some() && host_veth.parent_netns == sandbox_id))
 }

@@ -40,18 +40,20 @@ impl fmt::Display for Direction {
 /// In `AddressRanges` and `PortRanges`, each range includes its last value, and the ranges do not overlap.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Condition {
-    /// The other end of the connection is one of the pods or nodes that a policy selects. The string identifies the
-    /// selector, and [`Ruleset::members`] lists the selected addresses.
+    /// The other end of the connection is one of the pods or nodes that a policy's rule allows in its `from` or `to`
+    /// list. The string identifies this group of peers, and [`Ruleset::members`] lists their addresses.
     Peers(String),
     /// The connection has this protocol, and goes to a named container port, such as `http`.
     ///
-    /// The name can stand for a different port number in each pod. So [`Ruleset::members`] lists the address and the
-    /// port number of each destination pod. For an ingress rule, the destinations are the pods to which the policy
-    /// applies. For an egress rule, they are the pods that the rule selects.
+    /// The name can stand for a different port number in each pod. So [`Ruleset::members`] lists an address and a port
+    /// number for each possible destination pod:
     ///
-    /// The string consists of the port's name and the selector of these pods, for example
-    /// `http of pods [app=web] in namespace shop []`. The first brackets hold the label selector for pods, and the
-    /// second hold the label selector for namespaces.
+    /// - For an ingress rule, the destinations are the pods that match the policy's `spec.podSelector`.
+    /// - For an egress rule, the destinations are the pods that match an entry of the rule's `to` list. If the rule has
+    ///   no selector there, any pod can be the destination.
+    ///
+    /// The string names the port and the destination pods, for example `http of pods [app=web] in namespace shop []`.
+    /// The two pairs of brackets hold the label selectors for pods and for namespaces.
     NamedPort(Protocol, String),
     /// The other end of the connection has an address in one of these ranges, each given as (first, last).
     AddressRanges(Vec<(IpAddr, IpAddr)>),

@@ -135,9 +135,14 @@ impl<'a> Crate<'a> {
                 }
                 (TokenTree::Ident(_), _) => {
                     let (path, tail) = split_path(rest);
-                    // Record every path with `::`. Record a single word only if it is capitalized or is called as a
-                    // function, because it may then name an item from a glob import. Any other single word is taken to
-                    // be a variable. If it is an imported name instead, its `use` declaration is recorded anyway.
+                    // Record the path if it can refer to another file:
+                    //
+                    // - It contains `::`.
+                    // - It is a single word that is capitalized or is called as a function. Such a word may come from a
+                    //   glob import.
+                    //
+                    // Skip any other single word, which is usually a variable. This loses no name that a `use`
+                    // declaration imports explicitly, because the declaration itself is recorded.
                     let is_function =
                         starts_with_arguments(tail) && !self.modules[module].children.contains_key(&path[0]);
                     if path.len() > 1 || path[0].starts_with(char::is_uppercase) || is_function {
@@ -189,8 +194,9 @@ impl<'a> Crate<'a> {
                 "self" => index,
                 "super" => self.modules[index].parent,
                 name => match self.modules[index].children.get(name) {
-                    // A submodule and an imported function can have the same name: `mod add; pub use add::add;`. In
-                    // that case, `add` means the function at the end of a path, and the submodule anywhere else.
+                    // A submodule and an imported function can have the same name: `mod add; pub use add::add;`. Take
+                    // `add` to be the submodule if more segments follow, as in `add::X`. As the last segment of a path,
+                    // it is the function.
                     Some(child) if position + 1 < path.len() || !self.modules[index].uses.contains_key(name) => *child,
                     _ => match self.look_up(index, name, hops, trail)? {
                         Target::Module(module) => module,
@@ -226,8 +232,11 @@ impl<'a> Crate<'a> {
 }
 
 impl Module {
-    /// Records the imports in `tree`, which is all or part of a `use` declaration. `path` is the prefix outside the
-    /// enclosing braces. For `use a::{b::C, D}`, one recursive call gets `a` as `path`, and `b::C` as `tree`.
+    /// Records the imports of a `use` declaration. `tree` is the part that remains to be parsed, and `path` has the
+    /// segments that precede it.
+    ///
+    /// The function calls itself for each item in braces. For the first item of `use a::{b::C, D}`, `path` is `a`, and
+    /// `tree` is `b::C`.
     fn add_use(&mut self, mut path: Segments, tree: &[TokenTree]) {
         let (segments, rest) = split_path(tree);
         path.extend(segments.into_iter().filter(|segment| segment != "self"));
@@ -248,7 +257,7 @@ impl Module {
     }
 }
 
-/// Splits `a::b::c` from the tokens that follow it.
+/// Parses the Rust path at the start of `tokens`, such as `a::b::c`. Returns its segments and the remaining tokens.
 fn split_path(mut tokens: &[TokenTree]) -> (Segments, &[TokenTree]) {
     let mut path = Vec::new();
     while let [TokenTree::Ident(segment), rest @ ..] = tokens {

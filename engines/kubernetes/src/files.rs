@@ -1,5 +1,9 @@
-//! The files that the daemon `cnm-kubernetes` writes, and the readiness and liveness probes that read them. `/run/pod`
-//! is a volume of the daemon's pod, and survives the restart of a container.
+//! The files that the daemon `cnm-kubernetes` writes, and the readiness and liveness probes that read its state file.
+//!
+//! `/run/pod` is a volume of the daemon's pod, and survives the restart of a container.
+//!
+//! Some files are used only in the mode `overlay`, the pod network of clusters that were installed with cnm 0.2.0. In
+//! that mode, the pod also runs the daemon `overlay-agent`.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -21,7 +25,8 @@ pub const KEY: &str = "/run/pod/key";
 /// The process `cnm-kubernetes agent` generates the configuration, but lacks the privileges to install it. So it writes
 /// this file, and a more privileged process copies the file to `INSTALLED_CONFLIST`.
 pub const DESIRED_CONFLIST: &str = "/run/pod/network.json";
-/// The reason why the node is not ready. The file is empty while the node is ready.
+/// The daemon's state file, which the probes read. It contains the reason why the node is not ready, and is empty while
+/// the node is ready.
 const STATE: &str = "/run/pod/state";
 /// The pod network's CNI configuration. kubelet reports the node as ready when this file exists.
 pub const INSTALLED_CONFLIST: &str = "/etc/cni/net.d/10-cnm.conflist";

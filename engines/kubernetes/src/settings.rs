@@ -40,7 +40,8 @@ pub struct Settings {
     pub wireguard_port: Option<u16>,
     /// `METRICS_ADDRESS`: where the metrics are served.
     pub metrics: SocketAddr,
-    /// `POD_SUBNETS`: the subnets of all pods. Only the mode `overlay`, the pod network of cnm 0.2.0, uses them.
+    /// COMPAT(0.2.0): `POD_SUBNETS`, the subnets of all pods. Only that release's pod network (the mode `overlay`) uses
+    /// them.
     pub subnets: Vec<IpNet>,
     /// COMPAT(0.2.0): `ENCRYPTED`, a variable in that release's manifest. It says whether WireGuard encrypts pods'
     /// packets.
@@ -125,13 +126,13 @@ impl Settings {
         }
     }
 
-    /// Chooses this node's mode. `MODE` decides if it is set.
+    /// Chooses this node's mode. If `MODE` is set, it decides.
     ///
-    /// Without `MODE`, the default is `vxlan`, except that an encrypted cluster must stay encrypted. Each node
-    /// publishes its mode in a Node annotation. The result is `wireguard` in these cases:
+    /// Without `MODE`, the mode is `wireguard` if the cluster is already encrypted, and `vxlan` otherwise. The cluster
+    /// counts as encrypted in any of these cases:
     ///
-    /// - This node's annotation has that mode.
-    /// - This node has no annotation yet, and another node uses that mode.
+    /// - This node has published the mode `wireguard` in its Node annotation.
+    /// - This node has no annotation yet, and another node has published the mode `wireguard`.
     /// - `ENCRYPTED` is true.
     #[must_use]
     pub fn mode_among(&self, nodes: &Nodes) -> Mode {
@@ -144,31 +145,32 @@ impl Settings {
         if self.mode.is_none() && is_encrypted { Mode::Wireguard } else { self.routed().mode }
     }
 
-    /// Decides whether this node enforces NetworkPolicies.
+    /// Decides whether this node enforces NetworkPolicies. If `NETWORK_POLICY` is set, it decides.
     ///
-    /// `NETWORK_POLICY` decides if it is set. Otherwise, the cluster keeps its behaviour. Each node publishes in the
-    /// Node annotation `cnm.dev/pod-network` whether it enforces policies:
+    /// Without that variable, the node follows what the cluster has done so far. Each node records in its Node
+    /// annotation `cnm.dev/pod-network` whether it enforces policies:
     ///
-    /// - If this node has the annotation, it continues as before.
-    /// - If this node is new, it enforces policies if any other node does.
+    /// - If this node has the annotation, it keeps the setting that is recorded there.
+    /// - If only other nodes have the annotation, this node enforces policies if any of them does.
     /// - If no node has the annotation, the result is `None`, and the caller must decide.
     #[must_use]
     pub fn network_policy_among(&self, nodes: &Nodes) -> Option<bool> {
         let enforces = |node: &Node| Some(node.advertisement.as_ref()?.network_policy);
         let any_node_enforces = nodes.values().filter_map(enforces).max();
         let advertised = nodes.get(&self.node).and_then(enforces).or(any_node_enforces);
-        // COMPAT(0.3.0): if the DaemonSet still has the manifest of 0.3.0, do not enforce policies by default. Its RBAC
-        // rules do not allow reading NetworkPolicies. That manifest is recognised because it does not set `POD_NAME`.
+        // COMPAT(0.3.0): that release's manifest does not grant the permission to read NetworkPolicies. So with that
+        // manifest, do not enforce policies by default. An empty `POD_NAME` shows that the manifest is from 0.3.0.
         self.network_policy.or(if self.pod_name.is_empty() { Some(false) } else { advertised })
     }
 
-    /// Returns the settings for the mode `overlay`. If the overlay is already running, `current` has its settings, and
-    /// the variables in the manifest override them.
+    /// COMPAT(0.2.0): returns the settings for the mode `overlay`, which is that release's pod network.
     ///
-    /// Returns `None` if the subnets are unknown: `current` is `None`, and `POD_SUBNETS` is not set.
+    /// `current` has the overlay's settings if the overlay is already running. Each setting is chosen as follows:
     ///
-    /// If the manifest sets `POD_SUBNETS` but not `MTU`, the MTU in `current` is ignored. The overlay then gets the
-    /// largest MTU that fits into the tunnel, as in cnm 0.2.0.
+    /// - Subnets: `POD_SUBNETS`, or else the current subnets. If there are neither, the function returns `None`.
+    /// - Encryption: `ENCRYPTED`, or else the current setting.
+    /// - MTU: `MTU`, or else the current MTU. However, the current MTU is kept only if `POD_SUBNETS` is not set. With
+    ///   `POD_SUBNETS`, the default is the largest MTU that fits into the tunnel, as in cnm 0.2.0.
     #[must_use]
     pub fn overlay(&self, current: Option<OverlaySettings>) -> Option<OverlaySettings> {
         let was_encrypted = current.as_ref().is_some_and(|current| current.encrypted);

@@ -33,17 +33,22 @@ const ATTEMPTS: usize = 4;
 /// Without a limit, a route like `local 10.0.0.0/8 dev lo` would make it try millions of the host's addresses.
 const MAX_SKIPPED: usize = 1000;
 
-/// Where the next search for a free address begins after ADD has reserved a requested (static) address.
+/// Whether a request for a static address affects which free address a later ADD assigns.
+///
+/// The search for a free address is round-robin: it begins after the address that was reserved last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NextSearch {
-    /// The next search begins after the requested address, as in the reference plugin.
+    /// The next search begins after the static address, as in the reference plugin. After a request for 10.1.0.50, it
+    /// begins at 10.1.0.51.
     AfterRequested,
-    /// The next search begins where it would have begun without the request for a static address.
+    /// The static address does not move the starting point of the next search.
     Unchanged,
 }
 
-/// Which free addresses ADD tries first (the container's own earlier addresses) and last (other containers' earlier
-/// addresses).
+/// The exceptions to the round-robin order, which let a restarted container get its earlier address back.
+///
+/// ADD first tries the addresses that this container had before. It tries the addresses that other containers had
+/// before only if no other address is free.
 #[derive(Debug, Default)]
 pub(crate) struct Preferences {
     /// The container's earlier addresses, in the order in which they are tried.
@@ -88,8 +93,10 @@ struct Allocation {
     choice: Choice,
 }
 
-/// Reserves the `requested` static addresses, and a free address from each range set that contains none of them. If any
-/// reservation fails, releases the addresses that this call has reserved.
+/// Reserves the addresses of the container's interface `owner`, and returns them.
+///
+/// Each `requested` static address is reserved in its range set. Every other range set supplies one free address. If a
+/// reservation fails, the addresses that this call has already reserved are released.
 pub(crate) fn allocate<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
     sets: &[RangeSet],
@@ -108,7 +115,8 @@ pub(crate) fn allocate<F: FileSystem>(
         let set = &sets[set_index];
         let result = match choice {
             Choice::Requested(range, address) => reserve_requested(store, set, range, address, owner).inspect(|_| {
-                // A static address may lie outside of the range. The next search cannot begin after such an address.
+                // Make the next search for a free address begin after this address. That is possible only if the
+                // address is within the range; a static address may also be elsewhere in the subnet.
                 if next_search == NextSearch::AfterRequested && range.contains(address) {
                     store.set_last_reserved(&store.last_reserved(set_index), address);
                 }

@@ -46,7 +46,7 @@ struct LanState {
     rng: SmallRng,
     conditions: Conditions,
     interfaces: HashMap<SocketAddr, Arc<Inbox>>,
-    /// The paths that pass no packets.
+    /// The paths that [`Lan::cut`] has cut, each as (source, destination). All packets on these paths are dropped.
     cut: HashSet<(IpAddr, IpAddr)>,
     /// The hosts on which [`Lan::stall`] simulates a frozen agent, and the time at which each freeze ends. The agent's
     /// packets are held back until then.
@@ -194,8 +194,10 @@ impl Inbox {
         }
     }
 
-    /// Removes the first packet if it has arrived. Otherwise the error has the packet's arrival time, or `None` if no
-    /// packet is on its way.
+    /// Removes and returns the earliest packet, if its arrival time has come.
+    ///
+    /// # Errors
+    /// `Some(arrival)` if the earliest packet is still on its way, and `None` if the inbox is empty.
     fn take_arrived(&self) -> Result<Packet, Option<Instant>> {
         let mut packets = self.packets.lock().unwrap();
         let mut first = packets.first_entry().ok_or(None)?;

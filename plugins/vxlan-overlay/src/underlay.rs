@@ -6,6 +6,9 @@
 //! The configuration key `local` sets the tunnel address. The key `underlay` names either an interface or the tunnel
 //! address. [`UnderlayConf`] holds these keys, and [`UnderlayConf::resolve`] combines them with the host's addresses
 //! and routes into an [`Underlay`].
+//!
+//! If `underlay` names an interface, the VXLAN device is normally *bound* to it, and sends all packets through it. With
+//! the key `encrypted`, the interface is the WireGuard device that the daemon `overlay-agent` creates.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -31,12 +34,12 @@ pub(crate) struct Underlay {
     pub(crate) named_device: Option<String>,
     /// The interface that has the address `local`. `None` if it is `lo` or a dummy device.
     pub(crate) local_device: Option<String>,
-    /// The interfaces on which VXLAN packets from other hosts arrive. This is normally one interface: the one to which
-    /// the VXLAN device is bound, or else the one that has the tunnel address.
+    /// The interfaces on which VXLAN packets from other hosts arrive. The first case that applies decides:
     ///
-    /// The exception is an unbound VXLAN device whose tunnel address is on `lo` or a dummy device. The packets then
-    /// arrive on some other interface. If the host has a route to a peer, the list is empty. Otherwise the list has the
-    /// interfaces of the default routes.
+    /// - The VXLAN device is bound to an interface: that interface.
+    /// - The tunnel address is on an interface other than `lo` or a dummy device: that interface.
+    /// - The host has no route to any peer, or there are no peers: the interfaces of the default routes.
+    /// - Otherwise the list is empty, and the MTU comes from the routes to the peers alone.
     pub(crate) interfaces: Vec<String>,
     /// Index of the interface to which the VXLAN device is bound, and through which it sends all packets. 0 if the
     /// device is not bound, so that the routing table chooses the interface.
@@ -48,13 +51,14 @@ pub(crate) struct Underlay {
     pub(crate) vpn_subnets: BTreeSet<IpNet>,
 }
 
-/// The keys `underlay` and `local` of the configuration.
+/// The configuration keys `underlay`, `local` and `encrypted`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct UnderlayConf {
     /// The interface that the configuration key `underlay` names, or the WireGuard device of an encrypted network.
     pub(crate) device: Option<String>,
+    /// The tunnel address, if the key `local` or `underlay` sets one.
     local: Option<IpAddr>,
-    /// Whether the interface is the WireGuard device of `overlay-agent`.
+    /// The configuration key `encrypted`: whether VXLAN packets go through the WireGuard device of `overlay-agent`.
     pub(crate) encrypted: bool,
 }
 
@@ -104,7 +108,8 @@ impl UnderlayConf {
         self.device.is_none() && self.local.is_none()
     }
 
-    /// Returns how the tunnel address was chosen: by default, from a named interface, or as a fixed address.
+    /// Returns how the tunnel address was chosen. It is either the default address, an address of the interface to
+    /// which the VXLAN device is bound, or an address that the configuration fixes.
     pub(crate) const fn local_source(&self, underlay: &Underlay) -> LocalSource {
         if self.is_default() {
             LocalSource::Default
@@ -153,14 +158,16 @@ impl UnderlayConf {
         let path_mtu = path_mtu(request, host, &routes)?;
         let local_device = Some(local_device).filter(reaches_other_hosts);
 
-        // Find the interfaces that lead to the other hosts. `path_mtu` is the smallest MTU on the routes to the peers,
-        // and is `None` if there is no such route. In that case, the smallest MTU of these interfaces is used instead.
+        // Find the interfaces that lead to the other hosts. The default routes are the last resort, for a host that has
+        // no route to any peer (`path_mtu` is `None`).
         let interfaces = match bound_device.as_ref().or(local_device.as_ref()) {
             Some(device) => vec![device.clone()],
             None if path_mtu.is_none() => default_route_links(host)?,
             None => Vec::new(),
         };
-        // A VXLAN device that is bound to an interface sends only through it, so that interface also limits the MTU.
+        // The MTU is normally `path_mtu`, the smallest MTU on the routes to the peers. Without such routes, use the
+        // smallest MTU of `interfaces`. If the VXLAN device is bound, it sends only through the bound interface, so
+        // that interface's MTU is a limit, too.
         let mtu = if bound_device.is_some() || path_mtu.is_none() {
             interfaces.iter().map(|link| link.mtu).chain(path_mtu).min()
         } else {
@@ -191,9 +198,12 @@ impl UnderlayConf {
 
     /// Chooses the tunnel address. Returns the address and the interface to which it is assigned.
     ///
-    /// `device` is the interface that the configuration names, if any. If the configuration sets no address, the first
-    /// choice is `preferred`. That address must be assigned to `device`, or to any of the host's interfaces if `device`
-    /// is `None`.
+    /// `device` is the interface that the configuration names, if any. The first case that applies decides:
+    ///
+    /// - The configuration sets an address: that address.
+    /// - The address `preferred` is on `device`, or on any interface if `device` is `None`: that address.
+    /// - There is a `device`: its first address.
+    /// - Otherwise, [`default_address`] chooses.
     fn choose_address(
         &self,
         command: Command,
@@ -277,8 +287,8 @@ fn find_encrypted_underlay(request: &Request, context: &Context<'_>) -> Result<L
 /// Chooses the tunnel address if the configuration sets neither `underlay` nor `local`. Also returns the interface that
 /// has the address.
 ///
-/// If the configuration lists peers, the result is the peer address that belongs to this host. Otherwise it is the
-/// first address of the default route's interface.
+/// If the configuration has a list of `peers`, one entry must be an address of this host, and that entry is the result.
+/// Without peers, the result is the first address of the default route's interface.
 fn default_address(command: Command, host: &dyn Host, peers: &Peers) -> Result<(IpAddr, Link), Error> {
     let hosts = peers.hosts();
     for peer in hosts.iter().filter(|peer| !peer.is_multicast()) {
@@ -337,11 +347,13 @@ fn is_vpn(link: &Link) -> bool {
 /// gets an `unreachable` route, so that packets to it do not leak through the default route while the VPN is down.
 ///
 /// If this host's tunnel address `local` is 10.8.0.2/24, for example, the result has:
+///
 /// - The subnet of that address, 10.8.0.0/24.
 /// - Each single address that is routed through the VPN, such as 10.9.0.7/32.
 /// - Each subnet that is routed through the VPN and contains `local`, such as 10.8.0.0/16.
 ///
-/// Only ADD looks at the routes. CHECK would otherwise fail for each route that the VPN has gained since ADD.
+/// The last two kinds come from the VPN's routes, and are included only for ADD. The VPN can gain routes after ADD. If
+/// CHECK included them, it would expect `unreachable` routes that ADD never created, and would fail.
 fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> Result<BTreeSet<IpNet>, Error> {
     let addresses = host.addresses(vpn.index).map_err(kernel_error)?;
     let mut subnets: BTreeSet<IpNet> = addresses.iter().filter(|net| net.addr() == local).map(IpNet::trunc).collect();

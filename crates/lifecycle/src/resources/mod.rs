@@ -196,9 +196,9 @@ pub(crate) fn repair_all_shared(
 ) -> Result<(), Error> {
     for resource in resources {
         let single = slice::from_ref(resource);
+        // First correct the settings of an existing link.
         session.clear_cache();
         match resource {
-            // First correct the settings of an existing link. The code after this `match` creates what is missing.
             SharedResource::Link(spec) => link::repair(session, spec)?,
             SharedResource::Vlans { link, vlans, keep_default } if is_different(check_all_shared(session, single))? => {
                 vlans::set(session, link, vlans, *keep_default)?;
@@ -207,10 +207,11 @@ pub(crate) fn repair_all_shared(
             _ => {}
         }
 
+        // Then create the resource if it is missing.
         session.clear_cache();
         if let SharedResource::Address { link, address, force: _ } = resource {
-            // A repair must not delete the link's other addresses. So fail on a conflicting address, even if the
-            // configuration key `forceAddress` (`force`) lets ADD replace it.
+            // With `force` (the configuration key `forceAddress`), ADD deletes a conflicting address from the link. A
+            // repair must not delete addresses, so it ignores `force` and fails on a conflict.
             address::ensure(session, link, *address, OnConflict::Fail)?;
             address::repair(session, Netns::Host, link, *address)?;
         } else {

@@ -18,7 +18,7 @@ impl<D: Driver> Verbs<'_, D> {
     pub fn gc(&self, kernel: &mut dyn LockableKernel, name: &str, valid: &[Attachment]) -> Result<(), Error> {
         let Self { driver, ipam, .. } = *self;
         let mut failures = Failures::default();
-        let owners = owners_of(name, valid);
+        let valid_owners = owners_of(name, valid);
         let network = driver.network();
 
         // Call the IPAM plugin `dhcp` before the links are deleted, because it sends each DHCPRELEASE through the
@@ -32,15 +32,15 @@ impl<D: Driver> Verbs<'_, D> {
         // The cleanup depends on where the driver puts a container's link. To find that out, ask the driver to describe
         // the link of a placeholder container.
         match (&network.endpoint_links, driver.endpoint(&Owner::new(name, "", ""), Mac::PLACEHOLDER).link) {
-            // The link exists only in the container's network namespace (ipvlan).
+            // The container's link has no counterpart on the host (ipvlan).
             (EndpointLinks::InSandboxes { kind }, _) => {
-                failures.add(in_sandbox::remove_invalid(kernel, name, kind, &network, &owners));
+                failures.add(in_sandbox::remove_invalid(kernel, name, kind, &network, &valid_owners));
             }
             // ADD has moved a link of the host into the container's network namespace (host-device).
-            (_, Some(link)) if is_moved(&link) => failures.add(moved::remove_invalid(kernel, name, &owners)),
-            // The link is on the host, such as one end of a veth pair.
+            (_, Some(link)) if is_moved(&link) => failures.add(moved::remove_invalid(kernel, name, &valid_owners)),
+            // Each container has a link on the host, such as one end of its veth pair.
             (_, Some(link)) => {
-                failures.add(on_host::remove_invalid(kernel, name, &link.kind, &network, &owners));
+                failures.add(on_host::remove_invalid(kernel, name, &link.kind, &network, &valid_owners));
                 // Some networks keep their shared links, such as the bridge, until GC finds no valid attachment.
                 if valid.is_empty() && network.lifetime == LinkLifetime::UntilGc {
                     failures.add(delete_unused_links(kernel, name, &network.resources));

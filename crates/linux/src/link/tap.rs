@@ -1,4 +1,6 @@
-//! Creates tap devices through `/dev/net/tun` (`linux/if_tun.h`). They cannot be created by netlink.
+//! Creates tap devices through `/dev/net/tun` (`linux/if_tun.h`), because netlink cannot create them.
+//!
+//! If a tap must have a certain SELinux context, the command `ip tuntap` is run in that context to create it.
 
 use std::ffi::{c_int, c_short, c_ulong};
 use std::fs::{self, File};
@@ -23,13 +25,12 @@ struct InterfaceRequest {
     rest: [u8; 22],
 }
 
-/// A newly created tap device.
+/// A newly created tap device, and its open file if this process has one.
 ///
-/// Normally this value holds the tap's open file. Dropping the value then deletes the tap, unless [`OpenTap::keep`] was
-/// called.
+/// Dropping the value closes the file, which deletes the tap. [`OpenTap::keep`] prevents that.
 ///
-/// A tap with an SELinux context is the exception. `ip tuntap` creates it as a persistent device, so this value holds
-/// `None`, and dropping it does not delete the tap.
+/// There is no file if the tap has an SELinux context, because such a tap is created by running `ip tuntap`. That tap
+/// is persistent from the start, so dropping the value does not delete it.
 pub(super) struct OpenTap(Option<File>);
 
 impl OpenTap {
@@ -81,8 +82,10 @@ fn set(file: &File, operation: libc::Ioctl, value: c_ulong) -> io::Result<()> {
     Errno::result(result).map(drop).map_err(io::Error::from)
 }
 
-/// Creates a tap with an SELinux context by running `ip tuntap`, like the reference plugin. A tap inherits the context
-/// of the process that creates it, and a process changes its context by executing a program.
+/// Creates a tap with the SELinux `context`.
+///
+/// A tap inherits the context of the process that creates it. The way to get a process with another context is to
+/// execute a program. So this function runs `ip tuntap` in `context`, like the reference plugin.
 fn create_with_context(name: &str, tap: &Tap, context: &str) -> io::Result<()> {
     let [owner, group] = [tap.owner, tap.group].map(|id| id.map(|id| id.to_string()));
     let mut arguments = vec!["tuntap", "add", "mode", "tap", "name", name];

@@ -1,9 +1,11 @@
-//! Adds advice to the errors of `cnm connect`, `cnm disconnect` and `cnm check` if the user has made a common mistake.
-//! Examples are swapped arguments, and naming a container that belongs to Docker or podman. Also warns if a new overlay
-//! needs a cluster, but this host is not in one.
+//! Recognises common mistakes of the user, and gives advice:
 //!
-//! A *sandbox* is a container's network namespace. In this file, `sandbox` is the command's second argument, which
-//! names a container or a network namespace.
+//! - [`explain`] adds advice to the errors of `cnm connect`, `cnm disconnect` and `cnm check`. For example, the user
+//!   may have swapped the arguments, or named a container that belongs to Docker or podman.
+//! - [`warn_of_missing_cluster`] warns if the user creates an overlay before this host has joined a cluster.
+//!
+//! The three commands take the arguments `NETWORK CONTAINER`. The code calls the second argument `sandbox`. It names a
+//! container or a network namespace.
 
 use std::path::Path;
 
@@ -19,12 +21,12 @@ use crate::cluster::agent;
 use crate::connect::target::Selector;
 use crate::store::{self, engine_containers::engine_command};
 
-/// Rewrites the error of a failed `cnm COMMAND NETWORK CONTAINER`, where `command` is `connect`, `disconnect` or
-/// `check`. The error keeps its code.
+/// Adds advice to the `error` of a failed `cnm connect`, `cnm disconnect` or `cnm check`. `command` is the name of the
+/// subcommand, and `selector` holds its arguments. The error keeps its code.
 ///
-/// - If the network is unknown, the error points out an invalid configuration file, swapped arguments, or a container
-///   that belongs to Docker or podman.
-/// - If the network is known but the container is not, the error suggests Docker's or podman's own command.
+/// - If the network is unknown, the advice points out the likely cause: an invalid configuration file, swapped
+///   arguments, or a container that belongs to Docker or podman.
+/// - If the network is known but the container is not, the advice suggests Docker's or podman's own command.
 pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error: Error) -> Error {
     let Selector { network, sandbox, .. } = selector;
     let is_sandbox_known =
@@ -40,9 +42,8 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
         if store::invalid_file_advice(runtime, network).is_some() {
             return lookup_error;
         }
-        // If the second argument, which should be the container, names a network, the user has probably swapped the
-        // arguments. But a container can have the same name as a network. In that case, assume a swap only if the first
-        // argument also names a container.
+        // Detect swapped arguments: the second argument names a network instead of a container. If it names both a
+        // network and a container, assume a swap only if the first argument names a container.
         let is_container_first = is_known_sandbox(runtime, network) || engine_command(network).is_some();
         let is_container_second = is_sandbox_known || engine_command(sandbox).is_some();
         if store::network(runtime, sandbox).is_ok() && (is_container_first || !is_container_second) {
@@ -91,8 +92,8 @@ fn engine_advice(engine: &str, selector: &Selector, command: &str) -> String {
     )
 }
 
-/// Whether an argument names an existing network namespace, or a container that has a saved attachment. An ambiguous
-/// argument, which matches several such containers, also counts.
+/// Whether `argument` names an existing network namespace, or a container that has a saved attachment. The result is
+/// also `true` if `argument` is ambiguous, such as an id prefix that matches several containers.
 fn is_known_sandbox(runtime: &Runtime, argument: &str) -> bool {
     let Ok(sandbox) = Sandbox::from_argument(argument) else { return false };
     let attachments = runtime.cache.read().unwrap_or_default().attachments;

@@ -35,9 +35,12 @@ pub(crate) struct PodAddress {
 /// The state of the periodic check that this node's firewall forwards pods' packets, for one address family.
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
-    /// The index of the pod that pings first in the next check. It advances only when a pod gets no reply.
+    /// The index of the pod that sends the next ping, modulo the number of pods. A pod that gets a reply is used again
+    /// in the next check. After a failed ping, the index moves on to the next pod.
     cursor: usize,
+    /// When `cnm trace` last ran. Reset to `None` as soon as the pings stop failing.
     traced_at: Option<Instant>,
+    /// The problem to report, if `cnm trace` has found that the firewall drops the pings.
     pub(crate) problem: Option<Problem>,
 }
 
@@ -89,7 +92,8 @@ fn gets_reply(pod: &PodAddress, destination: IpAddr) -> bool {
 /// The part of the output of `cnm trace --json` that this check needs.
 #[derive(Deserialize)]
 struct TraceReport {
-    /// Why the test packet was dropped. `None` if it has arrived, the pod has ended, or the kernel cannot trace.
+    /// Why the test packet was dropped. `None` if the packet was delivered. Also `None` if there was no trace, because
+    /// the pod has ended or the kernel does not support tracing.
     cause: Option<DropCause>,
 }
 

@@ -218,7 +218,7 @@ impl Entry {
         OwnerTag::read_container_hash(&self.comment) == OwnerTag::read_container_hash(&other.comment)
     }
 
-    /// Returns the published port, for errors: `10.0.0.1:80/tcp`.
+    /// Converts the entry to a [`PublishedPort`], which error messages print in the form `10.0.0.1:80/tcp`.
     pub(super) fn port(&self) -> PublishedPort {
         let HostPort { protocol, port, .. } = self.host_port;
         PublishedPort { protocol, host: self.host, port, target_port: self.target_port }
@@ -292,7 +292,7 @@ impl Entry {
         })
     }
 
-    /// Returns the map element that redirects the packets of `clients` to the endpoint.
+    /// Returns the DNAT map element that redirects the packets of `clients` from the host port to the container.
     fn dnat_element(&self, clients: Clients) -> Element {
         let maps = maps(self.host_port.family);
         let map = match (clients, self.host) {
@@ -333,7 +333,7 @@ impl Entry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Clients {
     All,
-    /// Only the clients in the endpoint's own network.
+    /// Only the clients in the entry's network. Their packets arrive on the interface [`Entry::device`].
     SameNetwork,
 }
 
@@ -345,14 +345,17 @@ fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
 /// Returns all nftables elements for one host port: the elements that store its `entries`, and the elements for DNAT
 /// and masquerading.
 ///
-/// A container may publish the same port on several networks, and has a different address in each. A client in one of
-/// these networks is redirected to the container's address in that network. All other clients are redirected to its
-/// address in the first network that gives it a default route. If the container is disconnected from that network, the
-/// next network takes over.
+/// # One container in several networks
+/// A container may publish the same port on several networks. It has a different address in each, so the DNAT target
+/// depends on the client:
 ///
-/// `entries` can contain conflicting containers, because ADD may accept a port that is in use
-/// (`Publication::may_wait`). The later container then waits: it gets no DNAT element as long as an earlier container
-/// has the port at the same host address, or at all addresses.
+/// - A client in one of these networks is redirected to the container's address in that network.
+/// - Any other client is redirected to the container's address in the first network where it has a default route. If
+///   the container is disconnected from that network, the next network takes over.
+///
+/// # Several containers that compete for the port
+/// With `Publication::may_wait`, ADD accepts a port that another container already publishes. The later container's
+/// entry is stored, but gets no DNAT element until the earlier container releases the port.
 pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
     let mut elements: Vec<Element> = Vec::with_capacity(entries.len() * 3);
     let mut add = |element: Element| {
@@ -361,7 +364,8 @@ pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
         }
     };
 
-    // An entry is active unless it must wait for an earlier container to release the port.
+    // An entry must wait if an earlier, conflicting entry already has the port, at the same host address or at all
+    // addresses. Collect the entries that need not wait in `active`.
     let mut active: Vec<&Entry> = Vec::with_capacity(entries.len());
     for entry in entries {
         let covers_address = |earlier: &Entry| earlier.host.is_none() || earlier.host == entry.host;
@@ -377,12 +381,14 @@ pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
         }
         if !entry.conditional {
             let same_address = active.iter().copied().filter(|other| !other.conditional && other.host == entry.host);
-            // Prefer the first entry with a default route, or else the first entry (`false` sorts before `true`).
+            // Of the entries for one host address, only the `preferred` entry gets the DNAT element for all clients. It
+            // is the first entry with a default route (`false` sorts before `true`), or else the first entry.
             let preferred = same_address.min_by_key(|other| !other.has_default_route);
             if preferred == Some(entry) {
                 add(entry.dnat_element(Clients::All));
             } else if !entry.device.is_empty() && preferred.is_some_and(|preferred| preferred.device != entry.device) {
-                // The preferred entry is in another network, so this entry serves only the clients in its own network.
+                // The entry that is the default for all clients (`preferred`) belongs to another network. Clients in
+                // this entry's network are redirected to this entry's address instead.
                 add(entry.dnat_element(Clients::SameNetwork));
             }
         }
