@@ -48,7 +48,7 @@ impl PortEntry<'_> {
     }
 }
 
-/// [`port_rows`] shows consecutive ports as a range in one row if there are at least this many.
+/// The minimum number of consecutive ports that [`port_rows`] merges into one row, like `8000-8099/tcp`.
 const MIN_RANGE: usize = 17;
 
 /// Returns the ingress ports in the status of `overlay-agent`.
@@ -88,6 +88,7 @@ pub(crate) fn port_rows(status: &Status) -> Vec<[String; 3]> {
     // Group consecutive ports into ranges. The map then sorts the rows by network, first port and protocol.
     let mut rows = BTreeMap::new();
     for range in ports.chunk_by(PortEntry::is_continued_by) {
+        // A long range becomes a single row. In a short range, each port gets its own row.
         let ports_per_row = if range.len() < MIN_RANGE { 1 } else { range.len() };
         for row in range.chunks(ports_per_row) {
             let PortEntry { network, protocol, port: first, containers } = &row[0];

@@ -33,7 +33,7 @@ use crate::output::{Length, Output, Style};
 /// skipped for other users.
 ///
 /// # Errors
-/// If a network does not exist, or files cannot be read.
+/// If a network on the command line does not exist, or files cannot be read.
 pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style) -> Result<Output, Error> {
     let mut configurations = store::networks(runtime)?;
     let attachments = runtime.readable_attachments()?.unwrap_or_default();
@@ -139,9 +139,9 @@ fn describe_network(
 
     network.driver = driver(configuration).to_owned();
     network.subnets = configuration.subnets();
-    // `is_from_cached_result` means that cnm has found no configuration file for the network, and uses the copy that
-    // the runtime saved with a container's ADD result. Report the file as deleted, unless an unknown program has
-    // created the network (`Origin::Other`): that program may keep the file in a directory that cnm does not read.
+    // `is_from_cached_result` means that cnm has found no configuration file for the network, only the copy that the
+    // runtime saved at a container's ADD. If `cnm`, podman or Docker has created the network, the file was therefore
+    // deleted. Any other program (`Origin::Other`) may just keep its file in a directory that cnm does not read.
     if configuration.is_from_cached_result && configuration.metadata.origin != Origin::Other {
         network.problems = problems_without_file(kernel, name)?;
     }

@@ -40,8 +40,9 @@ pub fn accept_published_ports_of(network: &NetworkConfig) -> Option<Json> {
 pub enum Certainty {
     /// The value was just read from the network's file.
     Current,
-    /// The value stems from an earlier ADD or repair, because cnm has found no valid configuration file for the
-    /// network. The file may be missing or invalid, or the runtime may keep it in a directory that cnm does not read.
+    /// cnm has found no valid configuration file for the network, so it uses the value from the most recent ADD or
+    /// `cnm repair`. The file may be missing or invalid, or the runtime may keep it in a directory that cnm does not
+    /// read.
     MayBeOutdated,
 }
 
@@ -110,10 +111,11 @@ impl CurrentNetworks {
     }
 }
 
-/// Saves the value of `acceptPublishedPorts` that a repair has applied, in a file in [`APPLIED_VALUES_DIRECTORY`].
+/// Saves the `acceptPublishedPorts` of `network` in a file in [`APPLIED_VALUES_DIRECTORY`]. A repair calls this
+/// function with the configuration that it applies.
 ///
-/// The applied value is read from `network`. `saved_value` is the value that the key had at the repaired container's
-/// ADD. If the two values are equal, no new file is created, but an existing file is still updated.
+/// `saved_value` is the value that the key had at the repaired container's ADD. The file is created only when the
+/// applied value differs from `saved_value`. Once the file exists, every call rewrites it.
 pub(crate) fn record_applied_value(network: &NetworkConfig, saved_value: Option<&Json>) {
     let value = accept_published_ports_of(network);
     let applied_file = applied_value_path(network);
@@ -124,10 +126,12 @@ pub(crate) fn record_applied_value(network: &NetworkConfig, saved_value: Option<
     // Use a unique temporary name: several threads and processes may repair containers of the same network.
     let temporary =
         Path::new(APPLIED_VALUES_DIRECTORY).join(format!(".{}-{:?}", process::id(), thread::current().id()));
-    // Ignore errors: a full or read-only /run must not stop the repair.
+    // Ignore errors: the caller is repairing a container, and must continue even if /run is full or read-only.
     let _ = file::replace(&applied_file, &temporary, content.as_bytes(), Access::Public, Durability::Volatile);
 }
 
+/// Returns the path of the file that holds a network's last applied `acceptPublishedPorts`. The file's name includes
+/// the bridge, because networks of two runtimes may have the same name.
 fn applied_value_path(network: &NetworkConfig) -> PathBuf {
     let name = format!("{}@{}", network.name, network.bridge_name().unwrap_or_default());
     Path::new(APPLIED_VALUES_DIRECTORY).join(name.replace('/', "_"))

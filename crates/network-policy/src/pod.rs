@@ -40,6 +40,7 @@ pub struct PodId {
     pub uid: String,
 }
 
+/// The fields of a Pod object that matter for NetworkPolicies.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Pod {
     pub(crate) id: PodId,
@@ -52,6 +53,7 @@ pub(crate) struct Pod {
     pub(crate) created_at: i64,
 }
 
+/// The name and protocol of a container port. A NetworkPolicy may refer to a port by its name instead of its number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PortName {
     pub(crate) protocol: Protocol,

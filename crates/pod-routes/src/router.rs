@@ -72,8 +72,9 @@ pub struct Router {
     nodes: Nodes,
     /// The pod network's nftables table, which masquerades pods' packets and filters the senders of VXLAN packets.
     table: PodTable,
-    /// A few subnets that cover the `podCIDRs` of all nodes, including deleted nodes. Each has an `unreachable` route,
-    /// which keeps packets for pods from taking the default route.
+    /// A few large subnets that cover the `podCIDRs` of all current and former nodes. Each subnet has an `unreachable`
+    /// route. If the route to a pod's node is missing, packets for that pod are thus rejected instead of taking the
+    /// default route.
     pod_subnets: Vec<IpNet>,
     /// The `podCIDRs` in the CNI configuration that is installed on this node.
     installed_pod_cidrs: Vec<IpNet>,
@@ -110,8 +111,9 @@ impl Router {
 
     /// Records which `podCIDRs` are in the CNI configuration that is already installed on this node.
     ///
-    /// COMPAT(0.3.0): that release accepted a `podCIDR` inside the subnet of the nodes' LAN. [`Router::synchronize`]
-    /// normally refuses such a `podCIDR`. If the installed configuration already has it, the result is only a warning.
+    /// COMPAT(0.3.0): that release accepted a `podCIDR` inside the subnet of the nodes' LAN, which
+    /// [`Router::synchronize`] normally refuses. An upgraded node must keep working. So if the installed configuration
+    /// already has such a `podCIDR`, `synchronize` only warns.
     pub fn set_installed_pod_cidrs(&mut self, pod_cidrs: Vec<IpNet>) {
         self.installed_pod_cidrs = pod_cidrs;
     }
@@ -181,8 +183,8 @@ impl Router {
         let (Some(local), Some(wiring)) = (self.nodes.get(&self.settings.node), &mut self.wiring) else {
             return Ok(Update::NeedsFullSync);
         };
-        // The `unreachable` routes for `pod_subnets` must cover the changed node's `podCIDRs`, but none of the node's
-        // own addresses. Otherwise a full synchronization has to compute them again.
+        // The subnets with `unreachable` routes (`pod_subnets`) must be computed again if they miss a `podCIDR` of the
+        // changed node, or if they contain one of that node's own addresses. Only a full synchronization does that.
         if self.nodes.get(name).is_some_and(|node| !pod_subnets::are_valid_for(&self.pod_subnets, local, node)) {
             return Ok(Update::NeedsFullSync);
         }
@@ -257,8 +259,8 @@ impl Router {
             entries.add_unreachable_route(*subnet);
         }
 
-        // Write the nftables rules before the tunnel is brought up, because they ensure that only other nodes can send
-        // VXLAN packets to this node.
+        // The nftables rules drop VXLAN packets from senders that are not nodes. So write the rules before bringing the
+        // tunnel up.
         self.changes += self.table.synchronize(&self.plan_rules(&local, &uplink, &wiring), &entries.elements)?;
         self.changes += device::configure(kernel, &tunnel, mac, mtu, &local.pod_cidrs)?;
         for subnet in &local.pod_cidrs {

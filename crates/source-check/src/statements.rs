@@ -17,8 +17,8 @@ type Arguments = Punctuated<Expr, Token![,]>;
 
 /// The `bool` parameters of the project's own functions.
 ///
-/// This check sees only syntax, not types. So it matches a call to a function by the function's name and its number of
-/// parameters.
+/// The check sees only syntax, not types, so it cannot know for certain which function is called. It assumes that a
+/// call refers to one of these functions if the name and the number of arguments match.
 #[derive(Default)]
 pub(crate) struct BoolParameters(BTreeSet<Parameter>);
 

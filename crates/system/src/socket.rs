@@ -47,7 +47,7 @@ pub fn ask(mut stream: &UnixStream, request: &str, framing: Framing, timeout: Du
     Ok(response)
 }
 
-/// When [`listen`] replaces an existing socket.
+/// Determines in which cases [`listen`] replaces an existing socket file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Replace {
     /// Always replace the socket. This is for a daemon whose lock file already excludes a second instance.

@@ -152,7 +152,8 @@ pub(crate) fn network(id: &str, timeout: Duration) -> Result<Option<NetworkInfo>
     get(&format!("/networks/{id}"), timeout)
 }
 
-/// Inspects the container with this name, or returns `None` if it was removed. Blocks while the container is starting.
+/// Inspects the container with this name or id, or returns `None` if it was removed. Blocks while the container is
+/// starting.
 pub(crate) fn container(name: &str, timeout: Duration) -> Result<Option<ContainerInfo>, Error> {
     get(&format!("/containers/{name}/json"), timeout)
 }

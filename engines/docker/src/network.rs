@@ -78,8 +78,9 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     if let Some(existing) = find_overlay_with(&networks, &new.subnets)
         && !is_any_used_by_docker(&new.subnets)
     {
-        // Copy the existing overlay's options into Docker's network right away. The user may delete that overlay with
-        // `cnm rm` or `podman network rm` before Docker starts its first container.
+        // Docker's network inherits the options of the overlay that `cnm` or podman has created. Copy them right away,
+        // because the user may delete that overlay (`cnm rm`, `podman network rm`) before Docker starts its first
+        // container.
         let mut with_inherited = NewNetwork { name: existing.name.clone(), ..new.to_new_network() };
         multi_engine::inherit_options(&mut with_inherited, Origin::Docker, &networks)?;
         check_inherited_options(&new, &with_inherited)?;
@@ -133,9 +134,12 @@ pub(crate) fn announce(runtime: &Runtime, request: &NetworkRequest) -> Result<()
 
 /// `DeleteNetwork`: removes a network.
 ///
-/// Network namespaces that were connected with `cnm connect` may still use the network. The driver cannot refuse the
-/// removal for their sake, because Docker ignores the driver's error. So it disconnects them. They stay connected only
-/// if the overlay lives on as a network of `cnm` or podman.
+/// Docker does not know about network namespaces that were connected with `cnm connect`, so it may remove a network
+/// that they still use. The driver cannot prevent that, because Docker ignores its errors. So the driver disconnects
+/// these namespaces.
+///
+/// If the same overlay is also a network of `cnm` or podman on this host, the overlay remains, and the namespaces stay
+/// connected.
 pub(crate) fn delete(runtime: &Runtime, request: &NetworkRequest) -> Result<Value, Error> {
     let file = saved::path(&request.id);
     let _lock = runtime.lock_configurations()?;
@@ -163,6 +167,7 @@ fn recover_from_attachments(runtime: &Runtime, id: &str) -> Result<Option<Networ
     Ok(network.map(|network| NetworkConfig { file: saved::path(id), ..network }))
 }
 
+/// Removes a Docker network from this host, and deletes the file with its saved settings.
 fn remove(runtime: &Runtime, network: &DockerNetwork) -> Result<(), Error> {
     // The driver fetches a network's name from Docker before the first container starts. So if `name` is still missing,
     // the network has never had a container, and there is nothing to delete but its file.
@@ -280,14 +285,15 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
     let cni = network.to_cni(&runtime.config_dir)?;
     if let Some(existing) = existing {
         multi_engine::check_same_overlay_settings(&cni, existing)?;
+        // Docker joins the existing overlay, so skip the remaining steps, which are for a new overlay.
         return network.write().map(|()| cni);
     }
     // Fail if another network uses the same bridge.
     check_bridge(&cni, &networks)?;
     definitions::check_against_cluster(runtime, &cni)?;
-    // `CreateNetwork` has run this check with the network's short id in place of its name. Repeat the check with the
-    // real name, so that `overlay-agent` can compare the new settings with the settings that the overlay's running
-    // containers use.
+    // Let the plugins check the configuration again. During `CreateNetwork`, the network's short id stood in for its
+    // name. `overlay-agent` needs the real name to compare the new settings with the settings of the overlay's running
+    // containers.
     check_configuration(runtime, &cni)?;
     network.write()?;
     // Advertise the new network's settings to the other hosts of the cluster.

@@ -10,8 +10,9 @@
 //! stems from a hand-written configuration file or from an older version of cnm, or it says that the overlay was
 //! removed. A vote among the copies then chooses the definition.
 //!
-//! Two sets of settings *conflict* if they differ in a way that forbids traffic between containers, such as in the VNI,
-//! the subnet or `internal`. Other differences are reported, but do not make ADD fail.
+//! Two sets of settings *conflict* if hosts with these settings cannot exchange packets (for example, the VNIs or
+//! subnets differ), or would restrict access to the containers differently (for example, only one sets `internal`).
+//! Other differences are reported, but do not make ADD fail.
 //!
 //! For example, host A has created `shop` with the subnet 10.94.0.0/16. Host B then joins the cluster with its own
 //! `shop`, which has 10.20.0.0/16:
@@ -39,12 +40,14 @@ pub(super) struct Decision<'a> {
     pub(super) definition: Option<OverlayDefinition>,
     /// This host's settings for the overlay. `None` if this host does not have the overlay.
     pub(super) own: Option<HostDefinition<'a>>,
-    /// Each other host's settings for the overlay, even if the host is down. Omits a host that only has a leftover of
-    /// an overlay that the cluster has removed.
+    /// The other hosts' settings for the overlay, including the last known settings of hosts that are down. A host is
+    /// left out if the cluster has removed the overlay and the host must give it up, too ([`Entry::removes`]).
     pub(super) others: Vec<HostDefinition<'a>>,
-    /// Whether this host may change the overlay's settings for the whole cluster. It may if the settings that it has
-    /// used so far do not conflict with `definition`. If this host has removed the overlay, the settings that it had
-    /// before the removal are compared instead.
+    /// Whether this host may change the overlay's settings for the whole cluster. This is true if the host's old
+    /// settings do not conflict with `definition`.
+    ///
+    /// After `network rm` on this host, the old settings are the ones that the removed overlay had. So a host can
+    /// qualify even though `own` is `None`. Otherwise the old settings are `own`.
     pub(super) may_replace: bool,
     /// The overlay's entry in the catalog (the list of networks that all hosts replicate). Empty if there is no entry.
     pub(super) entry: Entry,
@@ -54,7 +57,8 @@ impl Members {
     /// Determines the cluster's definition of the overlay `name`.
     pub(super) fn decide(&self, name: &str) -> Decision<'_> {
         let entry = self.catalog.0.get(name).cloned().unwrap_or_default();
-        // Ignore a host's settings if they are a leftover of an overlay that the cluster has removed.
+        // A host may still advertise an overlay that the cluster has removed. Ignore that host's settings if the
+        // removal applies to the host, too.
         let is_valid = |copy: &HostDefinition<'_>| !entry.removes(&copy.network, copy.id);
         // Hosts that are down also count, with their last known settings.
         let down =
@@ -66,6 +70,7 @@ impl Members {
 
         let voters = others.iter().chain(own.iter().filter(|copy| is_valid(copy)));
         let definition = entry.authoritative().or_else(|| vote(voters.collect(), &entry)).cloned();
+        // `removed_here` holds the settings of the overlays that the user has removed on this host.
         let previous = self.removed_here.get(name).or(own.as_ref().map(|copy| &copy.network));
         let may_replace =
             previous.zip(definition.as_ref()).is_some_and(|(old, current)| old.conflict(current).is_none());
@@ -73,20 +78,23 @@ impl Members {
     }
 }
 
-/// Chooses an overlay's definition by a vote among `copies`, the settings that the individual hosts advertise. `entry`
-/// is the overlay's entry in the cluster's list of networks. The vote is held if that entry may be outdated.
+/// Chooses an overlay's definition by a vote among the hosts. This is needed if `entry`, the overlay's entry in the
+/// catalog (the replicated list of networks), may be outdated.
 ///
-/// A host votes for its own copy, but only if there is [evidence](HostDefinition::exists) that the host still has the
-/// overlay. Copies that do not conflict with each other count as one candidate. These criteria decide, in order:
+/// `copies` are the settings that the individual hosts advertise. Each host votes for its own copy, but only if there
+/// is [evidence](HostDefinition::exists) that the host still has the overlay. Copies that do not conflict with each
+/// other count as one candidate. These criteria choose the winner, in this order:
 ///
-/// 1. Prefer a candidate that does not conflict with `entry`. This keeps a new host from changing the overlay.
-/// 2. Prefer the candidate with the most votes.
-/// 3. Prefer a candidate that is internal, is encrypted, has a higher `version`, or has more of its optional fields
-///    set.
+/// 1. The candidate does not conflict with the settings in `entry`. This keeps a new host from changing the overlay.
+/// 2. The candidate has the most votes.
+/// 3. The candidate ranks highest by its own settings, such as `internal` and `encrypted`.
 ///
-/// If no host votes, the result is the definition in `entry`. If `entry` has none, it is the best copy by criterion 3.
+/// If no host votes, the function returns the settings in `entry`. If there are none, it returns the highest-ranking
+/// copy.
 fn vote<'a>(mut copies: Vec<&'a HostDefinition<'_>>, entry: &'a Entry) -> Option<&'a OverlayDefinition> {
-    // Sort by criterion 3, the best copy first. In a tie, `min_by_key` below returns the first candidate.
+    // Rank the copies, the best one first. Prefer an internal overlay, then an encrypted one, then a higher `version`,
+    // then a copy whose optional fields are set. This order breaks a tie in the vote, because `min_by_key` below
+    // returns the first of several equal candidates.
     copies.sort_by_key(|HostDefinition { network, .. }| {
         let completeness = [network.created.is_some(), network.creator.is_some(), network.options.is_some()];
         let safety = (network.is_internal() == Some(true), network.encrypted);
@@ -100,10 +108,11 @@ fn vote<'a>(mut copies: Vec<&'a HostDefinition<'_>>, entry: &'a Entry) -> Option
         }
     }
 
+    // If the entry says that the overlay was removed, use the settings that the overlay had before its removal.
     let in_catalog = entry.network.as_ref().or(entry.removal.as_ref().map(|removal| &removal.network));
     let winner = candidates.into_iter().min_by_key(|(network, votes)| {
-        // COMPAT(0.3.0): a catalog entry from that version lacks the timestamp `written`, and does not influence which
-        // copy wins.
+        // COMPAT(0.3.0): if that version has written the catalog entry, the timestamp `written` is missing. Ignore such
+        // an entry when comparing the candidates.
         let matches_catalog =
             entry.written.is_some() && in_catalog.is_some_and(|in_catalog| in_catalog.conflict(network).is_none());
         Reverse((matches_catalog, *votes))
@@ -112,8 +121,13 @@ fn vote<'a>(mut copies: Vec<&'a HostDefinition<'_>>, entry: &'a Entry) -> Option
 }
 
 impl Decision<'_> {
-    /// Checks whether this host may use the overlay settings in `request`. Settings that conflict with the cluster's
-    /// definition are normally refused.
+    /// Checks whether this host may use the overlay settings in `request`.
+    ///
+    /// The request is refused if this host still has an overlay that the cluster has removed. It is also refused if its
+    /// settings conflict with the cluster's definition, with two exceptions:
+    ///
+    /// - This host may change the definition (`may_replace`), and no other host blocks the change.
+    /// - The definition stems from a vote instead of the catalog, and no other host uses it.
     pub(super) fn check(&self, request: &AdmitRequest) -> Result<(), Problem> {
         if let Some(problem) = self.removal_problem() {
             return Err(problem);
@@ -122,27 +136,28 @@ impl Decision<'_> {
         let new = self.own.as_ref().map(|copy| copy.network.clone()).unwrap_or_default().with_request(request);
         let Some(difference) = new.conflict(current) else { return Ok(()) };
 
+        // The requested settings conflict with the definition. Look for a host that uses the definition and therefore
+        // blocks the request.
         let mut agreeing_hosts =
             self.others.iter().filter(|copy| copy.exists() && copy.network.conflict(current).is_none());
         let blocking_host = if self.may_replace {
-            // The request would change the cluster's definition. Another host that still uses the current definition
-            // blocks the change in each of these cases:
-            // - The change turns off `internal` or `encrypted`.
-            // - The other host runs containers in the overlay, and the change would break the traffic between the two
-            //   hosts.
-            // - The other host runs containers in the overlay, and this host is about to connect one (`request.claim`).
+            // This host may change the definition, but only in a way that does not harm the hosts that still use it.
             //
-            // `copy.links` is set while a host runs containers in the overlay.
+            // Any such host blocks a change that turns off `internal` or `encrypted`.
+            //
+            // A host that runs containers in the overlay (`copy.links` is set) blocks the change in two more cases:
+            // - The change would break the traffic between the two hosts (`link_conflict`).
+            // - This host is about to connect a container with the changed settings (`request.claim`).
             let containers_block_change = request.claim || new.link_conflict(current).is_some();
             agreeing_hosts
                 .find(|copy| new.lacks_protection_of(current) || (containers_block_change && copy.links.is_some()))
         } else {
-            // Any host that uses the current definition blocks the request.
+            // This host may not change the definition, so any host that uses the definition blocks the request.
             agreeing_hosts.next()
         };
-        // If no host blocks the conflicting settings, accept them in two cases:
-        // - This host is allowed to change the definition.
-        // - The definition was chosen by a vote, because the catalog has no trustworthy entry for the overlay.
+        // Even if no other host stands in the way, conflicting settings are accepted in only two cases:
+        // - This host may change the definition.
+        // - The definition stems merely from a vote, because the overlay's catalog entry is missing or may be outdated.
         if blocking_host.is_none() && (self.may_replace || self.entry.authoritative().is_none()) {
             return Ok(());
         }
@@ -158,13 +173,16 @@ impl Decision<'_> {
         Some(network_problem(network.vni, &network.name, host, what, advice))
     }
 
-    /// Returns a problem for each other host whose settings for the overlay differ from this host's settings. If there
-    /// is no such host, compares this host's settings with the cluster's definition. Also reports if the cluster has
-    /// removed the overlay.
+    /// Returns this host's problems with the overlay. There are three kinds:
+    ///
+    /// - Another host has different settings. Each such host yields one problem.
+    /// - This host's settings differ from the cluster's definition. This is reported only if no other host differs.
+    /// - The cluster has removed the overlay, but this host still has it.
     pub(super) fn problems(&self) -> Vec<Problem> {
-        // Compare only hosts that certainly still have the overlay. That is the case while a host has the overlay's
-        // bridge and VXLAN device (`links`). Without these links, do not trust a network that podman has created,
-        // because podman removes networks without notifying the agent.
+        // Compare only hosts that certainly still have the overlay. The overlay's bridge and VXLAN device (`links`)
+        // prove that. A host without these links counts only if it is up and a `network create` command has created the
+        // overlay there. `podman network create` is not enough, because podman removes networks without notifying the
+        // agent.
         let certainly_exists = |copy: &&HostDefinition<'_>| {
             copy.links.is_some() || (copy.exists() && !copy.is_down && copy.network.creator != Some(Creator::Podman))
         };
@@ -187,8 +205,8 @@ impl Decision<'_> {
     }
 }
 
-/// Takes the place of the other host's name in a message about a difference from the cluster's definition, if there is
-/// no particular host to name.
+/// The words that a message uses in place of a host name when this host's settings differ from the cluster's
+/// definition, as in "the VNI is 5 on this host and 6 on the cluster".
 const CLUSTER: &str = "the cluster";
 
 /// Returns a problem if this host's settings for an overlay (`own`) differ from another host's. The cluster's
@@ -203,8 +221,8 @@ fn compare(own: &HostDefinition<'_>, other: &HostDefinition<'_>, current: &Overl
     // Choose the host on which the user should correct the setting. Normally, this is the host that differs from the
     // cluster's definition. In two cases, the definition cannot tell which host is right, so the user must choose:
     // - Only the MTUs differ.
-    // - The two hosts differ without a conflict, and the definition may be outdated, for example because it stems from
-    //   a hand-written configuration file.
+    // - The hosts' settings are compatible (`conflict` is `None`), and the definition may be outdated, for example
+    //   because it stems from a hand-written configuration file.
     let wrong_host = if conflict.is_none() && (!current.is_from_command() || here.difference(there).is_none()) {
         "the host whose value you want to change"
     } else if here.difference(current).is_some() {

@@ -21,7 +21,7 @@ const KIND: &str = "cniCacheV1";
 /// A JSON object. It is printed with its keys in alphabetical order, like the maps of libcni.
 pub type Object = Map<String, Value>;
 
-/// An interface in a network namespace that is attached to a network.
+/// One container interface in one network, with the inputs and the result of its ADD.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Attachment {
     /// Name of the network.

@@ -12,7 +12,8 @@ use crate::{Context, Host, Need, Owner, PluginRules, Resource, SharedResource};
 /// What a chained plugin adds to an attachment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Adjustment {
-    /// Objects that several attachments need. ADD creates them if they are missing, and nothing deletes them.
+    /// Objects that the network's attachments share, such as the sysctl `route_localnet` for `portmap`. ADD creates
+    /// them if they are missing. They are never deleted.
     pub network: Vec<SharedResource>,
     /// Objects of this attachment. DEL and a failed ADD delete them.
     pub endpoint: Vec<Resource>,

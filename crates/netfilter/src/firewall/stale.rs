@@ -44,6 +44,8 @@ impl HostFirewall {
                 Ok(())
             })?;
         }
+        // Search the table `filter`, too. Also collect the comments of its accept rules, to find the rules that have no
+        // marker chain.
         for program in find_iptables_variants(self.nft()?, FILTER, Some(CNI_FORWARD))? {
             Iptables::new(program, self.nft()?).read(&[FILTER], |tables| {
                 let owners = cni_forward::list_owners(tables)?;
@@ -70,6 +72,7 @@ impl HostFirewall {
         // current layout.
         self.upgrade()?;
         let mut errors = Errors::default();
+        // Collects the deleted port redirections (DNAT), so that their conntrack entries can be deleted afterwards.
         let mut redirections = Vec::new();
         for rule_owner in rule_owners {
             match rule_owner {
@@ -117,21 +120,22 @@ impl HostFirewall {
             )?;
         }
 
-        // The `firewall` plugin's option `acceptPublishedPorts` decides whether cnm's accept rules open published ports
-        // in other programs' firewalls. Correct these rules if the network specifies the option (as true or false), or
-        // if the stale chains show that the network's configuration has changed.
+        // cnm adds accept rules to other programs' firewalls, and the option `acceptPublishedPorts` decides whether
+        // they open published ports. These rules may still reflect an earlier value of the option. Update them in two
+        // cases:
+        // - There were stale chains, so the network's configuration has changed.
+        // - The configuration sets the option explicitly, to true or false.
         for forwarding in forwardings(intents) {
             if !stale.is_empty() || forwarding.accepts_published.is_some() {
                 self.correct_accepts_of_network(forwarding)?;
             }
         }
 
-        // If the host has restored a saved ruleset, rules of deleted containers may be back. Setting
-        // `has_found_restored_rules` makes ADD search for such rules and delete them. Set it in two cases:
-        // - `nft -f` seems to have restored cnm's nftables table. `is_loaded` detects that in the map `chain_users`:
-        //   cnm marks the elements that it writes, and a saved ruleset loses these marks.
-        // - `acceptPublishedPorts` is false. This is a precaution: `iptables-restore` may have loaded old rules that
-        //   reopen the published ports, and `is_loaded` cannot detect restored iptables rules.
+        // Restoring a saved ruleset can bring back the rules of deleted containers. The flag `has_found_restored_rules`
+        // makes ADD search for such rules and delete them. Set the flag in two cases:
+        // - `nft -f` seems to have restored cnm's nftables table (`is_loaded`).
+        // - `acceptPublishedPorts` is false, so the published ports must stay closed. `iptables-restore` may have
+        //   loaded old rules that open them. `is_loaded` cannot detect that, so search as a precaution.
         let closes_ports = forwardings(intents).any(|forwarding| forwarding.accepts_published == Some(false));
         self.has_found_restored_rules |= chain_owners.iter().any(owners::is_loaded) || closes_ports;
         Ok(!stale.is_empty())
@@ -152,11 +156,13 @@ impl HostFirewall {
     }
 }
 
-/// Returns the subnets for which other programs' firewalls still have cnm's accept rules, although the rules' marker
-/// chain is gone.
+/// Finds cnm's unrecorded accept rules in other programs' firewalls, and returns the subnets that they accept.
 ///
-/// The marker chain is an empty chain in the table `inet cnm`, by which cnm remembers that a subnet needs accept rules.
-/// `comments` holds the comments of the accept rules in iptables; this function reads the rules in nftables itself.
+/// cnm records a subnet's accept rules by creating an empty marker chain in the table `inet cnm`. If that chain is
+/// gone, the rules are unrecorded, and only their comments identify them.
+///
+/// The caller passes the comments of the accept rules in iptables as `comments`. The function adds the comments that it
+/// finds in other programs' nftables chains.
 fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec<RuleOwner>, KernelError> {
     for chain in ForwardChain::list(nft)?.into_iter().filter(ForwardChain::can_hold_native_rules) {
         comments.extend(nft.rules(chain.table, &chain.name)?.into_iter().map(|rule| rule.comment));
@@ -167,21 +173,22 @@ fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<V
     let mut subnets = Vec::new();
     for comment in comments.iter().filter(|comment| !recorded_comments.contains(comment.as_str())) {
         let Some(ForwardAccept { device, subnet, comment, .. }) = parse_comment(comment) else { continue };
-        // These rules are redundant if other accept rules, which do have a marker chain, cover the same subnet on the
-        // same device.
+        // The unrecorded rules are redundant if cnm also has recorded accept rules for the same subnet and device.
         let is_replaced = recorded.iter().any(|other| other.device == device && other.subnet == subnet);
         // Only a /32 or /128 subnet identifies a single address.
         let address = if subnet.prefix_len() == subnet.max_prefix_len() { Some(subnet.addr()) } else { None };
         let id = RuleOwnerId::Subnet { subnet, comment, is_replaced };
-        // The rules' comment proves that cnm has created them. So set `is_traceable`, which allows cnm to delete them
-        // once the subnet is unused.
+        // The comment on the rules proves that cnm has created them. `is_traceable: true` passes this fact on to the
+        // caller, which may then delete the rules once the subnet is unused.
         subnets.push(RuleOwner { id, device, address, is_traceable: true });
     }
     Ok(subnets)
 }
 
-/// Deletes the given accept rules of cnm from iptables and from other programs' nftables tables. Use it for rules whose
-/// marker chain (such as `accept-cni0-10.1.2.0/24`) is missing from the table `inet cnm`.
+/// Deletes accept rules that cnm has added to iptables or to other programs' nftables tables.
+///
+/// This function is for unrecorded rules. cnm normally records accept rules by creating an empty chain, such as
+/// `accept-cni0-10.1.2.0/24`, in the table `inet cnm`. For unrecorded rules, that chain is missing.
 fn delete_unrecorded(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let generation = nft.generation()?;

@@ -73,11 +73,12 @@ pub fn is_remote_overlay(network: &NetworkConfig) -> bool {
 
 /// Returns the settings with which `cnm network create` can create another host's overlay on this host.
 ///
-/// # Errors
-/// If the overlay is unknown, or was not created with `cnm`.
+/// This works only for an overlay that was created with `cnm`. An overlay of Docker or podman must be created with the
+/// same engine on this host. `cnm` must leave its name free, or the engine's `network create` would fail.
 ///
-/// An overlay from Docker or podman must be created with the same engine on this host, and the error shows the command.
-/// `cnm` must not create such an overlay, because the engine would then find the name already in use.
+/// # Errors
+/// If the overlay is unknown, or was not created with `cnm`. For an overlay of Docker or podman, the error shows the
+/// command to run.
 pub(crate) fn settings_for_creation(name: &str) -> Result<NewNetwork, Error> {
     let error = Error::config(format!("network {name} exists only on other hosts"));
     let Some(network) = definitions::find(name) else {

@@ -1,7 +1,8 @@
 //! Keeps a copy of the configuration of each overlay network that was created with podman.
 //!
 //! podman does not notify a network's driver when the user removes the network. So `repair::follow_podman` compares
-//! podman's current networks with the copies: if a copy has no network, that network was removed.
+//! podman's current networks with the copies. If podman lacks the network that a copy describes, that network was
+//! removed, and cnm uses the copy to clean up after it.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -19,12 +19,12 @@ pub(in crate::cluster) struct Usage<'a> {
     pub(in crate::cluster) cluster: ClusterAddresses<'a>,
 }
 
-/// The source in which to look up the IP addresses that containers on other hosts use.
+/// The data in which [`Usage`] looks up which IP addresses the containers on other hosts use.
 pub(in crate::cluster) enum ClusterAddresses<'a> {
     /// The set of all addresses that are in use in the network, including this host's addresses.
     Index(&'a HashSet<IpAddr>),
-    /// The endpoints of each other host. Searching them is slow, so they are used only if the agent has no `Index` for
-    /// the network. That happens, for example, while two endpoints have the same address.
+    /// The endpoints of each other host. Searching them is slow, so this variant is only a fallback for when the agent
+    /// has no set of the network's addresses. That happens, for example, while two endpoints have the same address.
     Hosts(Vec<&'a Endpoints>),
 }
 
@@ -44,7 +44,8 @@ impl Usage<'_> {
     /// Returns the addresses in a host subnet that containers on other hosts have.
     pub(in crate::cluster) fn remote_addresses(&self, subnet: IpNet) -> Vec<IpAddr> {
         let mut addresses: Vec<IpAddr> = match &self.cluster {
-            // Iterate over the host subnet if it is smaller than the index, which may have many thousands of addresses.
+            // `index` holds all used addresses of the network, possibly many thousands. If the host subnet has fewer
+            // addresses than that, it is faster to iterate over the host subnet.
             ClusterAddresses::Index(index) if capacity(subnet) < index.len() as u128 => {
                 subnet.hosts().filter(|address| index.contains(address)).collect()
             }
@@ -63,7 +64,7 @@ impl Usage<'_> {
         addresses
     }
 
-    /// Returns the number of addresses of a host subnet that no endpoint has.
+    /// Counts the free addresses in a host subnet. An address is free if no endpoint on any host uses it.
     pub(in crate::cluster) fn count_free(&self, subnet: IpNet) -> u128 {
         let local = self.local_addresses().filter(|address| subnet.contains(address)).count();
         capacity(subnet).saturating_sub((local + self.remote_addresses(subnet).len()) as u128)

@@ -87,7 +87,8 @@ fn nat_rules(chain: &SharedChain) -> Vec<Rule> {
     allow_only(common_matches(chain))
 }
 
-/// Returns the rules of the mode `nat`, with exceptions for the trusted interfaces (`chain.arguments`).
+/// Returns the rules of the mode `nat` for a bridge with trusted interfaces, which `chain.arguments` lists. Clients on
+/// these interfaces may also connect to a published port directly at the container's address.
 fn trusted_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
     const COMMENT: &str = "to a published port at the container's address, from a trusted interface";
     let mut allowed = common_matches(chain);
