@@ -16,9 +16,10 @@ const COLLECT_TIME: Duration = Duration::from_millis(1);
 /// A netlink subscription that filters the kernel's notifications, and returns them in batches.
 pub struct Notifications {
     socket: Box<dyn NotificationSocket>,
-    /// Whether a datagram has a notification that matters.
+    /// The filter: returns whether a datagram contains a relevant notification. Other datagrams are discarded.
     is_relevant: fn(&[u8]) -> bool,
-    /// Whether a datagram must be returned at once, without waiting for further notifications.
+    /// Returns whether a datagram is urgent, so that [`Notifications::changed`] must not wait for further
+    /// notifications.
     is_urgent: fn(&[u8]) -> bool,
     /// The notifications that [`Notifications::changed`] has not returned yet.
     received: Received,
@@ -80,8 +81,9 @@ impl Notifications {
                 () = sleep_until(deadline) => break,
                 // After an error, return what has arrived. If the error lasts, the next call reports it.
                 received = self.receive() => if received.is_err() { break },
-                // Stop waiting if an urgent datagram has arrived. This branch is polled last, so the datagrams that are
-                // already queued in the socket are still read first.
+                // After an urgent datagram, do not wait for more, but still read those that are already queued in the
+                // socket. That works because `biased` tries the branches in order: this branch wins only if `receive`
+                // would block.
                 () = std::future::ready(()), if is_urgent => break,
             }
         }

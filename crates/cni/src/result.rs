@@ -37,9 +37,9 @@ pub struct Interface {
     pub mtu: u32,
     /// The value of `CNI_NETNS`. Empty for interfaces on the host.
     pub sandbox: String,
-    /// Path of a vhost-user socket, which only other projects' plugins set. Since CNI 1.1.0.
+    /// Path of a vhost-user socket. Only other projects' plugins set this field. Since CNI 1.1.0.
     pub socket_path: String,
-    /// PCI address of the device, which only other projects' plugins set. Since CNI 1.1.0.
+    /// PCI address of the device. Only other projects' plugins set this field. Since CNI 1.1.0.
     pub pci_id: String,
 }
 
@@ -59,8 +59,10 @@ pub struct Ip {
 pub struct Route {
     /// Destination subnet of the route.
     pub dst: IpNet,
-    /// Next hop. `None` means the first gateway of the same address family. Without such a gateway the destination is
-    /// on-link.
+    /// The next hop.
+    ///
+    /// If this is `None`, the route uses the first gateway in [`AddResult::ips`] that has the same address family as
+    /// `dst`. The route has no next hop if there is no such gateway, or if `scope` is link or host.
     pub gw: Option<IpAddr>,
     /// Path MTU in bytes, or 0 if not set.
     pub mtu: u32,

@@ -42,7 +42,7 @@ impl fmt::Display for IgnoredKeys {
 }
 
 impl Runtime {
-    /// Returns this `Runtime` with the `CNI_PATH` in which to look up a network's plugins.
+    /// Returns a `Runtime` whose `CNI_PATH` finds the right plugins for `network`.
     ///
     /// An overlay, or a network with a key that only cnm supports, needs cnm's plugins. For such a network, cnm's
     /// plugin directory is moved before the directories that have other projects' plugins of the same names. The main
@@ -54,11 +54,11 @@ impl Runtime {
         Cow::Owned(runtime)
     }
 
-    /// Returns this `Runtime` with the `CNI_PATH` in which to look up the plugins for an attachment's DEL.
+    /// Returns a `Runtime` whose `CNI_PATH` finds the right plugins for the DEL of `attachment`.
     ///
-    /// The result is normally the same as from [`Runtime::for_network`], which may reorder `CNI_PATH` to prefer cnm's
-    /// plugins. But if another project's plugin has connected the container, `CNI_PATH` keeps its order. The plugins
-    /// that created the container's rules then also delete them.
+    /// DEL should run the same plugins as ADD did, so that each plugin deletes the rules that it has created. If
+    /// another project's plugin has connected the container, `CNI_PATH` therefore keeps its original order. Otherwise
+    /// the result is the same as from [`Runtime::for_network`], which may move cnm's plugin directory forward.
     pub(crate) fn for_detaching(&self, network: &NetworkConfig, attachment: &Attachment) -> Cow<'_, Self> {
         let runtime = self.for_network(network);
         let main_plugin = network.main_plugin();
@@ -91,12 +91,13 @@ impl Runtime {
             plugin_names.iter().all(|name| self.is_own_plugin_binary(&Path::new(directory).join(name)))
         })?;
 
-        // cnm's directory must also come before any other directory that has the network's IPAM plugin.
+        // Another directory must not shadow cnm's IPAM plugin either, so add the network's IPAM plugin to the names.
         if let Some(ipam) = network.ipam()
             && let Some(name) = ipam.name()
         {
             plugin_names.insert(name);
         }
+        // Find the first directory that shadows any of these plugins. cnm's directory moves in front of it.
         let shadowing_index = directories[..own_index]
             .iter()
             .position(|directory| plugin_names.iter().any(|name| Path::new(directory).join(name).is_file()))?;
@@ -159,7 +160,7 @@ impl Runtime {
     }
 }
 
-/// Whether an attachment's link exists, and another project's plugin has created it.
+/// Whether the attachment has a link that another project's plugin has created. False if the link does not exist.
 pub fn has_foreign_link(locator: &Locator, attachment: &Attachment) -> bool {
     let endpoint = locator.locate(attachment);
     endpoint.link_state == LinkState::Foreign && endpoint.link.is_some()

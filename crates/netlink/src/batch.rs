@@ -127,7 +127,8 @@ impl Batch {
         fill(self);
         let length = u16::try_from(self.bytes.len() - at).unwrap_or(u16::MAX);
         self.bytes[at..at + 2].copy_from_slice(&length.to_ne_bytes());
-        // Update `nlmsg_len` in case `fill` has added nothing. Any content that `fill` adds updates the length itself.
+        // Make sure that the message's length (`nlmsg_len`) includes this attribute's header. Adding an inner attribute
+        // updates that length, but `fill` may have added none.
         self.pad();
     }
 

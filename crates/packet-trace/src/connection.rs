@@ -1,14 +1,18 @@
-//! Traces one connection for `cnm trace`: sends its first packet (the probe), and follows the probe and its reply.
+//! Traces one connection for `cnm trace`: sends the connection's first packet (the *probe*), and follows the probe and
+//! its reply.
 //!
-//! The *tracer* is a set of temporary nftables chains on the host and in the containers involved. It reports the
-//! packets at the beginning and end of each netfilter hook. Each such sighting is a `Hop`. `Diagnosis` infers from the
-//! last hop why a packet was lost.
+//! A trace has three steps:
 //!
-//! If the client is another machine (`Source::Elsewhere`), the probe *borrows* that machine's address as its source,
-//! and is injected at a local interface as if it had arrived there (`Arrival`).
+//! 1. A `Session` installs the *tracer*: temporary nftables chains on the host and in the containers involved. The
+//!    tracer recognises the probe and the responses to it by byte patterns, called *signatures*.
+//! 2. The probe is sent. The tracer reports each matching packet at the beginning and at the end of every netfilter
+//!    hook. Each of these reports is a `Hop`.
+//! 3. If a packet is lost, `Diagnosis` infers the cause from the packet's last hop.
 //!
-//! A `Session` installs the tracer, collects the hops, and removes the tracer when it is dropped. The tracer recognises
-//! the probe and the packets that it causes by byte patterns, called *signatures*.
+//! Dropping the `Session` removes the tracer.
+//!
+//! The client can also be another machine (`Source::Elsewhere`). cnm then imitates that machine: it gives the probe the
+//! machine's source address, and *injects* the probe at a local interface, as if it had arrived there (`Arrival`).
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -105,8 +109,9 @@ pub fn trace(host: &Namespace, request: &Request<'_>) -> Result<Report, Error> {
 /// The sending side of a traced connection.
 struct Client<'a> {
     host: &'a Namespace,
-    /// The network namespace from which the probe is sent: the client container's, or the host's if the client is not a
-    /// container. A probe that imitates another machine is not sent from here, but injected at `arrival`.
+    /// The network namespace from which the probe is sent: the client container's namespace, or else the host's. If the
+    /// client is another machine, this is the host's namespace, but the probe is injected at `arrival` instead of being
+    /// sent.
     origin: &'a Namespace,
     /// Where to inject the probe if it imitates a packet from another machine. `None` if the client is on this host.
     arrival: Option<Arrival<'a>>,
@@ -132,8 +137,9 @@ impl Client<'_> {
         // Trace only the preliminary probe and the packets that it causes. `signatures` returns the byte patterns that
         // identify them.
         let mut session = Session::new(scout.signatures());
-        // Drop the traced packets before they leave the host or reach a socket. The exception is a probe that is still
-        // encapsulated in VXLAN: the host must decapsulate it before NAT can apply.
+        // Drop the traced packets before they leave the host or reach a socket. Make one exception: a probe that
+        // imitates another host of an overlay is injected inside a VXLAN packet. Let that packet pass, because the host
+        // must decapsulate the probe before NAT can apply.
         session.watch(self.host, &|signature| match signature.role {
             Role::Request if signature.is_tunnelled => Stop::Never,
             _ => Stop::BeforeDelivery,
@@ -144,14 +150,15 @@ impl Client<'_> {
             session.drop_rejections_at(arrival.namespace, arrival.entrance.link());
         }
 
-        // Wait for the probe's trace events, unless sending has failed. The send call fails if the tracer drops the
-        // probe before the call returns. In that case, all events are already queued.
+        // Wait for the probe's trace events, unless sending has failed. Sending fails if the probe is dropped during
+        // the send call. All events are then already queued, so there is nothing to wait for.
         let timeout = if self.send(&scout.request())?.is_ok() { LOCAL_TIMEOUT } else { Duration::ZERO };
         session.wait(timeout, &|session| session.path(Role::Request).last().is_some_and(Hop::is_dropped))?;
 
         let path = session.path(Role::Request);
-        // If the preliminary probe was not dropped, it may have opened a connection with the same addresses and ports
-        // as the real probe. Change the real probe's source port, so that it starts a new connection.
+        // If the preliminary probe (`scout`) was not dropped, it may have opened a connection. The real probe has the
+        // same addresses and ports, and would count as part of that connection. So give the real probe another source
+        // port.
         if !path.last().is_some_and(Hop::is_dropped) && scout.protocol != Protocol::Icmp {
             self.probe.source.set_port(scout.source.port() + 1);
         }
@@ -190,9 +197,9 @@ impl Client<'_> {
             diagnosis.reply_hops = session.path(Role::Reply);
         }
 
-        // Close the connection while `session` still exists. A server keeps retransmitting its SYN-ACK until the
-        // connection is closed. If the probe has another machine's source address, these SYN-ACKs are addressed to that
-        // machine, and only the session's nftables rules stop them.
+        // Close the connection before `session` removes the tracer. Until the connection is closed, the server keeps
+        // retransmitting its SYN-ACK. If the probe imitates another machine, the SYN-ACKs would reach that machine as
+        // soon as the tracer stops dropping them.
         self.close(namespaces, &diagnosis.request_hops);
 
         let mut steps = StepList::new(request.containers, request.lists_rules, self.first_step());
@@ -210,8 +217,9 @@ impl Client<'_> {
         let mut session = Session::new(self.probe.signatures());
         for &namespace in namespaces {
             let arrival = self.arrival.as_ref().filter(|arrival| std::ptr::eq(arrival.namespace, namespace));
-            // An injected probe has another machine's source address, so the replies are addressed to that machine.
-            // `stop_for` makes the tracer drop them in the namespace where the probe is injected.
+            // If the probe imitates another machine, the replies are addressed to that machine, but must not reach it.
+            // So tell the tracer to drop the replies in the namespace where the probe is injected. In all other
+            // namespaces, the tracer drops nothing.
             session
                 .watch(namespace, &|signature| arrival.map_or(Stop::Never, |arrival| arrival.stop_for(signature)))?;
         }
@@ -273,6 +281,7 @@ fn wait_for_end(session: &mut Session<'_>) -> Result<(), Error> {
         return Ok(());
     }
 
+    // Wait longer if the packet was last seen going out on a link.
     let last = session.path(Role::Reply).pop().or(session.path(Role::Request).pop());
     if last.is_some_and(|hop| hop.is_leaving()) {
         session.wait(REMOTE_TIMEOUT, &has_ended)?;

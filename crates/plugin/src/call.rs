@@ -1,5 +1,6 @@
-//! The first steps of every plugin call: opens the container's network namespace (the *sandbox*) and the netlink
-//! connection to the kernel, and parses the configuration.
+//! Performs the first steps of a plugin call: opens the container's network namespace (the *sandbox*) and the netlink
+//! connection to the kernel, and parses the configuration. While it parses, a plugin can query the host and
+//! `overlay-agent`.
 //!
 //! This module also derives from the request how thorough CHECK, STATUS and REPAIR must be. REPAIR is not in the CNI
 //! specification: it is the command with which `cnm repair` makes a plugin restore missing kernel objects.
@@ -19,7 +20,11 @@ use system::socket::{self, Framing};
 
 use crate::delegate::refuse_to_be_ipam;
 
-/// Opens the connection to the kernel and parses the configuration with `parse`.
+/// Opens the netlink connection to the kernel (`Linux`), and parses the configuration with `parse`. Returns the
+/// connection and the parsed configuration.
+///
+/// # Errors
+/// If either step fails, or if another plugin has called this one as its IPAM plugin.
 pub(crate) fn open<T>(
     plugin_type: &str,
     request: &Request,
@@ -129,12 +134,14 @@ fn same_netns_error() -> Error {
     )
 }
 
-/// Returns which kernel objects a plugin examines for CHECK, and for the command REPAIR that `cnm repair` sends.
+/// Returns which kernel objects a plugin examines in CHECK and in REPAIR (the command that `cnm repair` sends).
 ///
-/// - For `cnm repair --watch`: only the objects on the host.
-/// - For Nomad: only the container's interface, addresses and published ports, because Nomad kills a container whose
-///   CHECK fails.
-/// - Otherwise: all objects.
+/// Normally, a plugin examines all objects. Two callers get less:
+///
+/// - For `cnm repair --watch`, it examines only the objects on the host.
+/// - For Nomad, it examines only the container's interface, addresses and published ports. Nomad passes the current
+///   configuration even if that has changed since ADD. A full CHECK would then fail, and Nomad would kill the
+///   container.
 pub(crate) fn scope(request: &Request) -> Scope {
     if request.is_host_only() {
         Scope::Host

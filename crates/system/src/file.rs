@@ -122,7 +122,8 @@ pub fn is_same_file(first: &Path, second: &Path) -> bool {
 /// Returns a file's size and modification time (seconds, nanoseconds). Comparing these values shows cheaply whether two
 /// files are copies of the same cnm binary.
 ///
-/// `cnm install` gives all its copies the same modification time. A copy that is overwritten later gets another time.
+/// This works because `cnm install` gives all copies of the binary the same modification time. If another program
+/// overwrites one of the copies, that file's time changes, and the file stops matching the others.
 #[must_use]
 pub fn copy_identity(file: &fs::Metadata) -> (u64, i64, i64) {
     (file.size(), file.mtime(), file.mtime_nsec())

@@ -1,12 +1,17 @@
-//! Connects a container whose network namespace does not exist yet. Docker before version 27 creates the namespace
-//! after `Join`, and expects the driver to leave an interface on the host.
+//! Connects containers for Docker before version 27, which creates a container's network namespace too late for CNI.
 //!
-//! CNI plugins need a namespace, so the driver runs them on a temporary namespace, and then moves the new interface to
-//! the host. Docker moves the interface into the container, and sets its name and addresses. Each move resets the
-//! interface's other settings, such as its routes. `container::update_after_join` restores them after the container has
-//! started.
+//! To connect a container, Docker sends the request `Join` to cnm's network driver. Before version 27, Docker creates
+//! the container's namespace only after `Join`, and expects the driver to leave an interface on the host. But CNI
+//! plugins need a namespace. So the connection takes four steps:
 //!
-//! Docker calls a container's connection to a network an *endpoint*. An attachment's `container_id` is the endpoint id.
+//! 1. The driver runs the plugins on a temporary namespace.
+//! 2. The driver moves the new interface to the host, and responds to `Join`.
+//! 3. Docker moves the interface into the container, and sets its name and addresses.
+//! 4. After the container has started, `container::update_after_join` restores the interface's other settings, such as
+//!    its routes. The kernel resets these settings whenever an interface moves to another namespace.
+//!
+//! Docker calls a container's connection to a network an *endpoint*. cnm saves each endpoint as an `Attachment`, whose
+//! `container_id` is the endpoint's id.
 
 use std::io;
 use std::path::Path;
@@ -66,7 +71,8 @@ pub(crate) fn connect(
 
     let name = temporary_name(container_id);
     let temporary = Attachment { netns: named_netns::path(&name).to_string_lossy().into_owned(), ..attachment.clone() };
-    // Save the attachment first, so that the clean-up finds the temporary namespace if this process is killed.
+    // Save the attachment before creating the namespace. If this process is killed, the module `clean_up` can then find
+    // the namespace and remove it.
     runtime.cache.write(&temporary)?;
     named_netns::create(&name).map_err(|error| {
         Error::new(Code::InvalidNetns, format!("cannot create the network namespace {name}: {error}"))
@@ -82,13 +88,14 @@ pub(crate) fn connect(
     Ok(json!({"InterfaceName": {"SrcName": name, "DstPrefix": prefix}}))
 }
 
-/// Waits for a container's network namespace, and then makes cnm's DNS resolver listen in it. Only Docker before
-/// version 27 needs this.
+/// Waits until Docker has created a container's network namespace, and then moves the sockets of cnm's DNS resolver
+/// into it. Only Docker before version 27 needs this.
 ///
-/// Such a Docker creates the container's namespace only after `Join`, so the CNI plugins have run on a temporary
-/// namespace. The resolver has therefore opened its sockets in the temporary namespace. They must move to the
-/// container's namespace before the container starts, or its first DNS queries fail. Docker does not wait for this
-/// function, but starting the container takes much longer than moving the sockets.
+/// With those versions, the CNI plugins run on a temporary namespace, so the resolver opens its sockets there. The
+/// container's DNS queries fail until the sockets have moved to the container's own namespace.
+///
+/// Docker starts the container without waiting for this function. That works because moving the sockets is much faster
+/// than starting a container.
 pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
     let Attachment { network, container_id, ifname, netns, .. } = attachment;
     let start = Instant::now();

@@ -54,7 +54,8 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
         if let Err(error) = disconnected.and_then(|()| prune(runtime, &network.name, &PruneOptions::default())) {
             eprintln!("cannot disconnect deleted containers from network {}: {error}", network.name);
         }
-        // Delete the files that `CreateEndpoint` has saved for endpoints that are not connected.
+        // The driver has saved a file for each `CreateEndpoint` request. Delete that file if the endpoint is not
+        // connected, that is, if it has no attachment.
         let connected = runtime.attachments()?;
         saved::delete_endpoints(&network.metadata.id, |id| {
             connected.iter().all(|attachment| attachment.container_id != id)

@@ -3,11 +3,18 @@
 //!
 //! Each event yields a `Work` value, which `perform` then carries out. Two parts of the agent do most of the work:
 //!
-//! - `Cluster` exchanges the lists of hosts and containers (*endpoints*) with the other hosts' agents, by gossip. It
-//!   also reserves (*claims*) the address ranges from which this host assigns addresses in each overlay.
-//! - `Dataplane` reads this host's containers from the kernel, and writes the FDB entries, neighbour entries and DNS
-//!   names for the containers of other hosts. It also maintains *ingress*, the routing mesh: a published port is open
-//!   on every host, and connections to it are load-balanced over the containers.
+//! - `Cluster` exchanges the lists of hosts and containers with the other hosts' agents, by gossip. It also reserves
+//!   address ranges for this host.
+//! - `Dataplane` reads this host's containers from the kernel. For the containers of other hosts, it writes the FDB
+//!   entries, neighbour entries and DNS names. It also maintains the routing mesh.
+//!
+//! The code uses these terms:
+//!
+//! - An *endpoint* is a container's interface in an overlay.
+//! - A *host subnet* is a range of an overlay's subnet from which only one host assigns addresses. A *claim* is a
+//!   host's reservation of such a range.
+//! - *Ingress* is the routing mesh: a published port is open on every host, and connections to it are load-balanced
+//!   over the containers.
 
 mod requests;
 
@@ -65,11 +72,11 @@ enum Work {
     Nothing,
     /// Advertise the published ports of this host's containers.
     LocalPorts,
-    /// Advertise the changes of this host's containers to the cluster. The trigger is either a netlink notification or
-    /// a change of the containers' DNS names. The value holds the netlink notifications, if any have arrived.
+    /// Advertise the changes of this host's containers to the cluster, after a netlink notification or after a change
+    /// of the containers' DNS names. `Received` holds the netlink notifications, and may be empty.
     LocalEndpoints(Received),
-    /// Some containers of other hosts have changed, and the value lists them. Update their FDB entries, neighbour
-    /// entries and DNS names.
+    /// Update the FDB entries, neighbour entries and DNS names for the containers that have changed on other hosts.
+    /// `EndpointChanges` lists these containers.
     RemoteEndpoints(EndpointChanges),
     /// Read all containers of this host again. Update the FDB entries, neighbour entries and DNS names for all
     /// containers of other hosts.
@@ -90,14 +97,17 @@ pub(super) struct Agent<'a> {
     liveness: Liveness,
     /// The periodic measurements of the round-trip time and the MTU to each host.
     paths: Paths,
-    /// The settings of an overlay that is probably being created, kept so that the agent can reserve this host's
-    /// address ranges in advance. The first container's ADD then need not wait for the reservation.
+    /// The overlay settings that the plugin `vxlan-overlay` has sent in its latest STATUS. The agent needs them to
+    /// reserve this host's address ranges during `cnm network create`, so that the first container's ADD need not wait
+    /// for the reservation.
     ///
-    /// `cnm network create` takes two steps. First it calls STATUS of the plugin `vxlan-overlay`, which sends these
-    /// settings to the agent. Then it sends [`Request::Define`], and the agent reserves the ranges.
+    /// `cnm network create` first calls the plugin's STATUS, which fills this field. The command then sends
+    /// [`Request::Define`], and the agent reserves the ranges.
     ///
-    /// The field is `None` if there is nothing to reserve. That is so if the plugin's latest request came from an ADD,
-    /// which reserves the ranges itself, or if the network's configuration fixes the ranges, as `--ip-range` does.
+    /// The field is reset to `None` by a request that leaves nothing to reserve in advance:
+    ///
+    /// - A request from ADD, because ADD reserves the ranges itself.
+    /// - A request for a network whose configuration fixes the ranges, as `--ip-range` does.
     last_status_request: Option<AdmitRequest>,
     /// The current problems that have been logged, so that each is logged only once.
     logged_problems: BTreeSet<Problem>,
@@ -199,6 +209,8 @@ impl<'a> Agent<'a> {
         if self.dataplane.round_trips.update(self.paths.round_trips()) { Work::Everything } else { Work::Nothing }
     }
 
+    /// Does the frequent checks. For example, pings the hosts whose heartbeats are late, restores the firewall rules,
+    /// and tries again to answer the waiting requests.
     async fn on_poll_tick(&mut self) -> Work {
         if self.cluster.needs_wireguard_address() {
             info!("this host is behind NAT: the others reach it through WireGuard");
@@ -234,9 +246,12 @@ impl<'a> Agent<'a> {
         let work = if matches!(request.request, Request::Drain { .. }) { Work::LocalPorts } else { Work::Nothing };
         self.process.remember_ingress_request(&request.request);
 
-        // A host keeps a gateway address in a host subnet that it has lost, but only while its bridge has that address.
-        // The last container's DEL may just have deleted the bridge, and the kernel's notification may still be queued.
-        // So read the kernel first. The update then answers the request.
+        // `Admit` asks whether a container may join an overlay. The response names this host's gateway address, which
+        // is the current address of the overlay's bridge. But this host may have lost that address's range to another
+        // host. It may then keep the address only while the bridge exists.
+        //
+        // The last container's DEL may just have deleted the bridge, and the agent may not have seen the notification
+        // yet. So queue the request, and read the kernel first. `update` then answers the request.
         if let Request::Admit(admit) = &request.request
             && self.has_gateway_outside_host_subnets(admit.vni)
         {
@@ -255,6 +270,7 @@ impl<'a> Agent<'a> {
         gateways.iter().any(|gateway| !subnets.iter().any(|subnet| subnet.contains(gateway)))
     }
 
+    /// Ends the main loop on SIGTERM, and reloads the configuration file on SIGHUP.
     fn on_signal(&mut self, signal: Signal) -> Work {
         if signal == Signal::Terminate {
             return Work::Exit(Exit::Terminated);
@@ -269,6 +285,7 @@ impl<'a> Agent<'a> {
 
     fn save_state(&mut self) {
         self.state.save_cluster(&self.cluster);
+        // Also write the state files that are missing, for example after a failed write.
         self.state.retry();
     }
 
@@ -297,9 +314,9 @@ impl<'a> Agent<'a> {
 
         self.dataplane.update(scope, &mut self.cluster).await?;
 
-        // `cnm network rm` reports the removal of a network by deleting the agent's state file for that network.
-        // Release the address ranges that this host has reserved in each such network. Keep them if the network still
-        // exists in the kernel.
+        // Release this host's address ranges in the networks that the user has removed. The agent recognises these
+        // networks by their missing state files, which `cnm network rm` deletes. If a removed network still exists in
+        // the kernel, keep its ranges.
         for vni in self.state.take_removed_networks() {
             if !self.dataplane.local.contains_key(&vni) {
                 self.cluster.release(vni);

@@ -34,9 +34,10 @@ pub(super) struct View {
     /// While two endpoints of a network have the same MAC or IP address, that network has no entry here. Every change
     /// in that network then causes a [`View::rebuild`].
     pub(super) addresses: BTreeMap<Vni, HashSet<IpAddr>>,
+    /// The problems that [`View::rebuild`] has found while merging the hosts' endpoints.
     pub(super) problems: BTreeSet<Problem>,
-    /// What has changed in the cluster since the agent's main loop last fetched this field. The main loop uses it to
-    /// update the kernel's FDB and neighbour entries, and the containers' DNS names.
+    /// The changes in the cluster that the agent's main loop has not handled yet. The main loop takes them from here,
+    /// and updates the kernel's FDB and neighbour entries and the containers' DNS names.
     pub(super) changes: Changes,
     /// Whether a change could not be applied incrementally, so that [`View::rebuild`] must be called.
     pub(super) is_outdated: bool,

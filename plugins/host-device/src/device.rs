@@ -91,9 +91,9 @@ impl Device {
                 .with_details("the interface does not exist, or another container has it; see: ip link show")
         };
         match self {
-            // Do not check here that the interface exists. When a container's namespace is deleted, the kernel may
-            // return the interface to the host under another name. The crate `lifecycle` restores the original name
-            // later in ADD.
+            // Accept the name even if the host has no such interface, because the device may be there under another
+            // name. The kernel can rename a device when it moves the device back from a deleted namespace. Later in
+            // ADD, the crate `lifecycle` finds such a device and restores its name.
             Self::Name(name) => Ok(name.clone()),
             Self::Mac(mac) => {
                 let link = host.links()?.into_iter().find(|link| link.mac == Some(*mac));

@@ -1,5 +1,7 @@
-//! Checks of a container's network namespace (the *sandbox*) for the plugins `loopback` and `none`, which only bring up
-//! `lo`.
+//! The checks that the plugins `loopback` and `none` make in a container's network namespace (the *sandbox*).
+//!
+//! Both plugins only bring up `lo`. In ADD, `loopback` requires that `lo` has only loopback addresses. In CHECK, `none`
+//! requires that `lo` is the only link.
 
 use cni::Error;
 use model::{ALL_LINKS, LinkName, Netns};

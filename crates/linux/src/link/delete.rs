@@ -20,7 +20,7 @@ use super::message;
 /// After removing the link from the list, the kernel blocks the requesting process for about 20 ms, until the link's
 /// memory can be freed. To avoid that delay, a child process sends the request on the shared `socket`. The request has
 /// the flag `NLM_F_ECHO`, so Linux 6.2 and later send a notification as soon as the link is off the list. The calling
-/// process waits only for that notification.
+/// process waits only for that notification. On older kernels it waits for the ACK, which comes after the delay.
 pub(crate) fn delete_link(socket: &mut Netlink, index: u32) -> io::Result<Result<(), Refusal>> {
     if let Some(reply) = delete_in_child(socket, index)? {
         return Ok(reply);

@@ -27,10 +27,11 @@ pub trait Host {
     /// Returns the route by which packets to the address `to` leave the host; `None` if there is no route.
     fn route_to(&self, to: IpAddr) -> Result<Option<RouteLookup>, KernelError>;
 
-    /// Returns the link of the first default route, IPv4 before IPv6; `None` if there is none.
+    /// Returns the link of the first default route in `netns`, preferring IPv4 to IPv6; `None` if there is no default
+    /// route. This link is the default parent of a macvlan or ipvlan.
     ///
-    /// This link is the default parent of a macvlan or ipvlan. `netns` is usually the host's namespace. It is the
-    /// sandbox if the network's configuration sets `linkInContainer`.
+    /// Callers usually pass the host's namespace. They pass the container's namespace if the network's configuration
+    /// sets `linkInContainer`.
     fn default_link(&self, netns: Netns) -> Result<Option<Link>, KernelError>;
 
     /// Lists the default routes of the host ([`Kernel::default_routes`]).

@@ -27,6 +27,7 @@ pub(crate) struct Rule {
 }
 
 impl Rule {
+    /// Appends `expressions` to the rule.
     pub(crate) fn then(mut self, expressions: impl IntoIterator<Item = Expression>) -> Self {
         self.expressions.extend(expressions);
         self
@@ -208,8 +209,9 @@ impl Rule {
     /// Matches the TCP reset that a server sends to refuse a connection:
     /// `tcp flags & rst == rst ct direction reply ct status dying`.
     ///
-    /// If the first reply in a connection is a reset, conntrack deletes the connection at once, which gives it the
-    /// status `dying`. So the rule does not match a reset that ends an established connection.
+    /// The status `dying` distinguishes a refusal from other resets. If the server's first reply is a reset, conntrack
+    /// deletes the connection at once, which sets that status. After a reset in an established connection, conntrack
+    /// keeps the connection for a while, so the rule does not match.
     pub(crate) fn refusal(self) -> Self {
         const RST: u8 = 4;
         const REPLY: u8 = 1;
@@ -248,6 +250,8 @@ impl Rule {
         self.address_type(SADDR, Operator::NotEqual)
     }
 
+    /// `fib saddr type local` or `fib daddr type local`, depending on `flags`. [`Operator::NotEqual`] negates the
+    /// match.
     fn address_type(self, flags: u32, operator: Operator) -> Self {
         const ADDRTYPE: u32 = 3;
         const RTN_LOCAL: u32 = 2;

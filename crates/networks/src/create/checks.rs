@@ -53,8 +53,9 @@ pub fn check_bursts(network: &NetworkConfig) -> Result<(), NetworkError> {
     const HEADER_BYTES: u64 = 18;
     let mtu = u64::from(network.driver_conf().mtu().unwrap_or(mtu::DEFAULT));
     for BandwidthLimit { rate, burst, burst_key: key } in network.bandwidth_limits() {
-        // The kernel stores the burst as the time needed to send it at the configured rate. Rounding that time can
-        // shrink the burst. So require a margin on top of one packet: the bits that are sent in two microseconds.
+        // The kernel stores the burst as a duration: the time needed to send the burst at `rate`. That duration is
+        // rounded down to whole microseconds, and again to scheduler ticks, so the burst can shrink slightly. Therefore
+        // require room for one packet plus a margin of two microseconds, converted to bits.
         let margin_bits = rate / 500_000;
         let packet_bits = mtu.saturating_add(HEADER_BYTES).saturating_mul(8);
         let min_burst = packet_bits.saturating_add(margin_bits);
@@ -101,9 +102,14 @@ pub fn has_dns(runtime: &Runtime) -> bool {
 /// Checks the subnets that the user has chosen for a network, and adds a free subnet for each enabled address family
 /// that has none.
 ///
-/// `families` says whether the user has explicitly enabled or disabled IPv4 and IPv6. As in Docker, subnets of a
-/// disabled family are dropped. By default, IPv6 is enabled if the user has given an IPv6 subnet. IPv4 is enabled by
-/// default, except that giving only IPv6 subnets without `--ipv6` means "IPv6 only".
+/// `families` says which address families the user has explicitly enabled or disabled. As in Docker, subnets of a
+/// disabled family are dropped. A family that `families` leaves open gets this default:
+///
+/// - IPv6 is enabled if the user has given an IPv6 subnet.
+/// - IPv4 is enabled, unless the user has given only IPv6 subnets and no `--ipv6`.
+///
+/// For example, `--subnet fd00::/64` creates an IPv6-only network. With `--ipv6 --subnet fd00::/64`, the network also
+/// gets a free IPv4 subnet.
 ///
 /// # Errors
 /// If a subnet overlaps a subnet in use, no free subnet is left, or both families are disabled.
@@ -134,9 +140,9 @@ pub fn complete_subnets(
 
     let has_v4_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv4());
     let has_v6_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv6());
-    // Decide which families need a subnet. An explicit `--ipv4` or `--ipv6` wins. Otherwise, IPv6 is wanted if the user
-    // has given an IPv6 subnet. Such a subnet also suppresses the automatic IPv4 subnet, unless the user has passed
-    // `--ipv6` as well.
+    // Decide which families are wanted. An explicit `--ipv4` or `--ipv6` decides for its own family. The defaults are:
+    // - IPv4 is wanted if the user has passed `--ipv6`, or has given no IPv6 subnet.
+    // - IPv6 is wanted if the user has given an IPv6 subnet.
     let wants_v4 = families.v4.unwrap_or(families.v6 == Some(true) || !has_v6_subnet);
     let wants_v6 = families.v6.unwrap_or(has_v6_subnet);
     if !wants_v4 && !wants_v6 {

@@ -33,16 +33,20 @@ pub(crate) fn ensure(session: &mut Session<'_>, family: Family) -> Result<(), Er
     session.write_sysctl(&sysctl)
 }
 
-/// The link that shows who enabled IPv6 forwarding. When cnm enables forwarding, it sets this link's `accept_ra` to 2
-/// as a marker. The value has no other effect on `lo`.
+/// The link on which cnm leaves a marker when it enables IPv6 forwarding. The marker is `accept_ra` 2, which has no
+/// effect on `lo`.
 ///
-/// `cnm repair` makes a new uplink accept router advertisements only if the marker is set. If forwarding is on but the
-/// marker is missing, then an administrator enabled forwarding, and may want uplinks to ignore the advertisements.
+/// The marker tells `cnm repair` who has enabled forwarding:
+///
+/// - If cnm did, `cnm repair` sets `accept_ra` to 2 on new uplinks, so that they accept router advertisements.
+/// - If an administrator did, new uplinks stay unchanged. The administrator may want them to ignore the advertisements.
 const MARKED_LINK: &str = "lo";
 
 /// Sets `accept_ra` to 2 on the uplinks, so that the host keeps its IPv6 routes when forwarding is enabled. With
 /// `accept_ra` 1, the kernel would delete the routes learnt from router advertisements, and ignore new advertisements.
 fn keep_accepting_advertisements(session: &mut Session<'_>) -> Result<(), Error> {
+    // If the host has no IPv4 default route yet, `find_uplinks` must guess the uplinks. Let it choose any kind of link
+    // except a bridge.
     let may_be_uplink = |link: &Link| !matches!(link.kind, LinkKind::Bridge { .. });
     for link in find_uplinks(session.kernel, &may_be_uplink)? {
         session.write_sysctl(&accept_advertisements(&link.name))?;
@@ -60,8 +64,9 @@ pub fn uplinks_without_advertisements(kernel: &mut dyn Kernel) -> Result<Vec<Lin
             return Ok(Vec::new());
         }
     }
-    // A link without a default route can count as an uplink only if it is a physical network card, which has an empty
-    // link kind. A virtual link may lead to containers, whose router advertisements the host must not accept.
+    // If the host has no IPv4 default route yet, `find_uplinks` must guess the uplinks. Let it choose only physical
+    // network cards, which have an empty link kind. A virtual link may lead to containers, and the host must not accept
+    // router advertisements from containers.
     find_uplinks(kernel, &|link| link.kind == LinkKind::Other(String::new()))
 }
 
@@ -71,15 +76,14 @@ pub fn accept_advertisements(link: &str) -> Sysctl {
     Sysctl::optional(Netns::Host, &format!("net/ipv6/conf/{link}/accept_ra"), "2")
 }
 
-/// Returns the uplinks with `accept_ra` 1, which ignore router advertisements while forwarding is enabled.
+/// Returns the uplinks that have `accept_ra` 1, and so ignore router advertisements while forwarding is enabled.
 ///
-/// These links count as uplinks:
+/// An uplink is normally a link with a default route. But a host without an IPv4 default route may still be booting, so
+/// its uplink may not have a route yet. On such a host, this function also guesses: a link counts as an uplink if it
+/// has no master and `may_be_uplink` returns `true` for it.
 ///
-/// - Links with a default route.
-/// - While the host has no IPv4 default route: also the links that have no master and pass `may_be_uplink`. Such a host
-///   may still be booting, so its uplink may not have a default route yet.
-///
-/// Other links may lead to containers, whose router advertisements the host must not accept.
+/// All other links are left out. They may lead to containers, and the host must not accept router advertisements from
+/// containers.
 fn find_uplinks(kernel: &mut dyn Kernel, may_be_uplink: &dyn Fn(&Link) -> bool) -> Result<Vec<Link>, Error> {
     let routes = kernel.default_routes(Netns::Host)?;
     let mut links = Vec::new();

@@ -43,9 +43,10 @@ pub struct PodmanNetwork {
     pub internal: bool,
     /// Whether the network has container DNS.
     pub dns_enabled: bool,
-    /// The options of the driver.
+    /// The driver's options (`podman network create --opt`).
     pub options: Option<BTreeMap<String, String>>,
-    /// `--label`. netavark does not pass the labels to the driver's `setup`.
+    /// The network's labels (`podman network create --label`). They are missing when a container is connected, because
+    /// netavark omits them from its `setup` request to the driver.
     pub labels: Option<BTreeMap<String, String>>,
     ipam_options: Option<BTreeMap<String, String>>,
     routes: Option<Vec<PodmanRoute>>,
@@ -121,9 +122,9 @@ impl PodmanNetwork {
         // Ignore an unknown `mode` here: `parsed_options::parse` reports it later.
         let driver = driver.with_mode(&options).unwrap_or(driver);
         let subnets: Vec<NewSubnet> = self.subnets.iter().flatten().map(Subnet::to_new_subnet).collect();
-        // The IPAM driver `dhcp` does not always mean DHCP. To keep podman from assigning addresses, cnm's driver for
-        // podman sets `dhcp` even on networks that have subnets. So a network really uses DHCP only if it has no
-        // subnets.
+        // podman's JSON names the IPAM driver `dhcp` in two cases:
+        // - The network has no subnets. Then the user really wants DHCP.
+        // - The network has subnets. Then cnm has set `dhcp` itself, only to keep podman from assigning addresses.
         let wants_dhcp = self.ipam_driver() == IpamDriver::Dhcp;
         NewNetwork {
             name: self.name.clone(),
@@ -182,10 +183,11 @@ pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist
 
     let mut conflist = new.conflist()?;
     conflist.mark_created_by_podman(&network.id, &user_options);
-    // cnm's driver for podman saves the placeholder `mtu=0` when it creates a bridge network, to postpone the choice of
-    // the MTU until a container starts. Replace the placeholder by the MTU of the containers that are already
-    // connected, or else by the uplink's MTU.
-    // COMPAT(0.1.0-beta): networks created by 0.1.0-beta have no placeholder, so they keep the kernel's default MTU.
+    // A bridge network may have `mtu=0`, which means "choose the MTU when a container starts". cnm's driver for podman
+    // saves that value when it creates the network. Choose the MTU here: the MTU of the containers that are already
+    // connected, or the uplink's MTU if there are none.
+    //
+    // COMPAT(0.1.0-beta): that release did not save `mtu=0`, so its networks keep the kernel's default MTU.
     conflist.choose_postponed_mtu();
     if is_rootless_podman() {
         // Rootless podman cannot write to the directory in which `host-local` normally saves its addresses.
