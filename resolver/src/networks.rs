@@ -5,9 +5,11 @@
 //!   host. The file is named after the network; a very long network name is replaced by its hash.
 //! - For an overlay, `overlay-agent` writes one more file for each remote host, with that host's containers.
 //!
-//! When a query arrives, the resolver checks the files with stat(2). It does not use inotify, because each user may
-//! have only a few inotify instances, and because it would still need the stat(2) checks after an overflow of the
-//! inotify queue.
+//! When a query arrives, the resolver checks the files with stat(2). After each check, it relies on the cache for up to
+//! 100 ms, unless a plugin reports a change.
+//!
+//! The resolver does not use inotify, because each user may have only a few inotify instances, and because it would
+//! still need the stat(2) checks after an overflow of the inotify queue.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -40,10 +42,11 @@ pub(crate) struct FileVersion {
     inode: u64,
     size: u64,
     modified: Option<SystemTime>,
-    /// Whether the file is so new that another write could leave its modification time unchanged.
+    /// Whether the file was modified less than `MTIME_GRANULARITY` ago. A second write within that time may leave the
+    /// modification time unchanged, and so go unnoticed.
     ///
-    /// The flag takes part in the comparison of two `FileVersion`s. So when it turns false, the resolver rereads the
-    /// file once, and sees any such write.
+    /// This field makes sure that such a write is read later. Once the file is older, its `FileVersion` has `false`
+    /// here, and so differs from the cached version. The resolver then reads the file once more.
     is_recent: bool,
 }
 
@@ -122,8 +125,10 @@ impl Networks {
         let was_loaded = by_name.contains_key(name);
         let mut watched = by_name.remove(name).unwrap_or_else(|| WatchedNetwork::new(name));
         if let Err(error) = watched.refresh_local(&self.directory, name) {
-            // `NotFound` is normal, because the file is deleted with the network's last container. Any other error
-            // would recur at every query. To log it only once, log it only if the network was still in the cache.
+            // Do not log `NotFound`: the file is deleted with the network's last container.
+            //
+            // Log other errors only once, not at every query. The first failure drops the network from the cache, so
+            // `was_loaded` is false for the following ones.
             if was_loaded && error.kind() != io::ErrorKind::NotFound {
                 log::warn(format!("cannot read the container DNS names of network {name}: {error}"));
             }
@@ -164,8 +169,9 @@ impl WatchedNetwork {
         let path = if internal { internal_path } else { regular_path };
         let version = regular_version.or_else(|| FileVersion::of(&path)).ok_or(io::ErrorKind::NotFound)?;
 
-        // Two writes in quick succession can get the same modification time. So reread a very new file whenever a
-        // plugin has reported a change (`fresh_until` is `None`).
+        // If the file was written a moment ago, a second write may have left its modification time unchanged. So if a
+        // plugin has reported a change, reread such a file even if its metadata is the same. A plugin's report sets
+        // `fresh_until` to `None`.
         let may_have_changed = version.is_recent && self.fresh_until.is_none();
         if self.local.version == Some(version) && self.network.internal == internal && !may_have_changed {
             return Ok(());

@@ -69,7 +69,8 @@ pub fn masquerade_backend(conf: &Node<'_>, context: &Context<'_>, wanted: bool) 
     Ok(if wanted { backend } else { None })
 }
 
-/// Returns the link name in the key `key`. `None` if it is absent or empty.
+/// Parses the value of the configuration key `key` as an interface name. Returns `None` if the value is absent or
+/// empty.
 ///
 /// # Errors
 /// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if no link can have this name.
@@ -89,7 +90,7 @@ pub fn link_name<'a>(conf: &Node<'a>, key: &str) -> Result<Option<&'a str>, Erro
     Ok(Some(name))
 }
 
-/// The length limit of a link's alternative names (`ALTIFNAMSIZ`), in bytes.
+/// The longest alternative name of a link in bytes (`ALTIFNAMSIZ`, without the NUL).
 pub const MAX_ALTERNATIVE_NAME: usize = 127;
 
 /// Parses the name of an existing link. Unlike [`link_name`], also accepts an alternative name (`altname`) of more than
@@ -121,8 +122,8 @@ pub const NOMAD_SHORT_ID: usize = 8;
 /// # Errors
 /// `Code::InvalidEnvironment` if `CNI_ARGS` is malformed, or has an unknown key without `IgnoreUnknown=1`.
 pub fn container_name(request: &Request) -> Result<Option<String>, Error> {
-    // The keys passed to `cni_args` do not filter its result. They are the keys that `CNI_ARGS` may contain without
-    // `IgnoreUnknown=1`. With `IgnoreUnknown=1`, the result also has all other keys, such as nerdctl's and Nomad's.
+    // The list names the keys that `CNI_ARGS` may always contain. Any other key, such as nerdctl's or Nomad's, is
+    // allowed only with `IgnoreUnknown=1`, and is then returned in `arguments`, too.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_NAME"])?;
     let name = NAME_KEYS.into_iter().find_map(|key| arguments.get(key));
     Ok(name.filter(|name| !name.is_empty()).map(str::to_owned))

@@ -63,9 +63,8 @@ pub struct PodRules {
     pub vxlan: Option<VxlanEndpoint>,
     /// The subnets whose packets may enter and leave the node only through the tunnel. Empty without encryption.
     pub encrypted: Vec<IpNet>,
-    /// The distinct netmasks of the directly routed subnets ([`PodElements::direct`]). Each netmask gets its own
-    /// nftables set and rule. A netmask is stored together with its prefix length: every /24 subnet gives
-    /// `255.255.255.0/24`.
+    /// The netmasks that occur among the directly routed subnets ([`PodElements::direct`]). Each netmask gets its own
+    /// nftables set and rule. For example, all IPv4 /24 subnets are represented by the one entry `255.255.255.0/24`.
     pub direct_masks: BTreeSet<IpNet>,
     /// The destinations for which the packets of pods are not masqueraded.
     pub unmasqueraded: Vec<IpNet>,
@@ -103,8 +102,7 @@ impl PodElements {
     }
 }
 
-/// A collection of elements from several nftables sets. Each map key identifies one element, by the name of its set and
-/// the element's bytes. The map value is the definition of that set.
+/// Elements of several nftables sets, as a map from `(set name, element bytes)` to the set that holds the element.
 type Keys = std::collections::BTreeMap<(&'static str, Vec<u8>), &'static Set>;
 
 /// The table `inet cnm-pods`, in the network namespace of the thread that opened it.
@@ -200,10 +198,10 @@ impl PodRules {
     /// It can then notice rules with outdated addresses, for example after somebody has restored a saved ruleset.
     fn chains(&self) -> Vec<Chain> {
         let chain = |name: &str, hook, rules| Chain { table: TABLE, name: name.into(), hook, rules };
-        // The rules of the chain `to-other-nodes`, which handles packets for other nodes' pods. Such a packet may have
-        // a source outside this node's `podCIDR`, for example if an external client has sent it to a NodePort. The
-        // reply might then bypass this node. So change the source to this node's own address in its `podCIDR` (the
-        // pods' gateway).
+        // The chain `to-other-nodes` applies source NAT to packets for other nodes' pods, so that the replies return
+        // through this node. Only packets with a source outside this node's `podCIDR` need that, such as an external
+        // client's packets to a NodePort. Their new source is this node's own address in its `podCIDR` (the pods'
+        // gateway).
         let to_pods = self.pod_cidrs.iter().filter_map(|pod_cidr| {
             let family = Family::of(pod_cidr.addr());
             let gateway = first_address(*pod_cidr)?;
@@ -252,11 +250,12 @@ impl PodRules {
 
     /// Returns rules that keep pod traffic from entering or leaving the node unencrypted.
     ///
-    /// For incoming packets, `interface` selects the input interface, and `match_address` matches the source address.
-    /// For outgoing packets, they select the output interface and match the destination address.
+    /// The rules drop a packet if its address is in one of the `encrypted` subnets, unless its interface is the tunnel,
+    /// a local pod's veth or `lo`.
     ///
-    /// A packet passes if the interface is the tunnel, a local pod's veth or `lo`. On any other interface, the packet
-    /// is dropped if the address is in one of the `encrypted` subnets.
+    /// The arguments select which interface and address are checked:
+    /// - For incoming packets, pass the input interface and `Rule::saddr`.
+    /// - For outgoing packets, pass the output interface and `Rule::daddr`.
     fn drop_clear_text(&self, interface: Selector, match_address: fn(Rule, IpNet) -> Rule) -> Vec<Rule> {
         // The kernel compares only the bytes of `POD_LINK_PREFIX`, without a terminating NUL. So the rule matches
         // `veth*`.
@@ -352,17 +351,17 @@ impl VxlanEndpoint {
         // With IPv4, do so even if this node sends nothing through the tunnel. Other nodes may still use the tunnel
         // while the cluster changes its routing mode.
         //
-        // With IPv6, accept the packets only while this node uses the tunnel. When the tunnel is unused, a node's
-        // source address cannot be trusted: a pod could forge its node's address in a VXLAN packet, and that node would
-        // forward the packet. Neither of the usual safeguards would stop it:
-        // - The kernel refuses to forward a packet with a local source address, but only in IPv4.
-        // - cnm's VXLAN filter is in the input hook while the tunnel is unused, so it does not see forwarded packets.
+        // With IPv6, accept the packets only while this node uses the tunnel. When the tunnel is unused, a pod could
+        // forge its node's source address in a VXLAN packet. The pod's node would forward that packet, for two reasons:
+        // - cnm's VXLAN filter is then in the input hook, where it does not see forwarded packets.
+        // - The kernel's own check, which refuses to forward packets with a local source address, exists only for IPv4.
         if self.is_used || !family.is_v6() {
             let reason = format!("from a node to {} on {}", self.address, self.uplink);
             rules.push(from_node().iifname(&self.uplink).verdict(Verdict::Accept).comment(&reason));
         }
         if self.is_used {
-            // Also accept a node's packets on another interface, if the route back to that node uses the interface.
+            // A node's VXLAN packets may also arrive on an interface other than the uplink. Accept them if the route
+            // back to that node goes through the same interface (reverse path check).
             let reason = "from a node, by the interface of its route";
             rules.push(from_node().by_reverse_path().verdict(Verdict::Accept).comment(reason));
         }

@@ -15,9 +15,11 @@ pub fn is_in_user_namespace() -> bool {
 
 /// Returns the path that this process must use for a lock, socket or state file in `/run`.
 ///
-/// RootlessKit gives a user a new `/run`, with a symbolic link to each entry of the host's `/run`. If `/run/NAME` is
-/// such a link, it leads to root's files, so the returned path is in `/run/NAME.rootless` instead. The links never
-/// change, so all processes of the user get the same path.
+/// Normally, this is `path` itself. But RootlessKit gives a user a new `/run`, in which each entry of the host's `/run`
+/// is a symbolic link to the original. A path through such a link would lead to root's files, so it gets the suffix
+/// `.rootless`: for example, `/run/cnm/lock` becomes `/run/cnm.rootless/lock`.
+///
+/// All processes of the user get the same result, because RootlessKit's links never change.
 #[must_use]
 pub fn run_path(path: impl AsRef<Path>) -> PathBuf {
     let path = path.as_ref();

@@ -24,8 +24,8 @@ use crate::upgrade;
 /// address and reserved subnets on its behalf. Until then, the gossip library still distributes what the host itself
 /// has advertised.
 const ABSENT_AFTER: u64 = 5;
-/// For this many seconds after its last heartbeat, an unreachable host counts as recently down. During this time, the
-/// agent's status lists the host even if the host has no host subnets.
+/// For this many seconds after its last heartbeat, an unreachable host counts as recently down. After that, the agent's
+/// status lists the host only if address ranges (host subnets) are still reserved for it.
 pub(super) const RECENTLY_DOWN_SECONDS: u64 = 24 * 3600;
 
 /// When a host is removed from the cluster, its record gets a timestamp that lies this many seconds in the future.
@@ -92,8 +92,8 @@ impl KnownHosts {
         {
             host.last_heartbeat -= host.last_heartbeat % 3600;
         }
-        // If no host is known, save the records that had expired at the agent's start. After another restart, the agent
-        // needs them again to see that this host has been in a cluster before.
+        // If no host is known, write the expired records back to the state file. They are the only evidence that this
+        // host has been in a cluster before, and the agent needs that evidence after its next restart, too.
         if hosts.is_empty() { self.expired_at_start.clone() } else { hosts }
     }
 
@@ -138,12 +138,12 @@ impl KnownHosts {
         {
             return;
         }
-        // The same machine may also be stored under another address or id. Ignore `absent` if such a record is at least
-        // as new.
+        // The machine that the received record `absent` describes may already be stored under another address or id.
+        // Discard the received record if such a stored record is at least as new.
         let is_outdated = self.hosts.values().any(|host| {
-            // If the stored record `host` is a tombstone, it counts as the same machine only if the ids match. With
-            // another id, `absent` describes a different installation at the same address, and the removal does not
-            // apply to that installation.
+            // Records with the same address and name normally describe the same machine. But if the stored record
+            // `host` marks a host as removed, the ids must match, too. A machine that was reinstalled has a new id, and
+            // the removal of its old installation does not apply to it.
             let is_replaced =
                 absent.is_replaced_by(host.address, &host.name) && (!host.is_removed || host.id == absent.id);
             let is_same = is_replaced || (host.id.is_some() && host.id == absent.id);
@@ -158,24 +158,26 @@ impl KnownHosts {
         }
     }
 
-    /// Returns the unreachable hosts that new members must learn about:
-    ///
-    /// - hosts that went down within the last day;
-    /// - hosts that have a host subnet. Such a host has either reserved the subnet (`claims`), or derives it from its
-    ///   tunnel address (`vteps`).
+    /// Returns the unreachable hosts that new members must learn about. These are the hosts that went down within the
+    /// last day, and the hosts that still have an address range (host subnet) in an overlay.
     pub(super) fn absent(&self) -> impl Iterator<Item = &KnownHost> {
         let now = unix_time();
         self.iter().filter(move |host| {
             let heartbeat_age = now.saturating_sub(host.last_heartbeat);
+            // COMPAT(0.1.0-beta): a host without `claims` may still have a host subnet, because 0.1.0-beta computes the
+            // subnet from the host's tunnel address (`vteps`).
             let has_subnet = !host.claims.is_empty() || !host.vteps.is_empty();
             heartbeat_age >= ABSENT_AFTER && (has_subnet || heartbeat_age < RECENTLY_DOWN_SECONDS)
         })
     }
 
-    /// Returns the tombstones (records of removed hosts) that must be advertised.
+    /// Returns the tombstones (records of removed hosts) that must be advertised to the cluster. `alive` lists the
+    /// hosts that currently send heartbeats.
     ///
-    /// The newest [`ADVERTISED_REMOVALS`] tombstones are always included. An older one is included only while some host
-    /// has missed the removal: the removed host itself is in `alive`, or a host in `alive` still lists it as a member.
+    /// The newest [`ADVERTISED_REMOVALS`] tombstones are always included. An older tombstone is included only if some
+    /// host has missed the removal. There are two signs of that:
+    /// - The removed host still sends heartbeats.
+    /// - A live host still lists the removed host as a member.
     pub(super) fn removals(&self, alive: &[&Member]) -> Vec<&KnownHost> {
         let absent = alive.iter().flat_map(|host| &host.absent).filter(|host| !host.is_removed).map(|host| host.id);
         let member_ids: BTreeSet<Option<HostId>> = absent.chain(alive.iter().map(|host| host.record.id)).collect();
@@ -205,29 +207,30 @@ impl KnownHosts {
 }
 
 impl KnownHost {
-    /// Returns whether this record is the tombstone of `member`, and `member` may not rejoin the cluster yet.
+    /// Returns whether `member` was removed from the cluster according to this record, and may not rejoin yet.
     ///
-    /// A removed host may rejoin only when none of its subnet reservations is older than its removal. The reason is
-    /// that other hosts may have reserved the same subnets in the meantime. In such a conflict the older reservation
-    /// wins, so the returning host would take the subnets away from them. A host that learns of its removal therefore
-    /// moves the start times of its reservations forward.
+    /// After a removal, other hosts may reserve the removed host's address ranges (host subnets). If that host returned
+    /// with its old reservations, it would take the ranges back, because the older reservation wins a conflict.
+    ///
+    /// So the host stays excluded as long as any of its reservations is older than the removal. When the host learns of
+    /// its removal, it gives its reservations new start times, and can then rejoin.
     pub(super) fn still_excludes(&self, member: &Member) -> bool {
-        // The check below compares these start times with the time of the removal. A tombstone stores that time, plus
-        // `REMOVAL_LEAD`, in `last_heartbeat`.
+        // `member` stays excluded if it began to use any of its host subnets before its removal. In the record of a
+        // removed host, `last_heartbeat` holds the time of the removal, plus a margin for clock differences.
         let mut claim_start_times = member.claims.values().flat_map(|claim| claim.subnets.values().flatten());
         self.is_removed
             && self.id == member.record.id
-            // COMPAT(0.1.0): an agent before 0.2.0 does not know about removals, so it would never renew the start
-            // times of its reservations. Let it rejoin at once.
+            // COMPAT(0.1.0): let an agent before 0.2.0 rejoin at once. It does not know about removals, so it would
+            // never update its subnet reservations, and would stay excluded.
             && !upgrade::is_before_0_2_0(member.record.version.as_deref())
             && claim_start_times.any(|since| *since < self.last_heartbeat)
     }
 
-    /// Whether a host with this `address` and `name` is the same machine, for example after an upgrade or a
-    /// reinstallation, and therefore replaces this record.
+    /// Whether a host with the given `address` and `name` replaces this record. It does if the record has the same
+    /// address and name: the host is then the same machine, for example after an upgrade or a reinstallation.
     ///
-    /// The record of a removed host (its tombstone) is not replaced just because the address and the name match. It is
-    /// still needed to override older records of that host.
+    /// The record of a removed host (its tombstone) is an exception. It stays even if both match, because it must keep
+    /// overriding older records of the removed host.
     pub(super) fn is_replaced_by(&self, address: SocketAddr, name: &str) -> bool {
         // COMPAT(0.1.0-beta): a host that runs 0.1.0-beta has no id, so any host at its address replaces its record.
         self.address == address && ((self.name == name && !self.is_removed) || upgrade::is_known_by_address(self.id))

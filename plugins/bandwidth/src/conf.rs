@@ -54,8 +54,9 @@ fn select_source<'n, 'a>(
     Ok(runtime.unwrap_or(conf))
 }
 
-/// Parses a rate and its burst. `None` if both are 0 or missing. The error texts are the same as in the reference
-/// plugin.
+/// Parses a rate and its burst. Returns `None` if both are 0 or missing.
+///
+/// The error messages for a missing rate, a missing burst and too large a burst are copied from the reference plugin.
 fn parse_limit(node: &Node<'_>, [rate_key, burst_key]: [&str; 2]) -> Result<Option<RateLimit>, Error> {
     let rate = parse_bits(node, rate_key)?;
     let burst = parse_bits(node, burst_key)?;

@@ -1,4 +1,4 @@
-//! MAC addresses.
+//! The type [`Mac`]: parses and prints MAC addresses, and generates them for containers and overlay gateways.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -42,8 +42,10 @@ impl Mac {
         }
     }
 
-    /// Returns the gateway MAC address for an overlay in which each host has its own gateway address. `host` is a
-    /// number that must be different on each host.
+    /// Returns the MAC address of one host's gateway in an overlay: `02:76`, followed by the four bytes of `host`.
+    /// `host` must be a different number on each host.
+    ///
+    /// This is for overlays in which each host has its own gateway IP address, rather than one that all hosts share.
     #[must_use]
     pub const fn of_gateway(host: u32) -> Self {
         let [a, b, c, d] = host.to_be_bytes();

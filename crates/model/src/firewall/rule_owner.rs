@@ -20,14 +20,13 @@ pub struct RuleOwner {
     pub device: Option<String>,
     /// The address of the rules' container or subnet, if the rules name one.
     pub address: Option<IpAddr>,
-    /// Whether cnm knows enough about the rules to delete them when their owner is gone. That is the case if cnm has
-    /// certainly created the rules, and knows which link would show that the owner still exists.
+    /// Whether cnm can safely delete the rules once their owner is gone. For that, cnm must be certain that it created
+    /// the rules, and must know which link shows whether the owner exists.
     ///
     /// The field is false for most of cnm's iptables rules, because they look like the rules of the CNI reference
-    /// plugins. If the field is false and the owner seems to be gone, cnm deletes the rules only in two cases:
-    /// - cnm has created a link for the rules' network, so the network is evidently cnm's. This case also requires that
-    ///   the container's bridge still exists.
-    /// - An ADD cannot install its own rules, because existing rules conflict with them.
+    /// plugins. cnm normally keeps such rules even if their owner seems to be gone, with two exceptions:
+    /// - The container's bridge still exists, and cnm has created a link for the network, so the network is cnm's.
+    /// - An ADD has found existing rules that conflict with the rules that it needs to install.
     pub is_traceable: bool,
 }
 
@@ -47,15 +46,15 @@ pub enum RuleOwnerId {
     },
     /// A container in one network owns the rules. The rules do not record the name of its interface.
     Container(Owner),
-    /// A subnet owns the rules. cnm has added them to another program's firewall to let the subnet's packets through,
-    /// but cannot tell any more which network the subnet belongs to.
+    /// A subnet owns the rules. They are accept rules, which cnm has added to another program's firewall to let the
+    /// subnet's packets through. cnm's record of the network that needed them is gone.
     Subnet {
         /// The subnet that the rules accept.
         subnet: IpNet,
-        /// The comment that each of the subnet's accept rules carries.
+        /// The comment on the rules that accept `subnet`. All of these rules have the same comment.
         comment: String,
-        /// Whether the rules are redundant. That is the case if cnm has added other rules that accept the same subnet
-        /// on the same interface, and knows which network those other rules belong to.
+        /// Whether the rules are redundant, because other rules of cnm accept the same subnet on the same interface.
+        /// Only rules that cnm can still attribute to a network count as such a replacement.
         is_replaced: bool,
     },
 }
@@ -83,21 +82,23 @@ impl RuleOwner {
         let id = if tag == OwnerTag::shared(&network) {
             RuleOwnerId::Network(network)
         } else if tag.endpoint == OwnerTag::shared("").endpoint {
-            // The tag's endpoint hash is all zeros, which means that a whole network owns the rule. But the tag's
-            // network hash is not the hash of `network`, or the first branch would have matched. So the name in the
-            // comment was truncated, and the network's real name is unknown.
+            // A whole network owns the rule, because the tag's endpoint hash is all zeros. But `network` does not match
+            // the tag's network hash, so the name in the comment must have been truncated. The network's real name is
+            // unknown.
             return None;
         } else {
             RuleOwnerId::Endpoint { tag, network }
         };
-        // To check whether the owner still exists, cnm searches for the owner's links. For a network, the name is
-        // enough to find them. For an endpoint, cnm must also know the interface that the rule matches.
+        // The owner is traceable if cnm can find its links, which show whether it still exists. For a network, the name
+        // is enough to find them. For an endpoint, cnm needs the interface that the rule matches (`device`).
         let is_traceable = !device.is_empty() || matches!(id, RuleOwnerId::Network(_));
         Some(Self { id, device: (!device.is_empty()).then(|| device.to_owned()), address, is_traceable })
     }
 
-    /// Returns the `RuleOwner` for a container's chain in the iptables table `nat`. A CNI reference plugin may have
-    /// created the chain, so cnm must be cautious about deleting it: [`RuleOwner::is_traceable`] is false.
+    /// Returns the `RuleOwner` for a container's chain in the iptables table `nat`.
+    ///
+    /// The CNI reference plugins create such chains, too, so the chain may not be cnm's. The result therefore has
+    /// [`RuleOwner::is_traceable`] set to false, which restricts when cnm deletes the chain as stale.
     #[must_use]
     pub const fn of_container(owner: Owner, address: IpAddr) -> Self {
         Self { id: RuleOwnerId::Container(owner), device: None, address: Some(address), is_traceable: false }

@@ -51,8 +51,10 @@ pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<wire::Rule> {
 
     for (net, selector) in [(&rule.source, Selector::saddr(family)), (&rule.destination, Selector::daddr(family))] {
         if let Some(condition @ Condition { is_negated, value }) = net {
-            // Refuse a subnet of the other family. Also refuse a negated /0, as in `! -s 0.0.0.0/0`, which should match
-            // no packet. The method `address` emits no comparison for a /0, so the rule would match every packet.
+            // Two conditions cannot be translated:
+            // - A subnet of the wrong IP family.
+            // - A negated /0, as in `! -s 0.0.0.0/0`. In iptables, it matches no packet. The translated rule would
+            //   match every packet, because `wire::Rule::address` adds no comparison for a /0.
             if Family::of(value.addr()) != family || (*is_negated && value.prefix_len() == 0) {
                 return None;
             }

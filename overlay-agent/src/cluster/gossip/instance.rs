@@ -29,9 +29,9 @@ const NETWORK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long chitchat, the gossip library, keeps deleted entries and dead nodes. A node is an agent process, and is dead
 /// when its heartbeats have stopped. If a host returns after this period, its whole state is sent again.
 ///
-/// Every gossip exchange begins with a list of nodes, which must fit into one message. Each restart of an agent leaves
-/// a dead node behind, which stays in that list for half of this period. So the period must be short, or many restarts
-/// would make the list too long.
+/// The period is short because every restart of an agent leaves a dead node behind. For the first half of the period,
+/// chitchat still includes that node in the node list with which each gossip exchange begins. With a long period, many
+/// restarts would make the list too long for one message.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
 /// The gossip key that a host writes last in each update of its entries.
 ///
@@ -91,10 +91,13 @@ impl Instance {
             // chitchat's failure detector only affects which hosts chitchat gossips with. The agent decides separately
             // which hosts are down.
             //
-            // The detector adapts its timeout to the rate of heartbeats, so after a burst it could mistake a normal
-            // pause for a failure. The values below keep the timeout at ten gossip intervals or more. In order, they
-            // are the phi threshold, the number of samples, the maximum heartbeat interval, the initial heartbeat
-            // interval, and how long dead nodes are kept.
+            // The detector computes its timeout from the recent gaps between heartbeats. Several heartbeats in quick
+            // succession shorten the timeout, and a normal gap could then look like a failure. These arguments keep the
+            // timeout at ten gossip intervals or more:
+            // - `15.0`: the timeout as a multiple of the average gap (phi threshold).
+            // - `10`: the number of gaps that are averaged.
+            // - `interval * 10`: longer gaps are left out of the average.
+            // - `interval * 2`: the initial estimate of the gap, which always remains part of the average.
             failure_detector_config: FailureDetectorConfig::new(15.0, 10, interval * 10, interval * 2, GRACE_PERIOD),
             marked_for_deletion_grace_period: GRACE_PERIOD,
             catchup_callback: None,

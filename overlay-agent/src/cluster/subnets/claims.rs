@@ -69,7 +69,8 @@ struct Rank {
     address: SocketAddr,
 }
 
-/// The error when no host subnet is free for this host. The field is the overlay's subnet that has run out.
+/// The error when this host needs an address range (host subnet) in an overlay, but all ranges are taken. The field is
+/// the overlay's subnet that has no range left.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cluster) struct Exhausted(pub(in crate::cluster) IpNet);
 
@@ -80,13 +81,16 @@ pub(in crate::cluster) enum Settled {
     Won,
     /// Another host has a better claim to the same host subnet. This host gives the subnet up before having used it.
     Yielded,
-    /// Another host has a better claim to `subnet`, which this host already uses. So the containers of the two hosts
-    /// may have the same addresses. This host gives `subnet` up, and claims `replacement` if a host subnet is free.
+    /// This host was already using the host subnet `subnet`, but another host has a better claim to it. Containers on
+    /// the two hosts may therefore have the same addresses.
+    ///
+    /// This host gives `subnet` up. `replacement` is the host subnet that it claims instead, or `None` if none is free.
     Lost { network: String, subnet: IpNet, replacement: Option<IpNet> },
 }
 
 impl OwnClaim {
-    /// Returns the Unix time until which the host subnets belong to this host, even if its agent is not running.
+    /// Returns the Unix time at which this claim expires. Until then, the claimed address ranges stay reserved for this
+    /// host, even if its agent is not running.
     pub(crate) const fn expires(&self) -> u64 {
         self.used + CLAIM_LIFETIME_SECONDS
     }
@@ -119,9 +123,11 @@ impl Claims {
         &mut own_claim.claim
     }
 
-    /// Reserves (claims) address ranges for this host's containers. Adds one such range (host subnet) in each of the
-    /// overlay's subnets in which this host has few or no free addresses. Returns whether this host's claim has
-    /// changed.
+    /// Reserves address ranges (host subnets) for this host's containers in an overlay. Returns whether this host's
+    /// claim has changed.
+    ///
+    /// An overlay can have several subnets, for example one per IP family. If this host is running out of free
+    /// addresses in one of them, it claims one more range there.
     ///
     /// Also claims the host subnets that the network's configuration sets explicitly (`--ip-range`). This host uses
     /// these at once, without waiting for competing claims.
@@ -150,15 +156,15 @@ impl Claims {
             let claimed = claim.subnets.keys().copied().filter(|host_subnet| subnet.contains(host_subnet));
             let size: u128 = claimed.clone().map(capacity).sum();
             let free: u128 = claimed.map(|host_subnet| usage.count_free(host_subnet)).sum();
-            // No further host subnet is needed while more than an eighth of this host's addresses is free. Below that
-            // level, the next one is claimed early, so that no ADD has to wait for it. Addresses that running ADDs are
-            // about to take (`count_pending`) do not count as free.
+            // Claim the next host subnet when only an eighth of this host's addresses is still free. Claiming it this
+            // early means that no ADD has to wait for it. Addresses that running ADDs are about to take
+            // (`count_pending`) do not count as free.
             if size > 0 && free > size / 8 + usage.count_pending() {
                 continue;
             }
 
             // If the overlay's bridge on this host already has a gateway address, prefer the host subnet that contains
-            // this address. Local containers may have addresses from that range.
+            // this address, and use it at once. Local containers may already have addresses from that range.
             let bridge_subnet =
                 usage.gateway(subnet).and_then(|gateway| Some(IpNet::new(gateway, prefix).ok()?.trunc()));
             if let Some(host_subnet) =
@@ -174,6 +180,7 @@ impl Claims {
             let mut candidates = [preferred].into_iter().chain(other_host_subnets(subnet, preferred));
             match candidates.find(|host_subnet| competition.is_free(claim, subnet, *host_subnet)) {
                 Some(host_subnet) => drop(claim.subnets.insert(host_subnet, None)),
+                // All host subnets are taken. That is not an error as long as this host has free addresses left.
                 None if free > 0 => {}
                 None => return Err(Exhausted(subnet)),
             }
@@ -254,14 +261,14 @@ impl Claims {
         has_expired
     }
 
-    /// Makes this host lose conflicts over its host subnets against hosts that already use them. Returns whether any
-    /// claim has changed.
+    /// Lowers the priority of this host's claims on address ranges (host subnets). Returns whether any claim has
+    /// changed.
     ///
-    /// A conflict is won by the host that began to use the subnet first. So this method moves the recorded start of use
-    /// forward to `unix_time`, or slightly later.
+    /// Call this when this host learns that it was removed from the cluster. Since the removal, other hosts may have
+    /// begun to use its ranges, and they should keep them.
     ///
-    /// Call this when this host learns that it was removed from the cluster. Other hosts may have claimed its host
-    /// subnets since the removal, and should keep them.
+    /// In a conflict, the host with the earlier start time keeps the range. So this method moves this host's start
+    /// times forward to `unix_time`, or slightly later.
     pub(in crate::cluster) fn demote(&mut self, unix_time: u64) -> bool {
         let mut is_changed = false;
         for OwnClaim { claim, .. } in self.networks.values_mut() {
@@ -277,13 +284,17 @@ impl Claims {
         is_changed
     }
 
-    /// Returns the host subnets that this host uses in a network, with its gateway addresses. `None` if it uses none.
+    /// Returns this host's address ranges (host subnets) and gateway addresses in a network. Returns `None` if this
+    /// host uses no range there.
     pub(in crate::cluster) fn host_subnets(&self, vni: Vni, usage: &Usage<'_>, own_id: HostId) -> Option<HostSubnets> {
         let claim = self.get(vni)?;
         let in_use = claim.subnets_in_use();
 
-        // Derive the gateway's MAC from the host id, not from the host's IP address, which another host may get later.
-        // Mix in the host subnet, because clones of a virtual machine have the same id.
+        // Compute a MAC address for this host's gateway, in case the gateway has none yet. It must be unique among the
+        // hosts, so combine two values:
+        // - The host id. The host's IP address would not do, because another host may get that address later.
+        // - Four bytes derived from this host's oldest host subnet, because clones of a virtual machine have the same
+        //   host id.
         let Mac([.., a, b, c, d]) = Mac::of_ip(in_use.first()?.addr());
         let new_mac = Mac::of_gateway(own_id as u32 ^ u32::from_be_bytes([a, b, c, d]));
         let gateways = claim.network.host_prefixes.keys().filter_map(|subnet| {
@@ -299,13 +310,15 @@ impl Claims {
         })
     }
 
-    /// Whether this host can assign another address in each of the overlay's subnets.
+    /// Whether this host has a free address for one more container, in each of the overlay's subnets.
     ///
-    /// A newly claimed host subnet is not usable while this host waits for competing claims. During that wait, the host
-    /// subnets in use must have enough free addresses for all running ADDs, plus one.
+    /// The address must be in a range (host subnet) that this host already uses. A newly claimed range does not count
+    /// until the wait for competing claims is over.
     pub(in crate::cluster) fn has_free_address(&self, vni: Vni, usage: &Usage<'_>) -> bool {
         let Some(claim) = self.get(vni) else { return false };
         let in_use = claim.subnets_in_use();
+        // While a newly claimed host subnet is not usable yet, set aside the addresses that running ADDs are about to
+        // take.
         let reserved = if in_use.len() < claim.subnets.len() { usage.count_pending() } else { 0 };
 
         claim.network.host_prefixes.keys().all(|subnet| {
@@ -339,14 +352,16 @@ impl Competition<'_> {
         Rank { since: since.unwrap_or(u64::MAX), id: self.own_id, address: self.own_address }
     }
 
-    /// Returns the ranks of the other hosts that claim `host_subnet`, which lies in `subnet`.
+    /// Returns a [`Rank`] for each other host that claims addresses in `host_subnet`. The host with the lowest rank
+    /// wins a conflict. `subnet` is the overlay's subnet that contains `host_subnet`.
     fn rival_ranks(&self, vni: Vni, subnet: IpNet, host_subnet: IpNet) -> impl Iterator<Item = Rank> {
         self.rivals.iter().filter_map(move |host| {
             let Some(claim) = host.claims.get(&vni).filter(|claim| !claim.subnets.is_empty()) else {
-                // COMPAT(0.1.0-beta): that version does not claim host subnets, but derives one from the host's IP
-                // address. So a host without a claim may still use the derived range. It cannot switch to another
-                // range, so it must win any conflict. The host that has used a range the longest wins, so pretend that
-                // this one has used it since Unix time 0.
+                // COMPAT(0.1.0-beta): a host without a claim may still use a host subnet, because 0.1.0-beta computes
+                // the subnet from the host's IP address instead of claiming it.
+                //
+                // Such a host cannot switch to another host subnet, so it must win every conflict. Give it the earliest
+                // possible start time, 0.
                 let selector = upgrade::subnet_selector(host.id, host.address, host.vteps.get(&vni).copied())?;
                 let selected = preferred_host_subnet(subnet, host_subnet.prefix_len(), selector);
                 return (selected == host_subnet).then(|| Rank::of_host(host, 0));
@@ -362,10 +377,11 @@ impl Competition<'_> {
             && self.rival_ranks(claim.network.vni, subnet, host_subnet).next().is_none()
     }
 
-    /// Returns the Unix time to record as the moment at which this host starts to use a new host subnet.
+    /// Returns the start time (Unix time) for a host subnet that this host is about to use. Normally, this is the
+    /// current time.
     ///
-    /// This is the current time, but at least a second after the times recorded for the other host subnets in `claim`.
-    /// The gateway address comes from the host subnet with the earliest time, and must not move to the new subnet.
+    /// The result is always later than all start times in `claim`. This keeps the gateway address stable, because that
+    /// address comes from the host subnet with the earliest start time.
     fn next_start_time(&self, claim: &Claim) -> u64 {
         claim.subnets.values().flatten().max().map_or(0, |latest| latest + 1).max(self.unix_time)
     }
