@@ -373,8 +373,8 @@ mod tests {
         assert_eq!(limit.compare(&bucket), Ok(()));
         for (other, word) in [
             (TokenBucket { rate: 999, ..bucket }, "rate 999"),
-            (TokenBucket { limit: 1, ..bucket }, "limit 1"),
-            (TokenBucket { buffer: 1, ..bucket }, "buffer 1"),
+            (TokenBucket { limit: 1, ..bucket }, "limit of 1 bytes"),
+            (TokenBucket { buffer: 1, ..bucket }, "burst duration of 1 ticks"),
         ] {
             assert!(limit.compare(&other).unwrap_err().contains(word), "{other:?}");
         }

@@ -154,7 +154,10 @@ pub(crate) mod others {
         assert_refused("cnm network rm shop", "is used by db");
         host.run("cnm sandbox create brief");
         host.run("cnm connect shop brief");
-        assert_refused("cnm network rm --force shop", "shop stays on this host, because podman has it");
+        assert_refused(
+            "cnm network rm --force shop",
+            "shop stays on this host, because podman still uses this network",
+        );
         assert!(!host.run("ip -n brief link").contains("eth0"));
         host.run(&format!("{start_podman} -d --name db busybox sleep 600"));
         assert_reaches("podman exec web", &["db"]);
