@@ -153,7 +153,8 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
 
     containers::record_unsaved_as_not_examined(findings, &attachments, None);
     let host_result = report.add_host();
-    report.findings.record_check("whether a firewall's default policy blocks published ports", host_result);
+    // Scripts can find this text in the list `examined` of `cnm status --json`, so it must not change.
+    report.findings.record_check("firewall chains that drop by default", host_result);
     report.findings.not_examined.push(NEVER_EXAMINED.into());
     Ok(report)
 }
