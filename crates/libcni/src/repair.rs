@@ -315,7 +315,7 @@ fn reason_for_foreign(attachment: &Attachment) -> &'static str {
     if attachment.result.is_none() {
         "its CNI ADD is still running, or was interrupted"
     } else {
-        "connected by a plugin that is not cnm's"
+        "another project's plugin has connected the container"
     }
 }
 

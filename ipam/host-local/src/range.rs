@@ -379,7 +379,7 @@ mod tests {
             match text {
                 Some(text) => {
                     let error = range.expect_err("refused");
-                    assert!(error.starts_with(&format!("the addresses of {subnet} from {text} include")), "{error}");
+                    assert!(error.starts_with(&format!("the addresses of {subnet} from {text} overlap")), "{error}");
                 }
                 None => assert!(range.is_ok(), "{range:?}"),
             }

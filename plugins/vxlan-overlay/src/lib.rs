@@ -80,8 +80,7 @@ It accepts the bridge plugin's keys (except vlan, vlanTrunk and promiscMode), an
   peers            instead of controlPlane: IP addresses of all hosts, including this one
   group            instead of controlPlane: a multicast group address. Also set underlay to an interface name
   fdb, neighbours  instead of controlPlane: static lists of all containers. fdb maps MAC addresses to hosts:
-                   [{\"mac\", \"vtep\"}]. neighbours maps IP to MAC addresses: [{\"ip\", \"mac\"}].
-                   Broadcasts and frames for unlisted MAC addresses are not sent to other hosts
+                   [{\"mac\", \"vtep\"}]. neighbours maps IP to MAC addresses: [{\"ip\", \"mac\"}]. No broadcasts are sent
   ipam.hostPrefix  with host-local: prefix length of the address range that each host gets for its containers.
                    overlay-agent picks a free range; without the agent, the last bits of the host's IP determine it.
                    Default: 24 in a /16 subnet. With peers, group or fdb, the subnet is not divided by default

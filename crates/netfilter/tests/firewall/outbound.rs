@@ -39,7 +39,7 @@ fn packets_get_the_outbound_address() {
         );
         let other = masquerade(["192.0.2.8", ""], Backend::Nftables);
         let error = firewall.install(&owner("web"), &other).unwrap_err().to_string();
-        assert!(error.contains("snat-cni0-10.1.2.0/24//192.0.2.7 of mail"), "{error}");
+        assert!(error.contains("of mail (chain snat-cni0-10.1.2.0/24//192.0.2.7)"), "{error}");
         firewall.remove_shared("mail").unwrap();
         let left = ruleset();
         assert!(!left.contains("cni0") && !left.contains("net: mail"), "{left}");

@@ -112,10 +112,8 @@ fn explain_untraced(hop: &Hop<'_>) -> Cause {
     let namespace = hop.namespace;
     let hook = format!("{:?}", hop.checkpoint.hook).to_ascii_uppercase();
     let source = hop.checkpoint.headers.source.ip();
-    let text = format!(
-        "the packet vanishes {} in the firewall's {hook} hook, but no nftables rule drops it",
-        namespace.place()
-    );
+    let text =
+        format!("the packet vanishes in the firewall hook {hook} {}, but no nftables rule drops it", namespace.place());
 
     if hop.checkpoint.layer == Layer::Ip && namespace.has_legacy_iptables(source) {
         let program = if source.is_ipv6() { "ip6tables" } else { "iptables" };

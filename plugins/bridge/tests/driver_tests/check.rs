@@ -140,7 +140,7 @@ const TAMPERS: &[Tamper<BridgeSetup>] = &[
                 && !host.conf_contains("preserveDefaultVlan")
                 && host.change(Netns::Host, Change::AddVlan(host_end(), other))
         },
-        error: "has VLAN 999 tagged, too",
+        error: "has VLAN 999 tagged, which is not in the network configuration",
     },
     Tamper {
         name: "the host's end gets another MTU",

@@ -103,7 +103,7 @@ fn the_error_names_a_vlan_interface_of_another_name_and_gc_deletes_an_unused_one
     let before = host.snapshot();
     host.run("ip link add link eth0 name vlan10 type vlan id 10");
     host.add(&vlan_network(), &one)
-        .fails_with(7, &["VLAN 10 of eth0", "its name is vlan10", "set the key `master` to vlan10"]);
+        .fails_with(7, &["VLAN 10 of eth0", "as the interface vlan10", "set the key `master` to vlan10"]);
     host.run("ip link del vlan10");
     host.add(&vlan_network(), &one).succeeds();
     host.gc(&network()).succeeds_silently();

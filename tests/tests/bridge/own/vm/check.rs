@@ -39,7 +39,11 @@ fn check_finds_changed_vlans_of_a_port() {
                 "bridge vlan add dev PORT vid 100 pvid untagged",
                 &["PORT", "lacks VLAN 100"],
             ),
-            ("bridge vlan add dev PORT vid 300", "bridge vlan del dev PORT vid 300", &["PORT", "VLAN 300 tagged, too"]),
+            (
+                "bridge vlan add dev PORT vid 300",
+                "bridge vlan del dev PORT vid 300",
+                &["PORT", "VLAN 300 tagged, which is not"],
+            ),
             (
                 "bridge vlan add dev PORT vid 100",
                 "bridge vlan add dev PORT vid 100 pvid untagged",
@@ -88,7 +92,11 @@ fn check_finds_changes_of_a_vlans_gateway() {
                 "bridge vlan add dev GATE vid 100 pvid untagged",
                 &["GATE", "lacks VLAN 100"],
             ),
-            ("bridge vlan add dev GATE vid 200", "bridge vlan del dev GATE vid 200", &["GATE", "VLAN 200 tagged, too"]),
+            (
+                "bridge vlan add dev GATE vid 200",
+                "bridge vlan del dev GATE vid 200",
+                &["GATE", "VLAN 200 tagged, which is not"],
+            ),
             ("ip addr del 10.1.2.1/24 dev br-web.100", "ip addr add 10.1.2.1/24 dev br-web.100", &["10.1.2.1/24"]),
             ("ip link set GATE down", "ip link set GATE up", &["GATE", "down"]),
         ],
