@@ -92,8 +92,7 @@ fn gets_reply(pod: &PodAddress, destination: IpAddr) -> bool {
 /// The part of the output of `cnm trace --json` that this check needs.
 #[derive(Deserialize)]
 struct TraceReport {
-    /// Why the test packet was dropped. `None` if the packet was delivered. Also `None` if there was no trace, because
-    /// the pod has ended or the kernel does not support tracing.
+    /// Why the test packet was dropped. `None` if the packet was delivered.
     cause: Option<DropCause>,
 }
 
@@ -112,7 +111,8 @@ fn trace(pod: &PodAddress, destination: IpAddr) -> anyhow::Result<TraceReport> {
     let program = programs::find("cnm", "cnm")?;
     let arguments = ["trace", "--json", &pod.netns, &destination.to_string()];
     let output = process::run(&Call { arguments: &arguments, ..Call::new(&program) })?;
-    serde_json::from_slice(&output.stdout).context("`cnm trace` has printed no report")
+    serde_json::from_slice(&output.stdout)
+        .with_context(|| format!("`cnm trace` has failed: {}", String::from_utf8_lossy(&output.stderr).trim()))
 }
 
 /// Returns a problem if a forward chain of this node has dropped the packet for a reason other than a NetworkPolicy.
