@@ -184,8 +184,9 @@ impl Redirection {
 
         let needed_addresses = match &redirected {
             Ok(targets) => targets.values().copied().collect(),
-            // The socket at `main_address` was already open, so redirection has worked in this sandbox before. The
-            // error is probably temporary: return it instead of falling back to port 53.
+            // The rules could not be installed this time, but they have worked in this sandbox before: otherwise the
+            // socket at `main_address` would not have stayed open. So the error is probably temporary. Return it, and
+            // do not fall back to listening on port 53.
             Err(error) if existing_sockets.contains(&main_address) => return Err(io::Error::other(error.to_string())),
             // Open no socket. The redirection rules have failed, and listening on 127.0.0.11:53 is no alternative,
             // because another DNS server, such as Docker's, uses that address.

@@ -153,8 +153,8 @@ impl Sandboxes {
     fn update_attachment(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<(), String> {
         let file = self.directory.read_sandbox(tag).map_err(|error| error.to_string())?;
         let previous_file = self.attachments.remove(tag);
-        // Close the old sockets only if the attachment was removed or has another namespace. Closing and reopening them
-        // in the same namespace would fail, because their ports are not released immediately.
+        // Close the old sockets only if the attachment was removed or has moved to another namespace. If the namespace
+        // is the same, keep them: a dropped `Listener` frees its port only later, so new sockets could not bind it yet.
         if let Some(previous_file) = previous_file
             && file.as_ref().is_none_or(|file| !file.has_same_netns(&previous_file))
         {
@@ -182,11 +182,11 @@ impl Sandboxes {
     /// Updates the sandbox that `file` describes. If any attachment still connects the sandbox to a network, sets up
     /// the sandbox's sockets and redirection rules. Otherwise closes the sockets and deletes the rules.
     fn update_sandbox(&mut self, file: &SandboxFile, plugin_pid: Option<i32>) -> Result<(), String> {
-        // Fail if the namespace in `file` has been deleted, and the kernel has given its inode to a newer namespace.
+        // Fail if `file` describes a deleted namespace whose inode the kernel has reused.
         //
-        // The sign of this is a served sandbox with the same inode but another cookie. If the resolver has sockets in
-        // that sandbox, they keep it alive. Two live namespaces never share an inode, so the one in `file` must be
-        // gone.
+        // Suppose that the resolver has sockets in a namespace with the same inode as `file`. That namespace exists,
+        // because sockets keep a namespace alive. If its cookie differs, `file` describes a different namespace. Two
+        // namespaces cannot have the same inode at the same time, so the namespace in `file` is gone.
         let sandbox = self.served.get(&file.inode);
         if sandbox.is_some_and(|sandbox| !sandbox.listeners.is_empty() && sandbox.file.has_other_cookie(file.cookie)) {
             return Err(format!("the network namespace {} does not exist any more", file.path));
@@ -241,8 +241,9 @@ impl Sandboxes {
     /// Whether a DNS server other than cnm's uses 127.0.0.11 in the sandbox that `file` describes. `path` opens the
     /// sandbox's network namespace.
     ///
-    /// Some runtimes, like Docker, may start their own DNS server only after the plugins have run. The sandbox file
-    /// then announces that server with `has_own_resolver`, and the result is true even if nothing listens yet.
+    /// Docker may start its DNS server only after the plugins have run, too late to be detected. So the sandbox file
+    /// has the flag `has_own_resolver`, which means that the runtime brings its own DNS server. With that flag, the
+    /// result is true even if nothing listens yet.
     fn has_foreign_resolver(&self, file: &SandboxFile, path: &str) -> Result<bool, String> {
         if self.attachments.values().any(|other| other.has_own_resolver && other.has_same_netns(file)) {
             return Ok(true);

@@ -1,10 +1,10 @@
 //! Keeps packets for pods from leaving by the default route while the route to their node is missing. In the mode
 //! `wireguard`, such packets would bypass the encryption.
 //!
-//! An `unreachable` route for the whole `--cluster-cidr` would do that, but the Kubernetes API does not report this
-//! range. So cnm approximates the range by *pod subnets*: a few subnets that contain the `podCIDRs` of all present and
-//! deleted nodes. For example, 10.244.0.0/24 and 10.244.3.0/24 give 10.244.0.0/22. Each pod subnet has an `unreachable`
-//! route, which applies if no better route exists.
+//! One `unreachable` route for the whole `--cluster-cidr` would stop these packets, but the Kubernetes API does not
+//! report this range. So cnm approximates the range by *pod subnets*: a few subnets that contain the `podCIDRs` of all
+//! present and deleted nodes. For example, 10.244.0.0/24 and 10.244.3.0/24 give 10.244.0.0/22. Each pod subnet has an
+//! `unreachable` route, which applies if no better route exists.
 //!
 //! After a boot, pods may start before the daemon `cnm-kubernetes`. So the daemon saves the subnets in a file, from
 //! which the plugin `ptp` adds the same routes.
@@ -52,11 +52,12 @@ pub(crate) fn plan(local: &Node, nodes: &Nodes, underlay: &Underlay, previous: V
 
     for node in nodes.values() {
         for pod_cidr in &node.pod_cidrs {
-            // Skip a podCIDR if its `unreachable` route would cut off machines in the nodes' own LANs (`underlay`):
+            // An `unreachable` route must not cut off machines in the nodes' own LANs (`underlay`). So skip a podCIDR
+            // that contains such a LAN or one of the underlay's addresses.
             //
-            // - A podCIDR that contains such a LAN or one of the underlay's addresses is always skipped.
-            // - A podCIDR that is only a part of a larger LAN is skipped unless its node runs cnm. If the node does,
-            //   cnm routes that part of the LAN to the node anyway, so the `unreachable` route does no further harm.
+            // A podCIDR may also lie inside a LAN, like 10.0.5.0/24 in 10.0.0.0/16. If its node runs cnm, these
+            // addresses are routed to that node anyway, so the `unreachable` route does no harm. Otherwise skip the
+            // podCIDR.
             let runs_cnm = node.advertisement.is_some();
             let conflict = if runs_cnm { underlay.find_within(*pod_cidr) } else { underlay.find_overlap(*pod_cidr) };
             if conflict.is_none() {

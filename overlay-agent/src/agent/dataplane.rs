@@ -126,11 +126,11 @@ impl Dataplane {
 
     /// Records in `self.kernel` which other hosts have sent their complete list of containers since the agent started.
     ///
-    /// For a short period after its start, the agent keeps the FDB and neighbour entries that its previous process
-    /// wrote. It deletes a host's stale entries early only if this function has recorded the host.
+    /// A restarted agent finds FDB and neighbour entries in the kernel, and cannot yet tell which are stale. So it
+    /// keeps the entries for each host until that host's complete list has arrived, or until a short grace period ends.
     ///
-    /// Call this before each write to the kernel, so that a host is recorded before it can leave the cluster.
-    /// Otherwise, the entries of a departed host would stay until the end of that period.
+    /// Call this before each write to the kernel. A host that has left the cluster cannot be recorded any more, so its
+    /// entries would stay for the whole grace period.
     fn note_complete_hosts(&mut self, cluster: &Cluster) {
         if self.kernel.is_starting() {
             self.kernel.add_complete_hosts(cluster.complete_hosts());
@@ -143,9 +143,9 @@ impl Dataplane {
         // Discard the pending changes of single endpoints, because this full update includes them.
         cluster.take_changes();
         self.note_complete_hosts(cluster);
-        // After a firewall flush, the agent restores the rules that filter VXLAN packets by sender. It must not add
-        // them to an overlay that another control plane manages, such as FRR. So list the overlays that are certainly
-        // the agent's: those in which it has reserved addresses for ADD or `cnm network create` (`cluster.claims()`).
+        // After a firewall flush, the agent restores the rules that filter VXLAN packets by sender. It must skip the
+        // overlays of other control planes, such as FRR. So list the agent's own overlays: the ones that ADD or
+        // `cnm network create` has reported to it. Each has an entry in `cluster.claims()`.
         self.kernel.claimed_networks = cluster.claims().keys().copied().collect();
         let Update { networks, problems } = self.kernel.update(cluster.remote())?;
         self.failures = problems.into_iter().collect();

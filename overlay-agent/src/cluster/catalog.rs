@@ -17,9 +17,9 @@
 //! A definition should disappear when `network rm` deletes the last copy. But a host cannot know whether its copy was
 //! the last, so removal works like this:
 //!
-//! 1. Every `network rm` records a removal in the catalog. The removal lists the *exempt* hosts: the hosts that may
-//!    still need the network.
-//! 2. If an exempt host does have the network, it undoes the removal with a `Join`.
+//! 1. Every `network rm` records a removal in the catalog. The removal requires all hosts to give up their copies.
+//! 2. The hosts that may still need the network are *exempt* from that requirement. The removal lists them.
+//! 3. If an exempt host does have the network, it undoes the removal with a `Join`.
 //!
 //! Other hosts must not undo the removal. Otherwise a host that had left the cluster could return with an old copy, and
 //! bring the network back.
@@ -68,8 +68,8 @@ pub(super) struct Entry {
 pub(super) struct Removal {
     /// The definition that the cluster had until the removal.
     pub(super) network: OverlayDefinition,
-    /// The hosts that may still need the network: they either had the network at the time of the removal, or were
-    /// unreachable then. For 30 days, each of them may undo the removal by writing the definition back to the catalog.
+    /// The hosts that are exempt from this removal, because they had the network or were unreachable at the time. For
+    /// 30 days, such a host may keep the network, and undo the removal by writing the definition back to the catalog.
     pub(super) exempt: BTreeSet<HostId>,
 }
 
@@ -88,9 +88,9 @@ impl Entry {
     /// Returns the entry's definition if it can be trusted to be up to date. It cannot be trusted in two cases:
     ///
     /// - It comes from a hand-written configuration file, which can change without the agent's knowledge.
-    /// - cnm 0.3.0 wrote the entry (`written` is `None`).
+    /// - cnm 0.3.0 wrote the entry.
     pub(super) fn authoritative(&self) -> Option<&OverlayDefinition> {
-        // COMPAT(0.3.0): only entries from that release lack `written`.
+        // COMPAT(0.3.0): an entry without the timestamp `written` comes from that release.
         self.network.as_ref().filter(|network| network.is_from_command() && self.written.is_some())
     }
 
@@ -101,17 +101,17 @@ impl Entry {
     ///
     /// - It has created the network after the removal.
     /// - Its network comes from a hand-written configuration file.
-    /// - It may still undo the removal (see [`Removal::exempt`]).
+    /// - It is exempt from the removal, because it may still need the network (see [`Removal::exempt`]).
     pub(super) fn removes(&self, network: &OverlayDefinition, host: Option<HostId>) -> bool {
         let Self { written: Some(Reverse(removed_at)), removal: Some(removal), .. } = self else { return false };
-        // A host's right to undo the removal (`removal.exempt`) ends after 30 days.
-        // COMPAT(0.3.0): the right never ends for a host that runs 0.3.0 (`created` is `None`). That release does not
-        // undo removals, so after 30 days the host would lose a network that it still uses.
+        // An exempt host may keep the network for 30 days. It must undo the removal within that time.
+        // COMPAT(0.3.0): that release cannot undo a removal, so its hosts stay exempt forever. They would otherwise
+        // lose a network that they still use. Their networks have no `created` time.
         let is_in_time = network.created.is_none() || unix_time() < removed_at + CLAIM_LIFETIME_SECONDS;
         let created = network.created.unwrap_or_default();
-        // A host that created the network at most `DETECTION_TIME` before the removal counts as exempt, too. It may
-        // have lost contact with the cluster just before. The removing host would then have seen neither the outage nor
-        // the new network, and would have left the host out of `removal.exempt`.
+        // A host may have lost contact with the cluster and created the network just before the removal. The removing
+        // host then knew of neither event, and did not list the host in `removal.exempt`. So also exempt a host from
+        // the removal if it created the network at most `DETECTION_TIME` earlier.
         let is_concurrent = removed_at.saturating_sub(created) <= DETECTION_TIME;
         let is_exempt = is_in_time && (is_concurrent || host.is_some_and(|id| removal.exempt.contains(&id)));
         network.is_from_command() && created < *removed_at && !is_exempt
@@ -136,8 +136,8 @@ impl Entry {
 }
 
 impl Catalog {
-    /// Revokes the right of `host` to undo the removal of any network (see [`Removal::exempt`]). Called when the host
-    /// is taken out of the cluster.
+    /// Ends the exemptions of `host` from all removals of networks, so that it cannot bring a removed network back (see
+    /// [`Removal::exempt`]). Called when the host is taken out of the cluster.
     pub(super) fn end_exemptions(&mut self, host: HostId) {
         for entry in self.0.values_mut() {
             if entry.removal.as_mut().is_some_and(|removal| removal.exempt.remove(&host)) {

@@ -40,8 +40,8 @@ pub(super) struct Decision<'a> {
     pub(super) definition: Option<OverlayDefinition>,
     /// This host's settings for the overlay. `None` if this host does not have the overlay.
     pub(super) own: Option<HostDefinition<'a>>,
-    /// The other hosts' settings for the overlay, including the last known settings of hosts that are down. A host is
-    /// left out if the cluster has removed the overlay and the host must give it up, too ([`Entry::removes`]).
+    /// The other hosts' settings for the overlay, including the last known settings of hosts that are down. If the
+    /// cluster has removed the overlay, only the hosts that may keep it are listed (see [`Entry::removes`]).
     pub(super) others: Vec<HostDefinition<'a>>,
     /// Whether this host may change the overlay's settings for the whole cluster. This is true if the host's old
     /// settings do not conflict with `definition`.
@@ -57,8 +57,8 @@ impl Members {
     /// Determines the cluster's definition of the overlay `name`.
     pub(super) fn decide(&self, name: &str) -> Decision<'_> {
         let entry = self.catalog.0.get(name).cloned().unwrap_or_default();
-        // A host may still advertise an overlay that the cluster has removed. Ignore that host's settings if the
-        // removal applies to the host, too.
+        // After the cluster has removed an overlay, some hosts may still advertise it. Count a host's settings only if
+        // the host may keep the overlay. For example, a host that was unreachable during the removal is exempt from it.
         let is_valid = |copy: &HostDefinition<'_>| !entry.removes(&copy.network, copy.id);
         // Hosts that are down also count, with their last known settings.
         let down =

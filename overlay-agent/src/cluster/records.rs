@@ -150,12 +150,13 @@ pub(crate) struct NetworkRecord {
     /// The list is gossiped separately from this record, and carries the same id. Other hosts ignore a list with a
     /// different id, such as a list from before the host's agent was restarted.
     pub(super) generation: u64,
-    /// This host's own range of virtual addresses for the routing mesh, like 240.16.0.0/12. `None` unless the network
-    /// has the option `ingress`.
+    /// The host's range of virtual addresses for the routing mesh, like 240.16.0.0/12. `None` unless the network has
+    /// the option `ingress`.
     ///
-    /// When this host forwards a published port to a container on another host, it DNATs the connection to an address
-    /// from this range. The container's replies then have that address as their source. From this source, the
-    /// container's host can tell that it must send the replies back through this host.
+    /// Suppose that this record describes host A, and that A forwards a connection to a container on host B. A DNATs
+    /// the connection to an address from its range, say 240.16.0.1. Rules inside the container DNAT it again, to the
+    /// container's real address. The replies leave the container with the source 240.16.0.1, so B knows that they must
+    /// return through A.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ingress: Option<Ipv4Net>,
 }

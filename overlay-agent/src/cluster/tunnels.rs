@@ -1,8 +1,10 @@
 //! Collects the other hosts' WireGuard settings, and detects NAT between the hosts.
 //!
-//! A host behind NAT cannot be reached at its underlay address, which is private and may not be unique. So the host
-//! advertises its WireGuard address (`addresses.tunnel`) instead, as soon as it has an encrypted network and has
-//! detected the NAT.
+//! A host is *behind NAT* if NAT changes the source address of its datagrams. Other hosts usually cannot reach it at
+//! its underlay address, which is private and may not be unique. So once the host has detected the NAT and has an
+//! encrypted network, it advertises its WireGuard address (`addresses.tunnel`) instead.
+//!
+//! The fields named `is_behind_nat` are narrower: they are `true` only after the host has made this switch.
 //!
 //! The agent's gossip socket detects NAT in its handshakes with other agents, and records the findings in
 //! `socket.statistics()`:
@@ -24,8 +26,8 @@ use crate::networks::Vni;
 use crate::wireguard::TunnelHost;
 
 impl Members {
-    /// Whether this host has detected that it is behind NAT, but still advertises its underlay address instead of its
-    /// WireGuard address.
+    /// Whether this host has detected that it is behind NAT, but has not yet switched to advertising its WireGuard
+    /// address (`is_behind_nat` is still `false`).
     ///
     /// Always `false` on a host without WireGuard, which has no other address to switch to.
     pub(super) fn has_discovered_nat(&self) -> bool {
@@ -48,9 +50,9 @@ impl Members {
         address == self.addresses.underlay || reaches_itself || statistics.public_addresses.contains(&address.ip())
     }
 
-    /// Returns the public address of `host`, if the host is a seed (a configured first contact) behind NAT. An example
-    /// is a cloud machine that advertises its private address, while the setting `seeds` lists the public address from
-    /// which its datagrams arrive.
+    /// Returns the public address of `host`, if the host is a seed (a configured first contact) whose datagrams arrive
+    /// through NAT. For example, a cloud machine advertises its private address, but its datagrams arrive from the
+    /// public address that the setting `seeds` lists. The host need not have switched to its WireGuard address.
     ///
     /// Returns `None` for all other hosts, and for a seed that can also be reached without NAT.
     pub(super) fn public_address(&self, host: &Member) -> Option<IpAddr> {

@@ -3,14 +3,18 @@
 //! An *ingress port* is a port that every host of the overlay publishes. Its *targets* are the containers, on any host,
 //! to which this host load-balances the port's connections.
 //!
-//! A *remote* container is one on another host. When this host forwards a connection to a remote container, the replies
-//! must return through this host, which has to undo its DNAT. SNAT would ensure that, but would hide the client's
-//! address from the container.
+//! A *remote* container is one on another host. Suppose that host A forwards a connection to the container 10.94.2.2 on
+//! host B. The replies must return through A, which has to undo its DNAT. SNAT would ensure that, but would hide the
+//! client's address from the container.
 //!
-//! Instead, this host gives each remote container an *ingress address*: a virtual IP address from a range that no other
-//! host uses. For example, this host DNATs a connection to 240.16.0.1, and routes it to the container. NAT rules inside
-//! the container accept that address, so the replies have the source 240.16.0.1. The container's host sees that this
-//! source is in this host's range, and sends the replies here.
+//! Instead, A gives the container an *ingress address*, say 240.16.0.1: a virtual IP address from a range that only A
+//! uses. The connection then passes DNAT twice:
+//!
+//! 1. A changes the destination to 240.16.0.1, and routes the packets to the container.
+//! 2. Rules inside the container change the destination to 10.94.2.2.
+//!
+//! The container undoes step 2 in its replies, so they have the source 240.16.0.1. B sees that this address is in A's
+//! range, and sends the replies to A, which undoes step 1.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -82,11 +86,12 @@ impl IngressNetwork<'_> {
     }
 
     /// Returns the overlay's other hosts, each with its range of ingress addresses and the MAC address of its gateway
-    /// interface. This host needs both to return a container's replies to the host that has forwarded the connection.
+    /// interface. With these, this host sends a local container's replies back to the host that forwarded the
+    /// connection.
     ///
-    /// For example, host A has the range 240.16.0.0/12. It forwards a connection to a container on this host, with DNAT
-    /// to 240.16.0.1. The container replies from 240.16.0.1. This host's bridge finds that source address in A's range,
-    /// and sends the reply to A's MAC address.
+    /// For example, another host, A, has the range 240.16.0.0/12. A connection that A forwards to a container on this
+    /// host has a destination in that range, say 240.16.0.1. The container's replies then come from 240.16.0.1, so this
+    /// host's bridge sends them to A's MAC address.
     fn hosts(&self) -> impl Iterator<Item = IngressHost> {
         // The firewall identifies an overlay by the link group (`IFLA_GROUP`) of its veths.
         let group = network_group(self.name());

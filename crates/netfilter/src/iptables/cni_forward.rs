@@ -398,10 +398,11 @@ pub(crate) fn find_programs_with_rules(
     Ok(candidate_variants(&families_with_rules, FILTER))
 }
 
-/// Deletes the forwarding rules of the attachments that `to_remove` selects among those listed in `CNM-FORWARD`.
+/// Deletes the forwarding rules of some attachments. Two arguments select them:
 ///
-/// Also deletes the rules for the container addresses in `known`. This covers the attachments that the CNI reference
-/// plugin has set up, which that chain does not list.
+/// - `to_remove` selects among the attachments that cnm has set up, which the chain `CNM-FORWARD` lists.
+/// - `known` names attachments by their container addresses. This is the only way to find the rules of the CNI
+///   reference plugin, which does not write to `CNM-FORWARD`.
 pub(crate) fn remove(
     nft: Option<&mut Nft>,
     programs: &[Program],

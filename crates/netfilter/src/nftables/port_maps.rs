@@ -180,10 +180,13 @@ fn dnat_rules(family: Family) -> Vec<Rule> {
         Rule::default().family(family).lookup(key, map).then([Expression::Dnat { family }]).comment(reason)
     };
     vec![
-        // The first two rules are for a container that publishes the same port in several networks, say A and B. They
-        // redirect a client in A to the container's address in A. The input interface identifies the client's network.
+        // A container may publish the same port in two networks, A and B. Clients are normally redirected to one of its
+        // addresses, say the one in A. But a client in B ("another network") must get the address in B. The input
+        // interface identifies the client's network. This rule handles such ports if they have a `hostIP`.
         dnat(&[interface, address, protocol, port], &maps.interface_host_ports, FROM_NETWORK),
+        // Redirect a client in B to the container's address in B, for the ports without a `hostIP`.
         dnat(&[interface, protocol, port], &maps.interface_ports, FROM_NETWORK),
+        // Redirect the ports that are published at only one address of the host, as with `-p 192.0.2.1:8080:80`.
         dnat(&[address, protocol, port], &maps.host_ports, "to a port with hostIP"),
         // Exempt addresses like 127.0.0.53 only after the look-ups for ports with a hostIP, so that a port can still be
         // published explicitly at such an address.

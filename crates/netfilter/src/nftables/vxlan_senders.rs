@@ -215,9 +215,9 @@ pub(crate) fn set_hosts(
             let registration = existing.filter(|existing| dynamic_comments.contains(&existing.comment));
             let mut steps = Vec::new();
             if registration.is_some() {
-                // Replace the allowed hosts, and also empty the set `devices`. ADD has filled that set with interfaces
-                // on which VXLAN packets from any address are accepted, because the hosts were not known yet.
-                // `replace_senders` deletes these interfaces because `senders` lists only hosts.
+                // ADD did not know the hosts yet, so it allowed any sender on the interfaces in the set `devices`. From
+                // here on, only `hosts` may send. `senders` has no element for `devices`, so this call also empties
+                // that set.
                 steps = replace_senders(&nft.elements(&[hosts4, hosts6, devices])?, &senders);
             }
 

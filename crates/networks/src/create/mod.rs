@@ -66,7 +66,8 @@ pub fn create(runtime: &Runtime, mut new: NewNetwork, flags: &CreateOptions) -> 
         new.options.insert(new.driver.interface_option().to_owned(), interface.clone());
     }
     let default_options = Defaults::read_options(runtime, &new.name, new.driver)?;
-    // Copy the defaults that suit the user's flags into `new.options`.
+    // Add the default options to `new.options`. Skip those that the user has set or ruled out: for example, a network
+    // with `--internal` does not get the default `ingress`.
     let defaults = Defaults::add(&choices(&new, flags)?, &mut new.options, default_options);
     create_with_defaults(runtime, new, flags, &defaults).map_err(|error| defaults.explain(error))
 }

@@ -1,8 +1,10 @@
 //! Lets `cnm`, podman and Docker share an overlay on one host. This module calls all three programs *engines*.
 //!
-//! Each engine keeps its own configuration of the overlay, called a *description*. All descriptions have the same name
-//! and VNI, so all containers are on one bridge, and get their addresses from one IPAM store. The overlay is removed
-//! when its last description is deleted.
+//! Each engine keeps its own configuration of the overlay. All these configurations have the same name and VNI, so all
+//! containers are on one bridge, and get their addresses from one IPAM store. The overlay is removed when its last
+//! configuration is deleted.
+//!
+//! An overlay's *definition* is only a part of its configuration: the settings that must be equal on all hosts.
 
 use agent_protocol::Difference;
 use cni::Error;
@@ -52,10 +54,10 @@ pub fn is_joinable(network: &NetworkConfig, engine: Origin) -> bool {
 /// Lets a user join an existing overlay by its name alone. `new` is the network that `engine` is about to create, and
 /// its omitted settings are copied from the overlay with the same name.
 ///
-/// That overlay is looked up in two places:
+/// The settings come from the overlay in `networks`, the networks of this host. If this host has no such overlay, they
+/// come from the cluster, provided that the cluster knows the name.
 ///
-/// - In `networks`, the networks of this host. If the overlay is there, it is returned.
-/// - Otherwise among the overlays that the cluster knows. The result is then `None`, whether or not one is found.
+/// Returns this host's existing configuration of the overlay, or `None` if the host has none.
 ///
 /// # Errors
 /// If the name belongs to a network on this host that `engine` cannot join.
@@ -87,8 +89,8 @@ pub fn check_same_overlay_settings(new: &NetworkConfig, existing: &NetworkConfig
     let existing_keys = network_wide_keys(existing)?;
     let definition_difference =
         definition(new).zip(definition(existing)).and_then(|(new, existing)| new.difference(&existing));
-    // `of_maps` describes the first key that differs. Its two string arguments are the wording for the error message,
-    // as in "its key `mtu` is not set, not 1400".
+    // Find the first key that differs. "key" and "not set" are words for the error message, as in "its key `mtu` is not
+    // set, not 1400".
     let difference = definition_difference.or_else(|| Difference::of_maps("key", "not set", &new_keys, &existing_keys));
 
     let Some(Difference { setting, here, there }) = difference else { return Ok(()) };

@@ -261,9 +261,9 @@ fn repair_attachment(
 
 /// Puts a sandbox's default routes back into the order that `--gw-priority` has set.
 ///
-/// `differences` holds the differences that the plugins have found. If there are none, a wrong order is added to the
-/// list as a difference. If there are some, the plugins' repairs may themselves have disturbed the order. In that case,
-/// the routes are reordered without reporting another difference.
+/// `differences` lists the damage that the plugins have found, for the report to the user. A wrong order is added only
+/// to an empty list. If there was other damage, its repair may have changed the order, which is then corrected
+/// silently.
 fn repair_gateway_order(
     runtime: &Runtime,
     attachment: &Attachment,

@@ -42,11 +42,12 @@ use ufw_rules::{AllowRule, ContainerSubnet};
 /// The prefixes of the cnm versions that open published ports by default even if ufw is active.
 const VERSIONS_BEFORE_0_4: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 
-/// The firewall's state at the start of `cnm upgrade`, and the upgrade's decision on `acceptPublishedPorts`. Both are
-/// kept to tell the user afterwards which published ports the upgrade has opened or closed.
+/// The firewall's part of `cnm upgrade`. It remembers which published ports were open before the upgrade, and whether
+/// the upgrade has set `acceptPublishedPorts`. [`Self::describe`] uses both to tell the user what has changed.
 #[derive(Debug, Default)]
 pub struct FirewallUpgrade {
-    /// The open and closed published ports of each firewall chain that drops forwarded packets by default.
+    /// The firewall chains that drop forwarded packets by default, such as ufw's. Each lists which published ports were
+    /// open and closed in it before the upgrade.
     chains_before: Vec<ChainPorts>,
     decision: Decision,
 }

@@ -86,8 +86,8 @@ impl Round<'_> {
         if self.network.is_some() || !self.summary.has_firewall_changed {
             return;
         }
-        // COMPAT(0.2.0): `nft -f` may have restored the tables of that version or an earlier one, and CHECK does not
-        // report their old layout as damage. So upgrade cnm's tables first.
+        // COMPAT(0.2.0): `nft -f` may have restored tables that cnm 0.2.0 or earlier created. CHECK does not report
+        // their old layout as damage, so upgrade the tables here.
         let upgraded = HostFirewall::new(linux::is_own_address).upgrade().map_err(Error::from);
         match upgraded.and_then(|()| {
             // Keep the rules that another project's plugin may be responsible for deleting.
@@ -168,11 +168,8 @@ impl Round<'_> {
 
     /// Checks and repairs the attachments, and records the failures.
     ///
-    /// Returns the repaired attachments, and the names of the networks that may have new damage. An attachment's
-    /// network is listed after every outcome except these two:
-    ///
-    /// - The attachment is intact.
-    /// - The attachment's repair has failed again, so its damage was already known.
+    /// Returns the repaired attachments, and the names of the networks that may have new damage. A network is left out
+    /// if each of its `attachments` is intact, or has only failed a repair that had failed before.
     fn repair(&mut self, attachments: &[Attachment]) -> (Vec<RepairedAttachment>, BTreeSet<String>) {
         // Pass `&[]` instead of the list of all attachments on the host. That list is needed only to order the default
         // routes inside a container, and `HostOnly` checks only the host's network namespace.
@@ -244,9 +241,9 @@ impl Round<'_> {
         new_overlays
     }
 
-    /// Restores the links and rules of the overlays that this host needs even without a local container, to reach the
-    /// containers of other hosts. These are the overlays with the option `ingress` (routing mesh) or `podNetwork`
-    /// (Kubernetes pods).
+    /// Restores the links and rules of the overlays with the option `ingress` (routing mesh) or `podNetwork`
+    /// (Kubernetes pods). This host sends packets through these overlays to containers on other hosts, so it needs them
+    /// even if it has no container in them.
     ///
     /// `ingress::join` restores an overlay by connecting a temporary network namespace to it. That is too costly for
     /// the periodic checks, so it is done only in these cases:
