@@ -89,13 +89,26 @@ pub(crate) struct ConnectArguments {
     unsupported: UnsupportedOptions,
 }
 
-/// The options of `docker network connect` that cnm does not support. Each option's error says what to use instead.
+/// The options of `docker network connect` and `docker run` that cnm does not support. Each option's error says what to
+/// use instead.
 #[derive(Debug, Clone, PartialEq, Args)]
 struct UnsupportedOptions {
     #[arg(long, hide = true, value_parser = unsupported("give the other container an --alias"))]
     link: Option<Infallible>,
     #[arg(long, hide = true, value_parser = unsupported("add the address in the sandbox: ip address add ADDRESS dev eth0"))]
     link_local_ip: Option<Infallible>,
+    #[arg(long, hide = true, value_parser = unsupported("use --alias"))]
+    network_alias: Option<Infallible>,
+    #[arg(
+        short = 'P',
+        long,
+        hide = true,
+        num_args = 0..=1,
+        default_missing_value = "true",
+        require_equals = true,
+        value_parser = unsupported("cnm does not know the image's ports, so name each port, as in -p 80")
+    )]
+    publish_all: Option<Infallible>,
 }
 
 /// The arguments of `disconnect`.

@@ -1,8 +1,11 @@
 //! The arguments of `cnm cluster`.
 
+use std::convert::Infallible;
 use std::net::IpAddr;
 
 use clap::Subcommand;
+
+use super::parsers::unsupported;
 
 /// A command for the cluster.
 #[derive(Debug, PartialEq, Subcommand)]
@@ -15,6 +18,8 @@ pub(crate) enum ClusterCommand {
         /// route
         #[arg(long, value_name = "IP")]
         address: Option<IpAddr>,
+        #[arg(long, hide = true, value_parser = unsupported("use --address"))]
+        advertise_addr: Option<Infallible>,
     },
     /// Add this host to a cluster
     ///
@@ -24,6 +29,8 @@ pub(crate) enum ClusterCommand {
         /// The token from `cnm cluster init`, which contains the cluster's secret key. If the token is omitted or is -,
         /// it is read from standard input
         token: Option<String>,
+        #[arg(long = "token", hide = true, value_parser = unsupported("write only the token: cnm cluster join TOKEN"))]
+        token_option: Option<Infallible>,
     },
     /// Print the token that other hosts need to join the cluster
     Token,

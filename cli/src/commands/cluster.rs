@@ -29,8 +29,8 @@ const MAX_TOKEN_BYTES: u64 = 64 * 1024;
 /// Executes a command of `cnm cluster`.
 pub(crate) fn run(runtime: &Runtime, command: ClusterCommand, style: Style) -> Result<Output, Error> {
     match command {
-        ClusterCommand::Init { address } => init(runtime, address, style),
-        ClusterCommand::Join { token } => join(runtime, &read_token(token)?, style),
+        ClusterCommand::Init { address, .. } => init(runtime, address, style),
+        ClusterCommand::Join { token, .. } => join(runtime, &read_token(token)?, style),
         ClusterCommand::Token => {
             let token = membership::token()?.to_string();
             Ok(Output::new(format!("{token}\n"), json!({"token": token})))
