@@ -44,6 +44,7 @@ use crate::connect::target::{ResolvedSelector, Selector};
 use crate::create::remote_overlays;
 use crate::new_network::INTERFACE_PREFIX;
 use crate::properties::DEFAULT_IFNAME;
+use crate::text::misspelling::most_similar;
 use crate::trace::probes::{self, ProbedPorts};
 use crate::{held_ports, store};
 
@@ -196,14 +197,16 @@ fn add_settings(
     name: Option<&str>,
     attachment: &mut Attachment,
 ) -> Result<(), Error> {
-    let has_capability = |capability: &str| {
-        network.plugins.iter().any(|plugin| plugin.capabilities.iter().any(|accepted| accepted == capability))
-    };
+    let accepted_capabilities: Vec<&str> =
+        network.plugins.iter().flat_map(|plugin| &plugin.capabilities).map(String::as_str).collect();
+    let has_capability = |capability: &str| accepted_capabilities.contains(&capability);
     let Attachment { args, capabilities, .. } = attachment;
     for capability in capabilities.keys().filter(|capability| !has_capability(capability)) {
         let advice = if capability == PORT_MAPPINGS {
             "to publish ports, use a network with the plugin `portmap`, for example one from `cnm network create NAME`"
                 .to_owned()
+        } else if let Some(similar) = most_similar(capability, &accepted_capabilities) {
+            format!("did you mean {similar}?")
         } else {
             format!("add \"capabilities\": {} to a plugin that supports it", json!({capability: true}))
         };

@@ -20,6 +20,7 @@ use libcni::configuration::{Directory, NetworkConfig, RESERVED_NETWORK_NAME, fin
 use libcni::id::{SHORT_ID_LENGTH, is_prefix_of, network_id};
 use libcni::metadata::Origin;
 use libcni::runtime::Runtime;
+use linux::named_netns;
 
 use crate::text::misspelling::most_similar;
 
@@ -116,6 +117,10 @@ fn network_or_advice(runtime: &Runtime, argument: &str, advice: &str) -> Result<
     }
     if let Some(engine) = engine_containers::engine_command(argument) {
         let advice = format!("{argument} is a {engine} container, but this argument must be a network; {LIST_ADVICE}");
+        return Err(Error::config(msg).with_details(advice));
+    }
+    if !argument.contains('/') && named_netns::is_namespace(&named_netns::path(argument)) {
+        let advice = format!("{argument} is a sandbox, but this argument must be a network; {LIST_ADVICE}");
         return Err(Error::config(msg).with_details(advice));
     }
     Err(Error::config(msg).with_details(match most_similar(argument, &names) {

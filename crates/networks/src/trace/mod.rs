@@ -20,6 +20,7 @@ use self::containers::Containers;
 pub use self::containers::{EngineContainer, processes_named};
 pub use self::continuation::Continuation;
 pub use self::target::Target;
+use crate::store::engine_containers::engine_command;
 
 /// The argument of `cnm trace` that names this host as the client or the server.
 const HOST: &str = "host";
@@ -94,6 +95,19 @@ enum Server {
     Unresolved(Cause),
 }
 
+/// Returns the error for an argument `FROM` that names no container that cnm knows.
+fn unknown_client_error(from: &str) -> Error {
+    let Some(engine) = engine_command(from) else {
+        return Error::new(Code::UnknownContainer, format!("there is no container {from} on this host"))
+            .with_details("FROM is a container, the path of a network namespace, an IP address, or `host`");
+    };
+    Error::new(Code::UnknownContainer, format!("{from} is a {engine} container, but is in none of cnm's networks"))
+        .with_details(format!(
+            "if it is running, name its network namespace instead: /proc/PID/ns/net, with the PID from \
+             `{engine} inspect --format '{{{{.State.Pid}}}}' {from}`"
+        ))
+}
+
 /// Resolves the arguments `FROM` and `TO` of `cnm trace` to a client and a server.
 struct ArgumentResolver<'a> {
     host: Namespace,
@@ -114,10 +128,7 @@ impl ArgumentResolver<'_> {
                 }
             },
             Err(_) if from.eq_ignore_ascii_case(HOST) => Source::Host(None),
-            Err(_) => self.containers.find(from)?.ok_or_else(|| {
-                Error::new(Code::UnknownContainer, format!("there is no container {from} on this host"))
-                    .with_details("FROM is a container, the path of a network namespace, an IP address, or `host`")
-            })?,
+            Err(_) => self.containers.find(from)?.ok_or_else(|| unknown_client_error(from))?,
         };
         if interface.is_some() {
             return Err(Error::config(format!(
@@ -192,6 +203,11 @@ impl ArgumentResolver<'_> {
     /// in, then IPv4.
     fn choose_address(&self, source: &Source, mut addresses: Vec<IpAddr>) -> Result<IpAddr, Error> {
         let TraceOptions { from, to: Target { name, .. }, family, .. } = self.options;
+        if addresses.is_empty() {
+            return Err(Error::config(format!("{name} has no address"))
+                .with_details(format!("if it is a container, connect it first: cnm connect NETWORK {name}")));
+        }
+
         let client_families = Vec::from_iter(addresses_of(source).into_iter().map(Family::of));
         let is_client_given_by_address = !matches!(source, Source::Host(None) | Source::Container(_, None));
         addresses.retain(|address| family.is_none_or(|family| family == Family::of(*address)));

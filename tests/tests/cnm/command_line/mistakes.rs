@@ -27,6 +27,11 @@ fn a_container_of_an_engine_gets_the_engines_command() {
         for command in ["check net", "inspect --pretty", "rm", "sandbox rm"] {
             assert_explains(&host, &format!("{command} {name}"), &format!("{name} is a {engine} container"));
         }
+        assert_explains(
+            &host,
+            &format!("trace {name} host"),
+            &format!("`{engine} inspect --format '{{{{.State.Pid}}}}' {name}`"),
+        );
     }
     for line in ["connect net unknown", "disconnect net unknown"] {
         host.assert_refuses(line, &format!("`docker network {line}` or `podman network {line}`"));
@@ -50,6 +55,28 @@ fn wrong_names_and_addresses_get_advice() {
     host.assert_refuses("connect misspelt web", "check the spelling of \"type\"");
     host.cnm("network create --subnet 10.5.0.0/24 net");
     host.assert_refuses("connect net web --ip 10.5.0.1", "choose another address in the subnet");
+
+    for command in ["inspect --pretty", "status"] {
+        assert_explains(&host, &format!("{command} web"), "web is a sandbox, but this argument must be a network");
+    }
+    assert_explains(&host, "trace host web:80", "connect it first: cnm connect NETWORK web");
+    let warning = host.run_cnm(r#"connect net web --cap {"portmappings":[]}"#).error_text();
+    assert!(warning.contains("did you mean portMappings?"), "{warning}");
+}
+
+#[test]
+fn status_says_that_a_port_is_published_at_an_address_that_the_host_lacks() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    let _web = host.sandbox("web");
+    host.cnm("network create --subnet 10.5.0.0/24 net");
+    host.cnm("connect net web -p 192.0.2.99:8100:80");
+
+    let status = host.cnm("status");
+    assert!(
+        status.contains("192.0.2.99, which is not an address of this host") && !status.contains("cnm repair"),
+        "{status}"
+    );
 }
 
 #[test]

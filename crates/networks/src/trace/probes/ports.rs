@@ -124,6 +124,15 @@ impl Prober<'_> {
         if address == port.target.ip() || ingress_addresses(Family::of(address)).contains(&address) {
             return None;
         }
+        if let Some(host_address) = port.host
+            && self.host.link_with(host_address).is_none()
+        {
+            let text = format!(
+                "the port is published at {host_address}, which is not an address of this host; add that address, \
+                 or publish the port at another one"
+            );
+            return Some(Cause::new(CauseKind::Firewall, text));
+        }
         Some(Cause::new(
             CauseKind::Firewall,
             nat_rule_text.unwrap_or("no rule redirects the port to the container; run `cnm repair`".into()),
