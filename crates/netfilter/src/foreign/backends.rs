@@ -14,9 +14,9 @@
 //!   and all its information is in its name. For example, `accept-cni0-10.1.2.0/24` stands for the subnet 10.1.2.0/24
 //!   on the bridge `cni0`. The module `marker_chains` handles these chains.
 //!
-//! cnm registers the *users* of each marker chain. When the last user is removed, the chain and its accept rules are
-//! deleted. A user is usually a whole network. An endpoint is registered individually only if another project's plugin
-//! has created its interface. The nftables set `firewall_owners` lists these endpoints.
+//! A marker chain and its accept rules are deleted when their last owner is removed. That owner is usually the whole
+//! network. But if another project's plugin has created the interfaces, each endpoint is an owner by itself, and is
+//! listed in the nftables set `firewall_owners`.
 
 use std::collections::HashSet;
 
