@@ -147,7 +147,8 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
             connect::check(runtime, arguments, style)
         }
         // Any user may ask for the status of one network, so there is no `require_root` here. Without root, the status
-        // leaves out the checks of the host and of the containers.
+        // leaves out the checks of the host and of the containers. Some networks need root nevertheless: those whose
+        // CNI version is 1.1.0 or later.
         NetworkCommand::Status { network: Some(network) } => {
             run_batched(runtime, |runtime| status::of_network(runtime, &network, style))
         }

@@ -140,7 +140,7 @@ impl<'a> ExpectedLink<'a> {
         // A link with the saved MAC address normally needs one of the saved IP addresses, too, to count as a match. The
         // MAC address alone is enough if the saved path is private to the runtime's mount namespace, as with Apptainer,
         // because cnm can never reach the container through such a path. Every path outside of `/proc` and `/run` is
-        // assumed to be private.
+        // assumed to be private. The MAC address is never enough for an ipvlan or VLAN link, which shares its parent's.
         let is_private_mount = !is_path_of_process(path) && !path.contains("/run/");
         let is_candidate = |link: &&Link| match OwnerTag::read(&link.alias) {
             Some(_) if self.has_mark(link) => true,
@@ -180,6 +180,8 @@ impl<'a> ExpectedLink<'a> {
         // assume that the container still uses its addresses, except in two cases:
         // - The link was a veth. It is certainly deleted, because its end on the host is gone.
         // - The saved path is like `/proc/PID/ns/net`.
+        //
+        // The code below frees the addresses in two more cases.
         endpoint.is_in_use = !is_process_path && !self.had_veth;
         // If the saved path does not lead to a namespace, treat the namespace as deleted and the addresses as free.
         let Some(at_saved_path) = at_saved_path else {

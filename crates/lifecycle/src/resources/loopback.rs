@@ -1,7 +1,7 @@
 //! The checks that the plugins `loopback` and `none` make in a container's network namespace (the *sandbox*).
 //!
 //! Both plugins only bring up `lo`. In ADD, `loopback` requires that `lo` has only loopback addresses. In CHECK, `none`
-//! requires that `lo` is the only link.
+//! requires that `lo` is the only link that is up.
 
 use cni::Error;
 use model::{ALL_LINKS, LinkName, Netns};
