@@ -9,7 +9,8 @@ const UDP_HEADER: u32 = 8;
 const IPV4_HEADER: u32 = 20;
 const IPV6_HEADER: u32 = 40;
 
-/// The settings of a VXLAN device. cnm sets them when it creates the device, and does not change them later.
+/// The settings of a VXLAN device. cnm sets them when it creates the device. The only later change is that
+/// `overlay-agent` may replace the address `local`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Vxlan {
     /// VXLAN network identifier, 1 to 2^24 - 1.

@@ -15,8 +15,8 @@
 //!   on the bridge `cni0`. The module `marker_chains` handles these chains.
 //!
 //! A marker chain and its accept rules are deleted when their last owner is removed. That owner is usually the whole
-//! network. But if another project's plugin has created the interfaces, each endpoint is an owner by itself, and is
-//! listed in the nftables set `firewall_owners`.
+//! network. But with `ptp` or `macvlan`, or if another project's plugin has created the interfaces, each endpoint is an
+//! owner by itself, and is listed in the nftables set `firewall_owners`.
 
 use std::collections::HashSet;
 

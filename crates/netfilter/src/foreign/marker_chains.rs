@@ -208,10 +208,10 @@ pub(crate) fn firewall_plugin_chains(forwarding: &Forwarding) -> Vec<SharedChain
 
 /// Returns an endpoint's element in the set `firewall_owners`.
 ///
-/// The plugin `firewall` normally registers the whole network as the user of its chains. If another project's plugin
-/// has created the container's interface, `firewall` registers the single endpoint instead, and adds it to this set.
-/// DEL must then search for the endpoint's chains. That search is slow, so DEL skips it for endpoints that are not in
-/// the set.
+/// The plugin `firewall` normally registers the whole network as the user of its chains. If the endpoint cannot share
+/// the network's rules, `firewall` registers the single endpoint instead, and adds it to this set. That is the case
+/// with `ptp` or `macvlan`, and if another project's plugin has created the container's interface. DEL must then search
+/// for the endpoint's chains. That search is slow, so DEL skips it for endpoints that are not in the set.
 pub(crate) fn owner_element(owner: &Owner) -> Element {
     let key = hash_to_key(&OwnerTag::short_hash(&owner.tag().to_string()));
     Element { comment: owner.comment(), ..Element::new(&FIREWALL_OWNERS, key) }

@@ -381,8 +381,9 @@ pub(crate) fn find_programs_with_rules(
             continue;
         }
 
-        // `iptables-nft` has no chain `CNM-FORWARD` for this family, so none of its container rules come from cnm. But
-        // the CNI reference plugin may have added accept rules to `CNI-FORWARD` for the addresses in `known`.
+        // `iptables-nft` has no chain `CNM-FORWARD` for this family, so cnm's iptables backend has set up no attachment
+        // there. But the CNI reference plugin may have added accept rules to `CNI-FORWARD` for the addresses in
+        // `known`.
         let has_address =
             known.iter().any(|forwarding| FamilyForwarding { forwarding, family }.addresses().next().is_some());
         if has_address

@@ -222,8 +222,8 @@ impl<'a> Planner<'a> {
         }
 
         // If the container publishes a port on the networks A and B, a client in A must be forwarded to the container's
-        // address in A, and a client in B to its address in B. So each network gets extra jumps at the top of
-        // `CNI-HOSTPORT-DNAT`. They match only packets from that network's host interface (`-i <interface>`).
+        // address in A, and a client in B to its address in B. So each network after the first gets extra jumps at the
+        // top of `CNI-HOSTPORT-DNAT`. They match only packets from that network's host interface (`-i <interface>`).
         //
         // A network without a default route gets the extra jumps even while it is the container's only network, because
         // a network that is connected later may put its own jumps first.
