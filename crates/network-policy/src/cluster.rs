@@ -54,8 +54,8 @@ pub struct Cluster {
     pub(crate) sandboxes: BTreeMap<String, Sandbox>,
     /// For each IP address of a sandbox on this node, the pod to which the sandbox belongs.
     pub(crate) local_addresses: BTreeMap<IpAddr, PodId>,
-    /// One entry for each node. The key is the node's gateway address: the first address of its `podCIDR`. The value
-    /// lists the node's own IP addresses, as its kubelet reports them.
+    /// One entry for each `podCIDR` of each node. The key is the gateway address: the first address of the `podCIDR`.
+    /// The value lists the node's own IP addresses of the same family, as its kubelet reports them.
     pub(crate) gateways: BTreeMap<IpAddr, Vec<IpAddr>>,
     /// For each address, the pods that list it in `status.podIPs`. While an address passes from an old pod to a new
     /// one, both may list it.
@@ -224,8 +224,8 @@ impl Cluster {
         self.gateways = gateways;
     }
 
-    /// Returns one entry for each node. The key is the node's gateway address: the first address of its `podCIDR`. The
-    /// value lists the node's own IP addresses.
+    /// Returns one entry for each `podCIDR` of each node. The key is the gateway address: the first address of the
+    /// `podCIDR`. The value lists the node's own IP addresses of the same family.
     #[must_use]
     pub const fn gateways(&self) -> &BTreeMap<IpAddr, Vec<IpAddr>> {
         &self.gateways

@@ -6,7 +6,7 @@
 //!
 //! Later releases write no such RETURN rules. With `"acceptPublishedPorts": true`, they create a second chain for the
 //! subnet, with a different hash in its name. Accept rules in that chain would open every published port to everyone.
-//! So cnm leaves the second chain empty for as long as the chain from 0.3.0 has a RETURN rule.
+//! So cnm leaves the second chain empty for as long as ufw is active and the chain from 0.3.0 has a RETURN rule.
 
 use model::KernelError;
 

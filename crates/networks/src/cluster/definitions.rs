@@ -122,8 +122,8 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
 /// Fills in the default `hostPrefix` for each subnet that has none, so that an omitted value compares equal to an
 /// explicit default. `hostPrefix` is the prefix length of one host's address range.
 ///
-/// A definition from a hand-written configuration file, or from cnm before 0.3.0, is returned unchanged. There, a
-/// missing `hostPrefix` means "unknown" rather than "default", and [`OverlayDefinition::difference`] skips it.
+/// A definition from a hand-written configuration file, or from cnm before 0.3.0, is returned unchanged. If it has no
+/// `hostPrefix` at all, the setting is "unknown" rather than "default", and [`OverlayDefinition::difference`] skips it.
 fn with_default_host_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
     if !network.is_from_command() {
         return network;

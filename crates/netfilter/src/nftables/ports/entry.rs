@@ -355,7 +355,8 @@ fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
 ///
 /// # Several containers that compete for the port
 /// With `Publication::may_wait`, ADD accepts a port that another container already publishes. The later container's
-/// entry is stored, but gets no DNAT element until the earlier container releases the port.
+/// entry is stored, but gets no DNAT element as long as an earlier container has the port at the same host address, or
+/// at all addresses.
 pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
     let mut elements: Vec<Element> = Vec::with_capacity(entries.len() * 3);
     let mut add = |element: Element| {

@@ -333,9 +333,9 @@ impl Upgrade {
     /// Converts old map elements (`owners`) to elements of the map [`CHAIN_OWNERS`]. Each element records that one
     /// network or endpoint uses a per-bridge or per-subnet chain.
     ///
-    /// All these elements were written before 0.1.0, so their networks may lack rules that later releases create. Every
-    /// converted element therefore gets the words "from an older version" in its comment. [`has_outdated_rules`]
-    /// recognises the networks by these words.
+    /// A network that was set up before 0.1.0 may lack rules that later releases create. Every converted element
+    /// therefore gets the words "from an older version" in its comment, even if a later release has written the
+    /// element. [`has_outdated_rules`] recognises the networks by these words.
     fn convert_owners(&mut self, owners: Vec<Element>) {
         for chain_owner in owners {
             let Some(chain) = chain_owner.target().and_then(parse_name) else { continue };

@@ -101,7 +101,7 @@ pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> 
                 }
             }
             // Add the overlay to the current set of all overlays (`vxlan::OVERLAYS`). Copy the old element's comment,
-            // which identifies the overlay's network and control plane.
+            // which identifies the overlay's network, and its control plane if it has one.
             steps.push(Step::AddElement(overlay.registration(comment)));
         }
 
