@@ -162,7 +162,7 @@ impl<'a> Delegate<'a> {
     /// Returns whether the delegate is one of cnm's plugins.
     ///
     /// The name alone does not show this, because cnm and the reference plugins use the same names. So a delegate that
-    /// is not built in is run with `--keys`, an option that only cnm's plugins support.
+    /// has such a name but is not built in is run with `--keys`, an option that only cnm's plugins support.
     pub(crate) fn is_cnm_plugin(&self) -> bool {
         self.built_in.is_some() || (self.has_cnm_name && ask_for_keys(&self.program).is_some())
     }

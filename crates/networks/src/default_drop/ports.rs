@@ -105,7 +105,7 @@ fn read_pod_addresses() -> BTreeSet<IpAddr> {
 ///
 /// The result also has the ports that only containers on other hosts publish, through an overlay's routing mesh. The
 /// host forwards these ports to virtual addresses in 240.0.0.0/4. This function does not look up the exact address:
-/// `target` is always 240.0.0.0, with the container's port.
+/// `target` is always 240.0.0.0, with the container's port, or with `UNKNOWN_PORT` if that port is unknown.
 pub(crate) fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirection>, Error> {
     let mut ports = firewall.redirections()?;
     let local: BTreeSet<(Protocol, u16)> = ports.iter().map(|port| (port.protocol, port.port)).collect();

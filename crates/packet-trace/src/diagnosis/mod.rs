@@ -1,7 +1,8 @@
 //! Finds out why a test packet (probe) of `cnm trace` or `cnm status`, or its reply, was lost.
 //!
-//! A probe is normally sent through a socket. To simulate a client on another machine, cnm instead *injects* the probe
-//! at one of the host's links, with that machine's source address.
+//! `cnm trace` normally sends a probe through a socket. To simulate a client on another machine, it instead *injects*
+//! the probe with that machine's source address: at one of the host's links, or at the interface of a container that is
+//! directly on the LAN. `cnm status` injects all of its probes at the host's links.
 //!
 //! The trace reports a packet at the beginning and at the end of each netfilter hook. Each such sighting is a *hop*.
 //! The last hop of a lost packet shows which part of the kernel got the packet next: a firewall, routing, a link or a
