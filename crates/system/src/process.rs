@@ -6,7 +6,8 @@
 //!
 //! [`run`] returns as soon as the child has ended. It does not wait for the pipes to be closed, because a grandchild
 //! may keep them open. Input that the child has not read is discarded. To notice the child's end, `run` polls a pidfd
-//! (pidfd_open(2)) together with the pipes.
+//! (pidfd_open(2)) together with the pipes. Kernels before 5.3 have no pidfd, so there `run` does wait until stdout and
+//! stderr are closed.
 
 use std::ffi::{CStr, OsStr, OsString};
 use std::io::{self, Read, Write};

@@ -129,8 +129,9 @@ fn apply_container_info(
     listed_attachment: &Attachment,
     container: &ContainerInfo,
 ) -> Result<(), Error> {
-    // Keep Docker's request `DeleteEndpoint` from disconnecting the container during this update. Lock the network as
-    // well as the network namespace, because the namespace cannot be locked if it has already been deleted.
+    // Keep Docker's request `DeleteEndpoint` from disconnecting the container during this update. Its handler takes the
+    // same two locks. Lock the network as well as the network namespace, because the namespace cannot be locked if it
+    // has already been deleted.
     let _locks = (lock_network(&listed_attachment.network, LockMode::Shared)?, lock(&listed_attachment.netns)?);
     // The container may have been disconnected while this process waited for the locks.
     let Some(saved_attachment) = runtime.cache.read_again(listed_attachment) else { return Ok(()) };

@@ -97,9 +97,9 @@ pub(super) struct Agent<'a> {
     liveness: Liveness,
     /// The periodic measurements of the round-trip time and the MTU to each host.
     paths: Paths,
-    /// The overlay settings that the plugin `vxlan-overlay` has sent in its latest STATUS. The agent needs them to
-    /// reserve this host's address ranges during `cnm network create`, so that the first container's ADD need not wait
-    /// for the reservation.
+    /// The overlay settings that the plugin `vxlan-overlay` has sent in its latest STATUS or CHECK. The agent needs
+    /// them to reserve this host's address ranges during `cnm network create`, so that the first container's ADD need
+    /// not wait for the reservation.
     ///
     /// `cnm network create` first calls the plugin's STATUS, which fills this field. The command then sends
     /// [`Request::Define`], and the agent reserves the ranges.

@@ -50,8 +50,8 @@ pub struct Catalog(pub(super) BTreeMap<String, Entry>);
 pub(super) struct Entry {
     /// The entry's version number. Of two entries for the same network, the one with the higher revision wins.
     ///
-    /// Each edit raises the revision, except on a host that knows no other host. Such a host keeps its entries at
-    /// revision 0. If it later joins a cluster, the cluster's entries therefore win.
+    /// Each edit raises the revision, except on a host that is outside any cluster (see `edit_catalog`). Such a host
+    /// writes revision 0. If it later joins a cluster, the cluster's entries therefore win.
     #[serde(rename = "changed")]
     pub(super) revision: u64,
     /// When the entry was written (Unix time). Of two entries with the same revision, the older one wins.
@@ -105,8 +105,8 @@ impl Entry {
     pub(super) fn removes(&self, network: &OverlayDefinition, host: Option<HostId>) -> bool {
         let Self { written: Some(Reverse(removed_at)), removal: Some(removal), .. } = self else { return false };
         // An exempt host may keep the network for 30 days. It must undo the removal within that time.
-        // COMPAT(0.3.0): that release cannot undo a removal, so its hosts stay exempt forever. They would otherwise
-        // lose a network that they still use. Their networks have no `created` time.
+        // COMPAT(0.3.0): that release cannot undo a removal, so the time limit does not apply to its hosts. They would
+        // otherwise lose a network that they still use. Their networks have no `created` time.
         let is_in_time = network.created.is_none() || unix_time() < removed_at + CLAIM_LIFETIME_SECONDS;
         let created = network.created.unwrap_or_default();
         // A host may have lost contact with the cluster and created the network just before the removal. The removing

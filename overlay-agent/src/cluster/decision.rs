@@ -10,9 +10,9 @@
 //! stems from a hand-written configuration file or from an older version of cnm, or it says that the overlay was
 //! removed. A vote among the copies then chooses the definition.
 //!
-//! Two sets of settings *conflict* if hosts with these settings cannot exchange packets (for example, the VNIs or
-//! subnets differ), or would restrict access to the containers differently (for example, only one sets `internal`).
-//! Other differences are reported, but do not make ADD fail.
+//! Two sets of settings *conflict* if hosts with these settings cannot exchange packets (for example, the VNIs differ,
+//! or the subnets do not overlap), or would restrict access to the containers differently (for example, only one sets
+//! `internal`). Other differences are reported, but do not make ADD fail.
 //!
 //! For example, host A has created `shop` with the subnet 10.94.0.0/16. Host B then joins the cluster with its own
 //! `shop`, which has 10.20.0.0/16:
@@ -108,7 +108,7 @@ fn vote<'a>(mut copies: Vec<&'a HostDefinition<'_>>, entry: &'a Entry) -> Option
         }
     }
 
-    // If the entry says that the overlay was removed, use the settings that the overlay had before its removal.
+    // If the entry says that the overlay was removed, compare the candidates with the settings from before the removal.
     let in_catalog = entry.network.as_ref().or(entry.removal.as_ref().map(|removal| &removal.network));
     let winner = candidates.into_iter().min_by_key(|(network, votes)| {
         // COMPAT(0.3.0): if that version has written the catalog entry, the timestamp `written` is missing. Ignore such

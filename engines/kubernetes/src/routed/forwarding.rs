@@ -92,7 +92,7 @@ fn gets_reply(pod: &PodAddress, destination: IpAddr) -> bool {
 /// The part of the output of `cnm trace --json` that this check needs.
 #[derive(Deserialize)]
 struct TraceReport {
-    /// Why the test packet was dropped. `None` if the packet was delivered.
+    /// Why the test packet or its reply did not get through. `None` if both did.
     cause: Option<DropCause>,
 }
 

@@ -1,7 +1,7 @@
 //! Answers the requests that the plugin `vxlan-overlay` and the command `cnm` send to the agent's Unix socket.
 //!
-//! During ADD and STATUS, the plugin asks the agent whether a container may join an overlay (`AdmitRequest`). The agent
-//! then checks that the plugin's settings agree with the cluster's.
+//! During ADD, CHECK and STATUS, the plugin asks the agent whether a container may join an overlay (`AdmitRequest`).
+//! The agent then checks that the plugin's settings agree with the cluster's.
 //!
 //! A *host subnet* is a range of an overlay's subnet from which only one host assigns addresses. A host reserves such a
 //! range by announcing a *claim* to the cluster.
@@ -163,9 +163,9 @@ impl Agent<'_> {
 
         let admission = self.cluster.admit(request, arrived_at.elapsed()).await;
         if let Admission::Accepted(host_subnets) = &admission {
-            // Store the request if it comes from the plugin's STATUS (`claim` is false). `cnm network create` calls
-            // STATUS, and then sends `Request::Define`. The handler of `Define` uses the stored request to reserve host
-            // subnets, so that the network's first ADD does not have to wait for them.
+            // Store the request if it comes from the plugin's STATUS or CHECK (`claim` is false). `cnm network create`
+            // calls STATUS, and then sends `Request::Define`. The handler of `Define` uses the stored request to
+            // reserve host subnets, so that the network's first ADD does not have to wait for them.
             //
             // Do not store it if the configuration sets the host subnets explicitly (`fixed_subnets`). Such subnets are
             // not reserved in advance.
