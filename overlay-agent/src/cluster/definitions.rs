@@ -69,7 +69,7 @@ impl Cluster {
     ///
     /// If the new settings conflict with the network's entry in the catalog (the cluster's list of networks), they
     /// replace that entry. So the caller must already have checked that this host may change the network for the whole
-    /// cluster.
+    /// cluster. An entry that may be outdated is not replaced here (see [`Entry::authoritative`]).
     pub(super) fn advertise_admitted(&mut self, vni: Vni) {
         if let Some(Claim { network, .. }) = self.claims.get(vni)
             && let Some(in_catalog) = self.members.catalog.0.get(&network.name).and_then(Entry::authoritative)

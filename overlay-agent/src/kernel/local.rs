@@ -29,7 +29,7 @@ pub(super) fn apply_notifications(
     for neighbour::Notification { exists, entry: changed } in
         changes.filter_map(|message| neighbour::parse_notification(&message))
     {
-        // Skip two kinds of entries that do not belong to a local container:
+        // Skip two kinds of entries that normally do not belong to a local container:
         // - Entries with the flag `extern_learn`. This agent or a BGP daemon writes them for remote containers.
         // - The FDB entries for the bridge's own MAC address and its ports' own MAC addresses.
         if changed.is_external() || changed.is_own_address() {

@@ -151,8 +151,8 @@ pub(super) fn endpoint_entries(
 /// Whether the agent must write `entry`, an FDB or neighbour entry for another host, to the kernel. `link` is the index
 /// of the interface to which the entry belongs.
 ///
-/// The agent leaves static entries alone, because ADD, another program or an administrator has created them. The only
-/// exception is a static neighbour entry that is left from a deleted container.
+/// The agent leaves a static entry alone if it lacks the flag `extern_learn`, because ADD, another program or an
+/// administrator has created it. The only exception is a static neighbour entry that is left from a deleted container.
 fn needs_write(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
     let Some(current) = existing.get(&entry.into()) else { return true };
     let is_right = current.link == link && current.entry == entry;
