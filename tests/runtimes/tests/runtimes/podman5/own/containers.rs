@@ -56,17 +56,17 @@ fn addresses_and_interface_names_can_be_chosen() {
 #[test]
 fn containers_are_connected_and_disconnected_while_they_run() {
     let (podman, _outside, _) = with_bridge("--subnet 10.89.42.0/24");
-    podman.command("network create -d cnm-bridge --subnet 10.89.43.0/24 db");
+    podman.command("network create -d cnm-bridge --subnet 10.89.43.0/24 store");
     // One container uses both podman's own driver and cnm's driver.
     podman.command("network create --subnet 10.89.44.0/24 builtin");
     let container = podman.run_container("one", "--network web --network builtin");
     // host-local keeps the directory of a network that was used.
     let kept = ["file /var/lib/cni"];
     let before = podman.snapshot().without(&kept);
-    podman.command("network connect --ip 10.89.43.7 db one");
+    podman.command("network connect --ip 10.89.43.7 store one");
     container.assert_reaches("10.89.43.1");
-    assert_eq!(attachment(&podman, "one", "db")["IPAddress"], "10.89.43.7");
-    podman.command("network disconnect db one");
+    assert_eq!(attachment(&podman, "one", "store")["IPAddress"], "10.89.43.7");
+    podman.command("network disconnect store one");
     for gateway in ["10.89.42.1", "10.89.44.1"] {
         container.assert_reaches(gateway);
     }

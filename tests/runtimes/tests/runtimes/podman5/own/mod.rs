@@ -1,4 +1,7 @@
 //! `cnm-bridge`, `cnm-macvlan` and `overlay` as drivers of podman's networks.
+//!
+//! Do not give a network a name of only hexadecimal digits, like `db`. podman refuses such a name if another network's
+//! random id happens to start with it.
 
 mod calls;
 mod compose;

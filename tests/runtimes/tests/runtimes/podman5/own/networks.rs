@@ -17,11 +17,11 @@ fn inspect(podman: &Podman, network: &str) -> Value {
 fn a_network_without_a_subnet_gets_a_free_one() {
     let podman = start_podman();
     podman.command("network create -d cnm-bridge --ipv6 web");
-    podman.command("network create -d cnm-bridge db");
-    let (web, db) = (inspect(&podman, "web"), inspect(&podman, "db"));
+    podman.command("network create -d cnm-bridge store");
+    let (web, store) = (inspect(&podman, "web"), inspect(&podman, "store"));
     assert_eq!(web["subnets"].as_array().map(Vec::len), Some(2), "{web}");
-    assert_eq!(db["subnets"].as_array().map(Vec::len), Some(1), "{db}");
-    assert_ne!(web["subnets"][0]["subnet"], db["subnets"][0]["subnet"]);
+    assert_eq!(store["subnets"].as_array().map(Vec::len), Some(1), "{store}");
+    assert_ne!(web["subnets"][0]["subnet"], store["subnets"][0]["subnet"]);
     let container = podman.run_container("one", "--network web");
     for subnet in web["subnets"].as_array().expect("a list") {
         container.assert_reaches(subnet["gateway"].as_str().expect("a gateway"));

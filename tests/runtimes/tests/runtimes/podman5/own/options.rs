@@ -16,10 +16,10 @@ fn options_of_podmans_own_drivers_work() {
     let outside = podman.outside();
     podman.run("ip addr add 198.51.100.7/24 dev uplink");
     podman.command("network create -d cnm-bridge -o outbound_addr4=198.51.100.7 web");
-    podman.command("network create -d cnm-bridge -o outbound_addr4=198.51.100.7 db");
+    podman.command("network create -d cnm-bridge -o outbound_addr4=198.51.100.7 store");
     podman.command("network create -o metric=50 preferred");
 
-    let one = podman.run_container("one", "--network web:host_interface_name=to-one --network db");
+    let one = podman.run_container("one", "--network web:host_interface_name=to-one --network store");
     assert!(podman.run("ip -d link show to-one").contains("altname to-one"));
     assert_eq!(metrics(&one), [100, 101], "a second network does not change the gateway");
     let server = outside.echo();
@@ -54,19 +54,19 @@ fn options_of_podmans_own_drivers_work() {
 #[test]
 fn podman_connects_a_container_after_cnm() {
     let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())));
-    for (number, name) in ["web", "mail", "db"].into_iter().enumerate() {
+    for (number, name) in ["web", "mail", "store"].into_iter().enumerate() {
         podman.command(&format!("network create -d cnm-bridge --subnet 10.89.{number}.0/24 {name}"));
     }
     let one = podman.run_container("one", "--network web");
     let cnm = |line: &str| podman.run(&format!("{} {line}", podman.plugins().program("cnm").display()));
     cnm("connect mail one");
-    let error = podman.try_command("network connect db one").error_text();
-    let advice = "podman network disconnect db one && cnm disconnect mail one && cnm connect mail one --ifname net1";
+    let error = podman.try_command("network connect store one").error_text();
+    let advice = "podman network disconnect store one && cnm disconnect mail one && cnm connect mail one --ifname net1";
     assert!(error.contains(advice), "{error}");
-    podman.command("network disconnect db one");
+    podman.command("network disconnect store one");
     cnm("disconnect mail one");
     cnm("connect mail one --ifname net1 --gw-priority 1");
-    podman.command("network connect db one");
+    podman.command("network connect store one");
     one.assert_reaches("10.89.2.1");
     assert_eq!(one.json("ip -j route get 198.51.100.9")[0]["gateway"], "10.89.1.1");
     cnm("disconnect mail one");
