@@ -20,8 +20,10 @@ const NOT_STATE: &[&str] = &[
     "/run/cnm-dns.lock",
     "/run/cnm-networks.lock",
     "/run/.cnm-tests-",
-    // The agent rewrites this file on a timer.
+    // On a timer, the agent saves in these files what it has learned from other hosts.
     "/var/lib/cni/overlay-agent/hosts.",
+    "/var/lib/cni/overlay-agent/networks.",
+    "/var/lib/cni/overlay-agent/seeds.",
 ];
 
 /// Keys in the JSON output of `ip` that change by themselves, or that are different after a link was created again.

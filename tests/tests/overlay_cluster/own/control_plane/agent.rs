@@ -88,6 +88,10 @@ fn a_network_that_other_hosts_define_differently_is_refused() {
     refused(conf().with("port", 4790), &["port", "4790", "4789", "h1"]);
     refused(conf().with("vni", 95), &["VNI", "95", "94", "h1"]);
     refused(conf().without("ipam").subnet("10.95.0.0/16"), &["subnet", "10.95.0.0/16", "10.94.0.0/16", "h1"]);
+
+    // After the refusals, the host can still join the network with the cluster's settings.
+    let _container = fabric.attach(3, "web3");
+    fabric.assert_tables_exact(&[1, 2, 3]);
 }
 
 /// Returns the UDP port of a VXLAN device.
