@@ -105,7 +105,7 @@ impl Entry {
     pub(super) fn removes(&self, network: &OverlayDefinition, host: Option<HostId>) -> bool {
         let Self { written: Some(Reverse(removed_at)), removal: Some(removal), .. } = self else { return false };
         // An exempt host may keep the network for 30 days. It must undo the removal within that time.
-        // COMPAT(0.3.0): that release cannot undo a removal, so the time limit does not apply to its hosts. They would
+        // COMPAT(0.3.0): that release cannot undo a removal, so the 30 days do not apply to its hosts. They would
         // otherwise lose a network that they still use. Their networks have no `created` time.
         let is_in_time = network.created.is_none() || unix_time() < removed_at + CLAIM_LIFETIME_SECONDS;
         let created = network.created.unwrap_or_default();
