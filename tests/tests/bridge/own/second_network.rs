@@ -61,11 +61,11 @@ fn check_and_repair_leave_a_route_behind_the_first_network_alone() {
     let host = Host::new();
     let (one, _) = host.attach(&first_network(), "one");
     let result = host.call("ADD", &second_bridge(), &one).ifname("net1").run().succeeds();
-    let routes = one.routes();
+    let before = host.snapshot();
 
     for verb in ["CHECK", "REPAIR"] {
         let conf = second_bridge().prev_result(&result);
         host.call(verb, &conf, &one).ifname("net1").args(KUBERNETES).run().succeeds_silently();
     }
-    assert_eq!(one.routes(), routes);
+    host.assert_unchanged(&before);
 }

@@ -53,10 +53,11 @@ fn add_fails_without_an_address() {
 fn a_configured_table_gets_only_rules() {
     let host = Host::new();
     let (one, result) = container(&host);
-    let before = one.run("ip route show table all");
+    let all_but_rules = || host.snapshot().without(&["one rules"]);
+    let before = all_but_rules();
     call(&host, "ADD", &sbr().with("table", 200), &one, &result).succeeds();
     assert!(one.run("ip rule show").contains("from 10.7.0.2 lookup 200"));
-    assert_eq!(one.run("ip route show table all"), before);
+    assert_eq!(before.compare(&all_but_rules()), Ok(()));
 }
 
 #[test]
