@@ -33,6 +33,9 @@ const BATCH_END: u16 = 17;
 /// replies to the whole batch must fit into the socket's receive buffer (about 200 KiB).
 const MAX_REQUESTS: usize = 32;
 
+/// The maximum number of attempts to list a set whose hash table the kernel is resizing.
+const DUMP_TRIES: usize = 30;
+
 /// The maximum number of attempts that [`Nft::transact`] makes while other programs keep changing the ruleset.
 const TRIES: usize = 60;
 /// The number of initial attempts in which [`Nft::transact`] sends the ruleset's generation (its version counter) along
@@ -279,12 +282,17 @@ impl Nft {
         let fill = |batch: &mut Batch| batch.text(NFTA_SET_ELEM_LIST_SET, name);
         let each = |listed: &mut Vec<Element>, message: Message<'_>| listed.extend(read::elements(set, &message));
         let what = || format!("set {name} of {}", set.table);
-        let mut elements = self.list(MessageType::GetElement, Some(set.table), fill, each, what)?;
 
-        // Remove duplicates: the kernel may list an element twice if the set's hash table grows during the dump.
-        elements.sort_by(|a, b| a.key.cmp(&b.key));
-        elements.dedup_by(|a, b| a.key == b.key);
-        Ok(elements)
+        // The kernel resizes a set's hash table in the background. If it does so during a dump, it lists some elements
+        // twice and skips others, without reporting that. So repeat a dump that has duplicates.
+        for _ in 0..DUMP_TRIES {
+            let mut elements = self.list(MessageType::GetElement, Some(set.table), fill, each, what)?;
+            elements.sort_by(|a, b| a.key.cmp(&b.key));
+            if elements.windows(2).all(|pair| pair[0].key != pair[1].key) {
+                return Ok(elements);
+            }
+        }
+        Err(KernelError::new(format!("list {}", what()), EBUSY, "the set kept changing during the listing; try again"))
     }
 
     /// Returns the names and types of a table's sets. If the table does not exist, there are none.
