@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 use std::marker::PhantomData;
 
-use cni::{AddResult, Attachment, Error, Plugin, Request};
+use cni::{AddResult, Attachment, Code, Error, Plugin, Request};
 use lifecycle::{Failures, Ipam, Verbs};
 use linux::{Linux, Sandbox};
 use model::{Driver, Mac};
@@ -49,6 +49,30 @@ impl<D: Driver> NetworkPlugin<D> {
     /// third-party IPAM plugin. This function then returns `None` for such a plugin.
     fn permitted_ipam<'a>(&self, driver: &D, request: &'a Request) -> Result<Option<Delegate<'a>>, Error> {
         Ok(self.ipam(driver, request)?.filter(|ipam| !request.is_own_ipam_only() || ipam.is_cnm_plugin()))
+    }
+
+    /// Repeats an ADD that has found no free address, if the driver has other address ranges by now. Otherwise returns
+    /// `error`, the error of that ADD.
+    ///
+    /// An overlay gets its ranges from `overlay-agent` when ADD begins. Later ADDs can overtake this one and fill these
+    /// ranges, while the agent reserves a further range.
+    fn add_with_new_ranges(
+        &self,
+        linux: &mut Linux,
+        failed: &D,
+        request: &Request,
+        error: Error,
+    ) -> Result<AddResult, Error> {
+        if error.code != Code::TryAgain || failed.ipam_conf().is_none() {
+            return Err(error);
+        }
+        let driver = match read_driver::<D>(request) {
+            Ok(driver) if driver.ipam_conf() != failed.ipam_conf() => driver,
+            _ => return Err(error),
+        };
+        let ipam = self.ipam(&driver, request)?;
+        let path = request.netns.as_deref().unwrap_or_default();
+        verbs(&driver, ipam.as_ref()).with_request(request).add(linux, &call::owner(request), path)
     }
 }
 
@@ -92,7 +116,9 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
 
         // A Kubernetes pod must not start before its NetworkPolicies apply. `pod` is `None` for other containers.
         let pod = NewPod::prepare(request, &owner)?;
-        let result = verbs.add(&mut linux, &owner, path)?;
+        let result = verbs
+            .add(&mut linux, &owner, path)
+            .or_else(|error| self.add_with_new_ranges(&mut linux, &driver, request, error))?;
         if let Some(pod) = pod
             && let Err(error) = pod.admit()
         {

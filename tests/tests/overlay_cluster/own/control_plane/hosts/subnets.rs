@@ -1,6 +1,7 @@
 //! The host subnets that hosts claim through `overlay-agent`.
 
 use std::collections::BTreeSet;
+use std::fs::{self, File};
 use std::thread;
 
 use cnm_tests::cluster::{Agents, Cluster, Family, Overlay, Plan};
@@ -87,6 +88,40 @@ fn a_host_with_a_full_host_subnet_claims_another() {
             .check(&fabric.conf.clone().prev_result(&container.result), &container.sandbox)
             .succeeds_silently();
     }
+}
+
+#[test]
+fn an_add_gets_an_address_after_later_adds_have_filled_its_host_subnet() {
+    let mut fabric = Fabric::<Agents>::with_hosts(2);
+    let range = json!([{ "subnet": "10.94.0.0/16", "hostPrefix": 29 }]);
+    fabric.conf = fabric.conf.clone().without("ipam").range_set(range);
+    let client = fabric.attach(2, "client");
+    let _first = fabric.attach(1, "first");
+    let host = fabric.host(1);
+
+    // ADD asks the agent for the host subnets before it opens the host's lock. Stop it while it waits for that lock.
+    let lock = host.enter(|| File::open("/run/cnm.lock")).unwrap();
+    lock.lock().unwrap();
+    let sandbox = host.sandbox("slow");
+    let slow = host.call("ADD", &fabric.conf, &sandbox).start();
+    let process = format!("/proc/{}", slow.process().pid());
+    eventually("ADD opens the lock", || {
+        let mut files = fs::read_dir(format!("{process}/fd")).unwrap().flatten();
+        let has_lock_file = files.any(|file| fs::read_link(file.path()).is_ok_and(|path| path.ends_with("cnm.lock")));
+        if has_lock_file { Ok(()) } else { Err(String::new()) }
+    });
+    slow.process().signal(Signal::SIGSTOP);
+    eventually("ADD is stopped", || {
+        let state = fs::read_to_string(format!("{process}/stat")).unwrap();
+        if state.contains(") T ") { Ok(()) } else { Err(state) }
+    });
+    drop(lock);
+
+    // A host subnet has room for the gateway and five containers.
+    let _later: Vec<_> = (0..5).map(|number| fabric.attach(1, &format!("later{number}"))).collect();
+    slow.process().signal(Signal::SIGCONT);
+    client.sandbox.assert_reaches(slow.finish().result().ip());
+    assert_eq!(host.reserved_addresses("overlay").len(), 7);
 }
 
 #[test]
