@@ -212,8 +212,10 @@ fn find_address_conflict(request: &AdmitRequest, members: &Members, waited: Dura
             let mut endpoints = host.endpoints_in(request.vni).map(|(_, endpoint)| endpoint);
             let Some(endpoint) = endpoints.find(|endpoint| endpoint.addresses.contains(address)) else { continue };
             // `waited` is the age of the request. Keep waiting if the host's last heartbeat may have been sent before
-            // the request arrived.
-            if members.replicas.heartbeat_age(host.address) + RELAY_TIME >= waited && waited < ADMISSION_TIMEOUT {
+            // the request arrived. If this process was suspended meanwhile, old heartbeats look new, so count only the
+            // time since then.
+            let listened = waited.min(members.replicas.time_since_suspension());
+            if members.replicas.heartbeat_age(host.address) + RELAY_TIME >= listened && waited < ADMISSION_TIMEOUT {
                 return Some(Admission::Pending);
             }
 

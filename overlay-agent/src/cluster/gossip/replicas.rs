@@ -78,15 +78,23 @@ struct Clock {
     now: Duration,
     /// The real time at which `now` was last updated.
     last: Instant,
+    /// The real time at which the last suspension ended, or the clock was created.
+    resumed: Instant,
 }
 
 impl Clock {
-    /// Advances the clock by the time since the last call. Calls are normally `CHECK_INTERVAL` apart. A gap of more
-    /// than two intervals means that this process was suspended and could receive no heartbeats, so the clock advances
-    /// by two intervals at most.
+    /// The clock is normally advanced every `CHECK_INTERVAL`. A longer gap than this means that the process was
+    /// suspended or busy, and could receive no heartbeats.
+    const LONGEST_GAP: Duration = CHECK_INTERVAL.saturating_mul(2);
+
+    /// Advances the clock by the time since the last call, but by [`Self::LONGEST_GAP`] at most.
     fn advance(&mut self) {
         let now = Instant::now();
-        self.now += (now - self.last).min(CHECK_INTERVAL * 2);
+        let gap = now - self.last;
+        if gap > Self::LONGEST_GAP {
+            self.resumed = now;
+        }
+        self.now += gap.min(Self::LONGEST_GAP);
         self.last = now;
     }
 }
@@ -123,7 +131,7 @@ pub(in crate::cluster) struct CopiedEndpoints {
 
 impl Replicas {
     pub(in crate::cluster) fn new() -> Self {
-        let clock = Clock { now: Duration::ZERO, last: Instant::now() };
+        let clock = Clock { now: Duration::ZERO, last: Instant::now(), resumed: Instant::now() };
         Self { hosts: BTreeMap::new(), histories: HashMap::new(), has_all_states: false, clock }
     }
 
@@ -168,6 +176,12 @@ impl Replicas {
     /// Returns how long this process has listened for heartbeats, excluding any time in which it was suspended.
     pub(in crate::cluster) const fn listening_time(&self) -> Duration {
         self.clock.now
+    }
+
+    /// Returns how long this process has listened for heartbeats since it was last suspended.
+    pub(in crate::cluster) fn time_since_suspension(&self) -> Duration {
+        let has_just_resumed = self.clock.last.elapsed() > Clock::LONGEST_GAP;
+        if has_just_resumed { Duration::ZERO } else { self.clock.resumed.elapsed() }
     }
 
     /// Whether heartbeats from `address` have kept arriving for at least [`RELAYED_FOR`]. If so, an agent is really

@@ -247,6 +247,23 @@ async fn a_requested_address_of_another_host_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_suspended_agent_does_not_take_an_old_heartbeat_for_a_sign_of_life() {
+    let mut lab = Lab::new(3).await;
+    lab.run(SECOND * 2).await;
+    let address = lab.connect(1, 1).await.unwrap();
+    let check = AdmitRequest { requested: [address.parse().unwrap()].into(), ..admit_request(&lab, 0) };
+    lab.ask(0, &check).await.unwrap_err();
+
+    let start = tokio::time::Instant::now();
+    tokio::time::advance(SECOND * 2).await;
+    assert_eq!(lab.agent(0).admit(&check, start.elapsed()).await, Admission::Pending);
+    lab.run(SECOND / 2).await;
+    assert_eq!(lab.agent(0).admit(&check, start.elapsed()).await, Admission::Pending);
+    lab.run(SECOND * 2).await;
+    assert!(matches!(lab.agent(0).admit(&check, SECOND * 3).await, Admission::Refused(_)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn all_subnets_can_be_taken() {
     let mut lab = Lab::new(3).await;
     lab.run(SECOND * 2).await;
