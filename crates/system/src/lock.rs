@@ -9,7 +9,7 @@
 //! - the inode number, for a *sandbox* (a container's network namespace).
 
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -290,7 +290,9 @@ impl Alarm {
 fn describe_lock_holder(file: &File) -> Option<String> {
     let data = file.metadata().ok()?;
     let id = format!("{:02x}:{:02x}:{}", libc::major(data.dev()), libc::minor(data.dev()), data.ino());
-    let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
+    // Read in large pieces: the kernel skips a line if any process releases a lock between two reads.
+    let mut locks = String::with_capacity(1 << 16);
+    File::open("/proc/locks").ok()?.read_to_string(&mut locks).ok()?;
     // A line is `1: FLOCK  ADVISORY  WRITE 1234 00:1a:5678 0 EOF`. Processes that wait have `->` after the first
     // number.
     let process = locks.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
