@@ -11,6 +11,7 @@ use firewall_settings::FirewallSettings;
 use libcni::configuration::read_directory;
 use libcni::published_ports::accept_published_ports_of;
 use libcni::runtime::Runtime;
+use model::KernelError;
 use system::daemon::UPGRADE_INTERVAL;
 
 use super::events::Event;
@@ -19,10 +20,34 @@ use crate::store::podman::file_versions;
 
 /// Starts the polling thread, and returns the receiver of its events. Polling has its own thread, so that it can kill a
 /// hanging daemon while a repair is waiting for that daemon.
+///
+/// Every change after this function has returned causes an event.
 pub(super) fn start(runtime: Runtime) -> io::Result<Receiver<Event>> {
     let (sender, receiver) = channel();
-    thread::Builder::new().spawn(move || poll(&runtime, &sender))?;
+    let known = KnownFiles::read(&runtime);
+    thread::Builder::new().spawn(move || poll(&runtime, known, &sender))?;
     Ok(receiver)
+}
+
+/// What the last poll has seen of the files.
+struct KnownFiles {
+    host_settings: Result<FirewallSettings, KernelError>,
+    network_files: Vec<SystemTime>,
+    network_settings: Vec<(String, Json)>,
+    podman_networks: Vec<(u64, Option<SystemTime>)>,
+    saved_results: [Option<SystemTime>; 3],
+}
+
+impl KnownFiles {
+    fn read(Runtime { cache, config_dir, .. }: &Runtime) -> Self {
+        Self {
+            host_settings: FirewallSettings::read(),
+            network_files: modification_times(config_dir),
+            network_settings: read_network_settings(config_dir),
+            podman_networks: file_versions(),
+            saved_results: cache.modification_times(),
+        }
+    }
 }
 
 /// Polls once per `UPGRADE_INTERVAL` (a second), forever. Sends an event in each of these cases:
@@ -30,13 +55,8 @@ pub(super) fn start(runtime: Runtime) -> io::Result<Receiver<Event>> {
 /// - podman's networks or the saved CNI results have changed.
 /// - The host's firewall settings or a network's `acceptPublishedPorts` have changed.
 /// - The resolver or the DHCP daemon has died, or hangs. A hanging daemon is also killed.
-fn poll(runtime: &Runtime, sender: &Sender<Event>) {
+fn poll(runtime: &Runtime, mut known: KnownFiles, sender: &Sender<Event>) {
     let Runtime { cache, config_dir, .. } = runtime;
-    let mut host_settings = FirewallSettings::read();
-    let mut network_files = modification_times(config_dir);
-    let mut network_settings = read_network_settings(config_dir);
-    let mut podman_networks = file_versions();
-    let mut saved_results = cache.modification_times();
     // For each daemon, remember which process was last reported as failed, so that it is not reported again. A process
     // is identified by the modification time of its socket file.
     let mut daemons = on_demand_daemons().map(|daemon| (daemon, None));
@@ -44,18 +64,18 @@ fn poll(runtime: &Runtime, sender: &Sender<Event>) {
         #[expect(clippy::disallowed_methods, reason = "inotify cannot watch directories that do not exist yet")]
         thread::sleep(UPGRADE_INTERVAL);
         let mut events = Vec::new();
-        if has_changed(&mut podman_networks, file_versions()) {
+        if has_changed(&mut known.podman_networks, file_versions()) {
             events.push(Event::PodmanNetworks);
         }
-        if has_changed(&mut saved_results, cache.modification_times()) {
+        if has_changed(&mut known.saved_results, cache.modification_times()) {
             events.push(Event::SavedResults);
         }
-        if has_changed(&mut host_settings, FirewallSettings::read()) {
+        if has_changed(&mut known.host_settings, FirewallSettings::read()) {
             events.push(Event::FirewallSettings);
         }
         // Parse the networks' files only if one of them was modified.
-        if has_changed(&mut network_files, modification_times(config_dir))
-            && has_changed(&mut network_settings, read_network_settings(config_dir))
+        if has_changed(&mut known.network_files, modification_times(config_dir))
+            && has_changed(&mut known.network_settings, read_network_settings(config_dir))
         {
             events.push(Event::FirewallSettings);
         }
