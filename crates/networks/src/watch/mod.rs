@@ -62,10 +62,7 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
         let timeout = watcher.next_round().saturating_duration_since(Instant::now());
         // A netlink notification interrupts this wait, but a changed file, a killed daemon or an upgraded `cnm` binary
         // does not. To notice those soon, wait for at most `UPGRADE_INTERVAL` (a second).
-        let kernel_events = monitors.wait(timeout.min(UPGRADE_INTERVAL)).map_err(|error| {
-            Error::internal(format!("cannot read netlink notifications of link and firewall changes: {error}"))
-                .with_details("start `cnm repair --watch` again; if it runs as cnm-repair.service, systemd restarts it")
-        })?;
+        let kernel_events = wait_for_kernel(&mut monitors, timeout.min(UPGRADE_INTERVAL))?;
         watcher.record_events(kernel_events.into_iter().chain(polled_events.try_iter()));
 
         if let Ok(binary) = new_binaries.try_recv() {
@@ -77,11 +74,24 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
             ));
         }
 
+        // Recording an event may have waited for the kernel, for example until it had deleted a whole bridge. Add the
+        // notifications that have arrived meanwhile, so that one round sees all of that change.
+        if Instant::now() >= watcher.next_round() {
+            watcher.record_events(wait_for_kernel(&mut monitors, Duration::ZERO)?.into_iter());
+        }
         let now = Instant::now();
         if now >= watcher.next_round() {
             watcher.run_round(now);
         }
     }
+}
+
+/// Waits for netlink notifications, at most for `timeout`.
+fn wait_for_kernel(monitors: &mut Monitors, timeout: Duration) -> Result<Vec<Event>, Error> {
+    monitors.wait(timeout).map_err(|error| {
+        Error::internal(format!("cannot read netlink notifications of link and firewall changes: {error}"))
+            .with_details("start `cnm repair --watch` again; if it runs as cnm-repair.service, systemd restarts it")
+    })
 }
 
 /// The state that `cnm repair --watch` keeps from one round (a pass of checks and repairs) to the next.
