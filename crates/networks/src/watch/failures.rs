@@ -61,9 +61,9 @@ impl Failures {
         self.0.contains_key(target)
     }
 
-    /// Forgets the failed repair of a container or network. Returns whether a failure was recorded.
+    /// Forgets the failed repair of a container or network. Returns whether a failure was logged.
     pub(super) fn remove(&mut self, target: &RepairTarget) -> bool {
-        self.0.remove(target).is_some()
+        self.0.remove(target).is_some_and(|failure| !failure.logged.0.is_empty())
     }
 
     /// Forgets the failed repairs of containers and networks that do not exist any more.

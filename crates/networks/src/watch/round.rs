@@ -182,12 +182,9 @@ impl Round<'_> {
             let name = format!("{} in network {network}", container::describe(attachment));
             let has_failed_before = self.failures.contains(&target);
             match outcome {
-                // `UnknownContainer` means that the container's interface is missing. The container is probably
-                // stopping, and its runtime will delete the saved CNI result in a moment. So schedule a retry, and log
-                // the failure only if the retry fails, too. `Failures::add` does not log an empty message.
-                Outcome::Failed(errors)
-                    if !has_failed_before && errors.iter().all(|error| error.code == Code::UnknownContainer) =>
-                {
+                // Schedule a retry, and log the failure only if the retry fails, too. `Failures::add` does not log an
+                // empty message.
+                Outcome::Failed(errors) if !has_failed_before && errors.iter().all(is_probably_temporary) => {
                     self.failures.add(target, String::new(), None);
                 }
                 Outcome::Failed(errors) => {
@@ -304,4 +301,10 @@ impl Round<'_> {
 /// Joins errors into a single log line.
 fn one_line(errors: &[Error]) -> String {
     Vec::from_iter(errors.iter().map(Error::to_string)).join("; ").replace(char::is_control, " ")
+}
+
+/// Whether an error is expected while another process connects or disconnects the container. `UnknownContainer` means
+/// that the container's interface is already deleted. `TryAgain` usually means that the process has the container's lock.
+const fn is_probably_temporary(error: &Error) -> bool {
+    matches!(error.code, Code::UnknownContainer | Code::TryAgain)
 }

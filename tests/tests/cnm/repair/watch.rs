@@ -48,7 +48,7 @@ fn what_other_programs_delete_comes_back_and_is_logged() {
         ("sysctl -w net.ipv4.ip_forward=0", "in web after forwarding was switched off"),
         ("ip link delete web0", "2 connections in web: bridge (CHECK): bridge web0"),
         ("ip link set web0 down", "web0"),
-        ("ip address flush dev web0", "10.80.0.1/24"),
+        ("ip address delete 10.80.0.1/24 dev web0", "10.80.0.1/24"),
         ("ip route delete 10.80.0.0/24 dev web0", "10.80.0."),
         (&format!("ip link set {port} nomaster"), "1 connection in web"),
         (&format!("ip link set {port} down"), "1 connection in web"),
@@ -253,7 +253,12 @@ mod slow {
                 scope.spawn(|| host.run_cnm(&format!("disconnect hang {} --ifname other", sandbox.name())));
             }
             eventually("DEL hangs", || Some(()).filter(|()| host.plugin_calls().len() == 2).ok_or_else(String::new));
-            let watched = Watcher::start(&host, "/run/conf").log();
+            let watcher = Watcher::start(&host, "/run/conf");
+            for name in ["s5 ", "s95 "] {
+                watcher.wait_for(&format!("cannot repair {name}"));
+            }
+            let watched = watcher.log();
+            drop(watcher);
             let repaired = host.run_cnm("repair --dry-run web");
             host.write_file("/run/fifo", "\n\n");
             (repaired.error_text(), watched.join("\n"))
@@ -262,6 +267,8 @@ mod slow {
             assert_eq!(text.matches("lock /run/cnm-sandboxes.lock").count(), 2, "{text}");
         }
         assert!(repaired.contains("98 connections are intact"), "{repaired}");
+        let first_line = watched.lines().next().unwrap();
+        assert!(first_line.contains("is watching"), "the first attempt is not logged: {watched}");
     }
 }
 
