@@ -12,8 +12,8 @@ use cnm_tests::{OUTSIDE, Plugins, Sandbox, UPLINK, Watcher, eventually};
 
 use engines::Engine;
 
-/// The containers, with their published ports.
-const CONTAINERS: [(&str, Option<u16>); 3] = [("web", Some(8080)), ("db", Some(8081)), ("private", None)];
+/// The containers, with their published ports. No name is a hexadecimal number, which podman could take for an id.
+const CONTAINERS: [(&str, Option<u16>); 3] = [("web", Some(8080)), ("store", Some(8081)), ("private", None)];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Action {
@@ -157,10 +157,10 @@ fn what_is_left(machine: &Machine) -> BTreeMap<String, usize> {
         ["ip -brief address", "nft --stateless list ruleset", files].map(|command| machine.run(command)).concat();
     // The kernel reports up to a second later that a bridge has lost its last port.
     let text = text.replace(" DOWN ", " ").replace(" UP ", " ");
+    // A port can be part of the uplink's random link-local address.
+    let lines = text.lines().filter(|line| !line.starts_with("uplink"));
     let mut counts = BTreeMap::new();
-    for line in
-        text.lines().filter(|line| line.contains("10.88.") || line.contains("808") || line.starts_with(['/', 'v']))
-    {
+    for line in lines.filter(|line| line.contains("10.88.") || line.contains("808") || line.starts_with(['/', 'v'])) {
         let kind = line.replace(|character: char| character.is_ascii_hexdigit() || ": ".contains(character), "");
         *counts.entry(kind).or_default() += 1;
     }
