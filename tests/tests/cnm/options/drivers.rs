@@ -97,6 +97,7 @@ pub(super) fn gateway_mode() {
     host.cnm(&format!("network create --subnet 10.7.0.0/24 --subnet fd00:7::/64 {} {} n", mode("ipv4"), mode("ipv6")));
     let published = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80, "protocol": "tcp"}]});
     host.cnm(&format!("connect n one --cap {published}"));
+    one.assert_reaches("2001:db8:51::2");
     let (_web, _other) = (one.echo_on(80), one.echo_on(81));
     for address in ["10.7.0.2", "[fd00:7::2]"] {
         assert!(outside.query_tcp(format!("{address}:80")).is_some(), "{address}");

@@ -1,6 +1,6 @@
 //! Keys that Debian's version of the reference plugin does not have, and better errors.
 
-use cnm_tests::{Conf, Host, Lan};
+use cnm_tests::{Conf, Host, Lan, eventually};
 use serde_json::json;
 
 use crate::{dual_stack_network, ipv4_network};
@@ -64,6 +64,11 @@ fn ipv6_addresses_are_usable_at_once() {
     let (one, _) = host.attach(&dual_stack_network(), "one");
     let dump = one.run("ip -6 addr show dev eth0 scope global");
     assert!(dump.contains("nodad") && !dump.contains("tentative"), "{dump}");
+    // Even without the detection, the kernel adds this route in the background.
+    eventually("the address has its local route", || {
+        let routes = one.run("ip -6 route show table local");
+        if routes.contains("local fd00:1:2::100 ") { Ok(()) } else { Err(routes) }
+    });
     assert!(one.ping("fd00:1:2::20"));
     drop(lan);
 }

@@ -18,6 +18,7 @@ fn attach_by_another_plugin(host: &Host) -> Sandbox {
     ]);
     sandbox.ip_batch(&["link set eth0 up", "address add 10.1.2.2/24 dev eth0", "route add default via 10.1.2.1"]);
     host.run("sysctl -qw net.ipv4.ip_forward=1");
+    sandbox.assert_reaches("10.1.2.1");
     sandbox
 }
 

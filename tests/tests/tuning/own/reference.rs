@@ -9,6 +9,7 @@ use crate::{DIRECTORY, network, tuning};
 fn run(plugins: &Plugins, conf: &Conf) -> Vec<String> {
     let host = Host::new();
     let (one, attached) = host.attach(&network(), "one");
+    one.wait_until_up("eth0");
     let random = one.link("eth0").mac;
     let outcome = host.call("ADD", &conf.clone().prev_result(&attached), &one).with_plugins(plugins).run();
     if !outcome.status.success() {

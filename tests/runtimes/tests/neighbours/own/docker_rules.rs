@@ -64,6 +64,7 @@ impl Neighbour for DockerRules {
             "route add default via 172.17.0.1",
         ]);
         host.set_sysctl("net/ipv4/ip_forward", "1");
+        container.assert_reaches("172.17.0.1");
         let server = NamedServer::start(&container, 80, "docker");
         Self { container, _server: server }
     }
