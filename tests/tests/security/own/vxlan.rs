@@ -85,9 +85,12 @@ fn containers_cannot_send_into_an_overlay_on_another_host() {
         "address add 10.1.2.98/24 dev vx",
     ]);
     join_overlay(&peer);
-    let received = || {
+    // Count only the neighbour's frames: the overlay's own members send IPv6 multicast to the peer at any time.
+    let sender = neighbour.link("vx").mac;
+    let mut capture = peer.capture();
+    let mut received = || {
         neighbour.assert_cannot_reach("10.1.2.2");
-        peer.json("ip -s -j link show vx")[0]["stats64"]["rx"]["packets"].as_u64().unwrap()
+        capture.frames().iter().filter(|frame| frame.source_mac() == sender).count()
     };
     assert_ne!(received(), 0, "without the overlay on this host, the peer would not accept its address");
     let (_inside, _) = host.attach(&overlay(), "inside");
