@@ -1,6 +1,7 @@
 //! `acceptPublishedPorts` of the host and of a network, and what happens without it.
 
 use cnm_tests::{OUTSIDE, UPLINK, Watcher, eventually};
+use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::{BANNED, Firewall, NETWORK, SETTINGS, Site};
@@ -198,7 +199,10 @@ fn the_watcher_follows_ufw_when_it_is_enabled_and_disabled() {
     site.drop_by_policy();
     let _container = site.start("one", 8080);
     let watcher = Watcher::start(&site.host, "/run/conf");
+    // ufw loads its rules at once, so the watcher must not see a part of them.
+    watcher.process.signal(Signal::SIGSTOP);
     site.enable_ufw();
+    watcher.process.signal(Signal::SIGCONT);
     watcher.wait_for("should be empty");
     site.assert_port_is("closed", "enabled");
     site.run("-F ufw-before-forward", "");

@@ -160,7 +160,7 @@ fn a_bridge_of_another_program_is_waited_for() {
         watcher.wait_for("bridge web0 on the host is missing; cnm did not create this interface");
         assert!(host.cnm_error("repair").contains("you must create it again"));
         host.run("ip link add web0 up type bridge");
-        watcher.wait_for("is not a port of web0");
+        watcher.wait_for("repaired 1 connection");
         one.assert_reaches("10.80.0.1");
     }
 }

@@ -8,8 +8,6 @@ mod scripted;
 mod state;
 
 use cnm_tests::{Host, Lan, Running, Sandbox, eventually};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use serde_json::json;
 
 use crate::{Site, network};
@@ -21,10 +19,8 @@ fn daemons(host: &Host) -> Vec<i32> {
 
 /// Kills the process that renews the leases.
 fn kill_daemon(host: &Host) {
-    let ids = daemons(host);
-    assert_eq!(ids.len(), 1, "{:?}", host.processes());
-    kill(Pid::from_raw(ids[0]), Signal::SIGKILL).expect("a process");
-    eventually("the process still runs", || if daemons(host).is_empty() { Ok(()) } else { Err(String::new()) });
+    assert_eq!(daemons(host).len(), 1, "{:?}", host.processes());
+    host.kill_processes("dhcp daemon");
 }
 
 /// Starts busybox's DHCP server with additional configuration lines. It assigns the address 10.1.2.150.

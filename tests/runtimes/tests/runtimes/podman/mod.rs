@@ -37,4 +37,6 @@ fn with_networks(networks: &[(&str, &str)]) -> (Podman, Sandbox, Snapshot) {
 fn prepare_network(podman: &Podman, network: &str) {
     podman.run_container("first", &format!("--network {network} {PUBLISHED}"));
     podman.remove_container("first");
+    // The DNS server deletes its files after it has answered the last DEL.
+    podman.assert_no_processes(&[]);
 }

@@ -145,6 +145,7 @@ fn a_macvlan_network_works() {
     outside.assert_reaches(attachment(&podman, "one", "lan")["IPAddress"].as_str().expect("an address"));
     drop(container);
     podman.remove_container("one");
+    podman.assert_no_processes(&[]);
     let kept = ["file /var/lib/cni"];
     assert_eq!(before.without(&kept).compare(&podman.snapshot().without(&kept)), Ok(()));
 }

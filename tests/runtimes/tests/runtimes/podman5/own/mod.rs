@@ -25,6 +25,8 @@ fn with_bridge(options: &str) -> (Podman, Sandbox, Snapshot) {
     podman.command(&format!("network create -d cnm-bridge {options} web"));
     podman.run_container("first", "--network web -p 8080:80 -p 8080:80/udp");
     podman.remove_container("first");
+    // The DNS server deletes its files after it has answered the last DEL.
+    podman.assert_no_processes(&[]);
     let before = podman.snapshot();
     (podman, outside, before)
 }

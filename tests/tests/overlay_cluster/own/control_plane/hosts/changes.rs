@@ -42,6 +42,10 @@ fn the_agent_waits_for_the_address_of_its_host_and_follows_it() {
     let (subnet, _) = early.rsplit_once('.').expect("an IPv4 address");
     second.run(&format!("ip addr del {early}/24 dev up0"));
     second.run(&format!("ip addr add {subnet}.77/24 dev up0"));
+    eventually("the tunnel has the new address", || {
+        let local = second.link("vx94").json["linkinfo"]["info_data"]["local"].take();
+        if local == format!("{subnet}.77") { Ok(()) } else { Err(local.to_string()) }
+    });
     cluster.assert_tables_exact(&Overlay::new("overlay", 94).with("bridge", "ov94"), &[1, 2]);
     one.assert_reaches(there.ip());
     let problems = agents.status(second)["problems"].to_string();

@@ -113,7 +113,12 @@ fn hosts_that_leave_or_are_removed_give_their_subnets_back() {
         Some(third.try_cnm("cluster leave")).filter(|left| left.status.success()).ok_or_else(String::new)
     });
     assert_eq!(third.read_file("/etc/overlay-agent.toml"), None);
-    assert_eq!(third.processes(), []);
+    assert!(!third.processes().iter().any(|(_, line)| line.contains("overlay-agent")));
+    // The child of a DEL ends when the kernel has freed the links.
+    eventually("no process is left", || match third.processes() {
+        left if left.is_empty() => Ok(()),
+        left => Err(format!("{left:?}")),
+    });
     first.wait_for("h3", "name", Value::Null);
     first.wait_for_no_problems();
 
