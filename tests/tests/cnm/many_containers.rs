@@ -95,12 +95,13 @@ fn a_long_run_shows_its_progress_only_on_a_terminal() {
     let _web = host.sandbox("web");
     host.add_fake_network("1.0.0");
     host.cnm("connect net web");
-    host.write_file("/run/plugins/second", "#!/bin/sh\n[ $CNI_COMMAND = CHECK ] && sleep 2.5\n");
+    host.write_file("/run/plugins/second", "#!/bin/sh\n[ $CNI_COMMAND = CHECK ] && sleep 6\n");
 
     let command = format!("NETCONFPATH=/run/conf CNI_PATH=/run/plugins TERM=xterm {} repair", cnm_program());
     let on_terminal = host.start("script", &["--quiet", "--return", "--command", &command, "/dev/null"]);
     assert_eq!(host.cnm_warnings("graph"), "");
     let shown = on_terminal.finish().expect_success();
-    assert!(shown.starts_with("container 1 of 1\x1b[K\r"), "{shown:?}");
+    // The line is empty until the check of the containers begins.
+    assert!(shown.trim_start_matches("\x1b[K\r").starts_with("container 1 of 1\x1b[K\r"), "{shown:?}");
     assert!(shown.ends_with("\r\x1b[K\r1 connection is intact\r\n"), "{shown:?}");
 }

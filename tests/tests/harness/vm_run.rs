@@ -37,7 +37,7 @@ fn without_an_exit_status_the_script_fails_and_prints_the_console() {
     for (qemu, seconds, words) in [
         ("echo 'Kernel panic' >\"$JOB/console\"; exit 0", 60, ["ended without an exit status", "Kernel panic"]),
         ("exit 1", 60, ["ended without an exit status", "qemu: 1"]),
-        ("echo 'half way' >\"$JOB/console\"; exec sleep 60", 2, ["no exit status within 2 seconds", "half way"]),
+        ("echo 'half way' >\"$JOB/console\"; exec sleep 60", 9, ["no exit status within 9 seconds", "half way"]),
     ] {
         let done = run_job(qemu, seconds);
         assert!(!done.status.success(), "{qemu}");

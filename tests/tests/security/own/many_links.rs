@@ -10,8 +10,12 @@ fn network() -> Conf {
 /// Starts adding thousands of macvlans to a namespace, so that its list of links changes all the time.
 fn keep_changing_links(sandbox: &Sandbox) -> cnm_tests::Running {
     sandbox.run("ip link add parent type veth peer name other");
-    let lines: Vec<String> =
+    let mut lines: Vec<String> =
         (0..6000).map(|number| format!("link add link parent name m{number} type macvlan mode bridge")).collect();
+    // Go on for minutes, without further growth. The process is killed when the test ends.
+    for _ in 0..20_000 {
+        lines.extend(["link add link parent name last type macvlan", "link delete last"].map(String::from));
+    }
     let host_file = format!("/run/batch-{}", sandbox.name());
     sandbox.write_file(&host_file, lines.join("\n"));
     let changing = sandbox.start("ip", &["-batch", &host_file]);
