@@ -51,8 +51,8 @@ impl<D: Driver> NetworkPlugin<D> {
         Ok(self.ipam(driver, request)?.filter(|ipam| !request.is_own_ipam_only() || ipam.is_cnm_plugin()))
     }
 
-    /// Repeats an ADD that has found no free address, if the driver has other address ranges by now. Otherwise returns
-    /// `error`, the error of that ADD.
+    /// Repeats an ADD whose `error` is temporary, such as "no free address", if the driver has other address ranges by
+    /// now. Otherwise returns `error`.
     ///
     /// An overlay gets its ranges from `overlay-agent` when ADD begins. Later ADDs can overtake this one and fill these
     /// ranges, while the agent reserves a further range.
@@ -63,7 +63,7 @@ impl<D: Driver> NetworkPlugin<D> {
         request: &Request,
         error: Error,
     ) -> Result<AddResult, Error> {
-        if error.code != Code::TryAgain || failed.ipam_conf().is_none() {
+        if error.code != Code::TryAgain || !failed.can_get_new_ranges() {
             return Err(error);
         }
         let driver = match read_driver::<D>(request) {

@@ -41,6 +41,8 @@ pub(crate) struct LocalSettings<'a> {
 /// What `overlay-agent` returns after it has accepted this host's settings for an overlay ([`LocalSettings::ask`]). If
 /// the agent does not run, the plugin fills in the fields from the agent's state file.
 pub(crate) struct Response {
+    /// Whether the agent has answered. If not, the other fields are from its state file.
+    pub(crate) has_answered: bool,
     /// COMPAT(0.1.0-beta): whether the agent is from an old release that lists the allowed senders of VXLAN packets in
     /// outdated nftables sets. This plugin's firewall rules do not read those sets.
     pub(crate) has_old_firewall_layout: bool,
@@ -79,7 +81,7 @@ impl LocalSettings<'_> {
             Err(reason) => {
                 let host_subnets = self.read_saved_host_subnets(request, context)?;
                 report_missing_agent(request, context, reason)?;
-                return Ok(Response { has_old_firewall_layout: false, host_subnets });
+                return Ok(Response { has_answered: false, has_old_firewall_layout: false, host_subnets });
             }
         };
 
@@ -88,7 +90,7 @@ impl LocalSettings<'_> {
             return Err(Error::config(msg).with_details(details));
         }
         let has_old_firewall_layout = upgrade::has_old_firewall_layout(&response);
-        Ok(Response { has_old_firewall_layout, host_subnets: parse_host_subnets(&response)? })
+        Ok(Response { has_answered: true, has_old_firewall_layout, host_subnets: parse_host_subnets(&response)? })
     }
 
     /// Returns the subnets that are divided between the hosts, each with the prefix length of its host subnets.

@@ -59,6 +59,8 @@ pub struct Overlay {
     /// The overlay's subnets, and the address ranges in them that belong to this host. Also holds the `ipam` object for
     /// host-local, which is limited to these ranges. `None` if the IPAM plugin gets the configuration unchanged.
     pub(crate) subnets: Option<Subnets>,
+    /// Whether `overlay-agent` has answered during this call.
+    pub(crate) has_agent_answered: bool,
     /// The MAC address that `overlay-agent` has chosen for this host's gateway.
     claimed_gateway_mac: Option<Mac>,
     /// `ingress`: whether the ports of containers are published on every host.
@@ -163,6 +165,7 @@ impl Overlay {
                 .collect(),
             container_name: container_name(request)?,
             subnets,
+            has_agent_answered: response.as_ref().is_some_and(|response| response.has_answered),
             claimed_gateway_mac: claimed.and_then(|claimed| claimed.gateway_mac),
             ingress,
             pod_network,
@@ -188,6 +191,7 @@ impl Overlay {
             vpn_unreachable_routes: Vec::new(),
             container_name: None,
             subnets: None,
+            has_agent_answered: false,
             claimed_gateway_mac: None,
             ingress: request.conf().flag("ingress").unwrap_or_default(),
             pod_network: request.conf().flag("podNetwork").unwrap_or_default(),

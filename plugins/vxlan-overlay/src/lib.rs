@@ -102,6 +102,10 @@ With isGateway, each host is the gateway for its own containers, and takes the f
         self.subnets.as_ref().map(|subnets| &subnets.ipam)
     }
 
+    fn can_get_new_ranges(&self) -> bool {
+        self.has_agent_answered
+    }
+
     fn network(&self) -> Network {
         let vxlan_name = self.device();
         let mut network = self.bridge.network();

@@ -214,6 +214,11 @@ pub trait Driver: Sized {
         None
     }
 
+    /// Whether [`Self::ipam_conf`] may have further address ranges if the same request is parsed again.
+    fn can_get_new_ranges(&self) -> bool {
+        false
+    }
+
     /// Describes the kernel objects that the network's containers share on this host, such as a bridge.
     fn network(&self) -> Network {
         Network::default()

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixListener;
 
 use cnm_tests::{Conf, Host};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Site, minimal_overlay};
 
@@ -87,6 +87,16 @@ fn neighbour_entries_are_deleted_after_the_containers_namespace() {
         .run()
         .succeeds_silently();
     assert_eq!(neighbours(&site), ["10.94.1.3 02:42:0a:5e:01:03 PERMANENT"]);
+}
+
+#[test]
+fn without_the_agent_add_is_not_repeated_if_the_host_subnet_is_full() {
+    let site = Site::new();
+    let conf = with_agent().without("ipam").range_set(json!([{ "subnet": "10.94.0.0/16", "hostPrefix": 30 }]));
+    let (_one, _) = site.attach(&conf, "one");
+    let added = site.add(&conf, &site.sandbox("two"));
+    added.fails_with(11, &["no IP addresses available"]);
+    assert_eq!(added.stderr.matches("overlay-agent does not answer").count(), 1, "{}", added.stderr);
 }
 
 #[test]
