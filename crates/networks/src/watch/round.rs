@@ -184,7 +184,7 @@ impl Round<'_> {
             match outcome {
                 // Schedule a retry, and log the failure only if the retry fails, too. `Failures::add` does not log an
                 // empty message.
-                Outcome::Failed(errors) if !has_failed_before && errors.iter().all(is_probably_temporary) => {
+                Outcome::Failed(errors) if !has_failed_before && errors.iter().all(|error| self.is_expected(error)) => {
                     self.failures.add(target, String::new(), None);
                 }
                 Outcome::Failed(errors) => {
@@ -211,6 +211,18 @@ impl Round<'_> {
             damaged_networks.insert(network.clone());
         }
         (repaired, damaged_networks)
+    }
+
+    /// Whether an error is expected while another process connects or disconnects the container.
+    fn is_expected(&self, error: &Error) -> bool {
+        match error.code {
+            // The container's interface is missing. Its runtime will probably delete the saved CNI result in a moment.
+            Code::UnknownContainer => true,
+            // The other process probably has the container's lock. But if a program has damaged something, the log must
+            // name that program, and a retry does not know it any more.
+            Code::TryAgain => self.summary.causes.is_empty(),
+            _ => false,
+        }
     }
 
     /// Handles the overlays that podman has created or removed, and returns the names of the new ones.
@@ -301,10 +313,4 @@ impl Round<'_> {
 /// Joins errors into a single log line.
 fn one_line(errors: &[Error]) -> String {
     Vec::from_iter(errors.iter().map(Error::to_string)).join("; ").replace(char::is_control, " ")
-}
-
-/// Whether an error is expected while another process connects or disconnects the container. `UnknownContainer` means
-/// that the container's interface is already deleted. `TryAgain` usually means that the process has the container's lock.
-const fn is_probably_temporary(error: &Error) -> bool {
-    matches!(error.code, Code::UnknownContainer | Code::TryAgain)
 }
