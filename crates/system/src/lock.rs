@@ -290,7 +290,8 @@ impl Alarm {
 fn describe_lock_holder(file: &File) -> Option<String> {
     let data = file.metadata().ok()?;
     let id = format!("{:02x}:{:02x}:{}", libc::major(data.dev()), libc::minor(data.dev()), data.ino());
-    // Read in large pieces: the kernel skips a line if any process releases a lock between two reads.
+    // The kernel skips a line if any process releases a lock between two reads. With a large buffer, one read returns
+    // about 75 locks, which is all of them on most hosts.
     let mut locks = String::with_capacity(1 << 16);
     File::open("/proc/locks").ok()?.read_to_string(&mut locks).ok()?;
     // A line is `1: FLOCK  ADVISORY  WRITE 1234 00:1a:5678 0 EOF`. Processes that wait have `->` after the first

@@ -48,6 +48,7 @@ fn what_other_programs_delete_comes_back_and_is_logged() {
         ("sysctl -w net.ipv4.ip_forward=0", "in web after forwarding was switched off"),
         ("ip link delete web0", "2 connections in web: bridge (CHECK): bridge web0"),
         ("ip link set web0 down", "web0"),
+        // `ip address flush` repeats until no address is left, so it could also delete the restored one.
         ("ip address delete 10.80.0.1/24 dev web0", "10.80.0.1/24"),
         ("ip route delete 10.80.0.0/24 dev web0", "10.80.0."),
         (&format!("ip link set {port} nomaster"), "1 connection in web"),
