@@ -68,6 +68,7 @@ pub(super) fn vrf() {
     host.cnm("network rm --force n");
     host.cnm("network create --subnet 10.7.0.0/24 -o vrf=blue -o gatewayModeIPv4=routed n");
     host.cnm(&format!("connect n one --cap {published}"));
+    one.assert_reaches("198.51.100.2");
     assert!(outside.query_tcp("10.7.0.2:80").is_some(), "the published port answers at the container's address");
 }
 

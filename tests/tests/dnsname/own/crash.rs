@@ -48,7 +48,11 @@ fn names_are_complete_after_a_killed_add_and_another_add(part: usize) {
         let address = test.host().list_directory("/var/lib/cni/networks/web");
         let address = address.iter().filter_map(|name| name.parse().ok()).collect::<Vec<_>>();
         test.sandbox().assert_resolves(RESOLVER, "one", &address);
-        assert_eq!(servers(test.host()).len(), 1);
+        // Both ADDs may have started a resolver. The one that does not get the lock exits.
+        eventually("only one resolver runs", || match servers(test.host()) {
+            running if running.len() == 1 => Ok(()),
+            running => Err(format!("{running:?}")),
+        });
         test.del();
     };
     kill_test().kill(part, |_| {}, |test| test.call("ADD"), add_again, compare);

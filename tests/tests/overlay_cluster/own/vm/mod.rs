@@ -90,11 +90,8 @@ fn the_underlay_can_be_a_vlan() {
     let router = cluster.router();
     let filter = ["-n", "-c", "3", "-i", "h1-0", "vlan 7 and udp port 4789"];
     let capture = router.start("tcpdump", &filter);
-    eventually("tcpdump listens", || {
-        let sockets = router.run("cat /proc/net/packet");
-        if sockets.lines().count() > 1 { Ok(()) } else { Err(sockets) }
-    });
-    one.run(&format!("ping -n -q -c 5 -i 0.2 -W 3 {target}"));
+    // Keep sending, because tcpdump needs an unknown time to start.
+    let _pings = one.start_pings(target, 250, 200);
     let seen = capture.finish().expect_success();
     let (from, to) = (cluster.host(1).vtep(Family::V4), cluster.host(2).vtep(Family::V4));
     assert!(seen.contains(&format!("IP {from}.")) && seen.contains(&format!("{to}.4789: VXLAN")), "{seen}");
