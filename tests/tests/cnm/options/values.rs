@@ -87,7 +87,7 @@ fn dockers_default_binding_publishes_ports_for_ipv6_too() {
     let host = TestHost::new();
     let outside = host.outside();
     let one = host.sandbox("one");
-    host.cnm(&format!("network create --subnet 10.7.0.0/24 --subnet fd00:7::/64 -o {BINDING}=0.0.0.0 n"));
+    host.cnm(&format!("network create --ipv6 -o {BINDING}=0.0.0.0 n"));
     host.cnm(&format!("connect n one --cap {}", json!({"portMappings": [{"hostPort": 8080, "containerPort": 80}]})));
     one.assert_reaches("2001:db8:51::2");
     let _web = one.echo_on(80);
