@@ -1,5 +1,5 @@
 //! The calls to firewalld over D-Bus. A script replaces `busctl`: it records the calls, and answers as firewalld
-//! does. `tests/tests/firewall` has tests with the real firewalld.
+//! does. `tests/tests/plugins/firewall` has tests with the real firewalld.
 
 use model::{Firewall, Forwarding, ForwardingBackend, Ingress, Intent, KernelError, Owner, PluginRules};
 use netfilter::HostFirewall;

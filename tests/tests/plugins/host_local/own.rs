@@ -1,0 +1,167 @@
+//! Features that the reference plugin does not have: GC, STATUS, better errors, and addresses that were reserved before
+//! a reboot.
+
+use cnm_tests::{Conf, Host, Plugins};
+use serde_json::json;
+
+use crate::host_local::{STORE, add, call, pool};
+
+fn network() -> Conf {
+    pool().version("1.1.0").subnet("10.1.2.0/24")
+}
+
+#[test]
+fn host_local_ipam_is_another_name_of_the_plugin() {
+    let host = Host::new();
+    let add = |name: &str, id: &str| {
+        host.call_plugin(name, "ADD").conf(&network()).container(id).ifname("eth0").netns("/run/netns/x").run().result()
+    };
+    assert_eq!(add("host-local", "a").ip().to_string(), "10.1.2.2");
+    assert_eq!(add("host-local-ipam", "b").ip().to_string(), "10.1.2.3");
+}
+
+#[test]
+fn gc_releases_addresses_that_are_not_listed() {
+    let host = Host::new();
+    for id in ["a", "b", "c"] {
+        let _ = add(&host, &network(), id);
+    }
+    let keep_b = network().valid_attachments(&[("b", "eth0"), ("c", "net1")]);
+    host.call_plugin("host-local", "GC").conf(&keep_b).run().succeeds_silently();
+    assert_eq!(host.reserved_addresses("pool"), ["10.1.2.3"]);
+    host.call_plugin("host-local", "GC").conf(&network()).run().succeeds_silently();
+    assert_eq!(host.reserved_addresses("pool"), Vec::<String>::new());
+}
+
+#[test]
+fn a_full_subnet_fails_cnm_status_but_not_cni_status() {
+    let host = Host::new();
+    let small = pool().version("1.1.0").subnet("10.1.2.0/24").range_set(json!([{ "subnet": "10.9.0.0/30" }]));
+    let of_cnm = small.clone().with("cnm.dev/all-problems", true);
+    let status = || host.call_plugin("host-local", "STATUS").conf(&of_cnm).run();
+    status().succeeds_silently();
+    let _ = add(&host, &small, "a");
+    status().fails_with(50, &["10.9.0"]);
+    host.call_plugin("host-local", "STATUS").conf(&small).run().succeeds_silently();
+    call(&host, "ADD", &small, "b").fails_with(11, &["no IP addresses available in range set: 10.9.0.1-10.9.0.2"]);
+    assert_eq!(
+        host.reserved_addresses("pool"),
+        ["10.1.2.2", "10.9.0.2"],
+        "b's address of the first range set is released"
+    );
+    call(&host, "DEL", &small, "a").succeeds_silently();
+    status().succeeds_silently();
+}
+
+#[test]
+fn an_empty_file_does_not_reserve_an_address() {
+    let host = Host::new();
+    host.write_file(&format!("{STORE}/10.1.2.2"), "");
+    assert_eq!(add(&host, &network(), "a").ip().to_string(), "10.1.2.2");
+}
+
+/// The reservations may come from the reference plugin or from cnm.
+#[test]
+fn addresses_that_were_reserved_before_the_last_boot_are_free() {
+    let host = Host::new();
+    for n in 2..5 {
+        host.write_file(&format!("{STORE}/10.1.2.{n}"), format!("old{n}\r\neth0"));
+    }
+    host.run(&format!("touch -d 2001-01-01 {STORE}/10.1.2.3"));
+    assert_eq!(add(&host, &network(), "new").ip().to_string(), "10.1.2.3");
+    assert_eq!(host.reserved_addresses("pool"), ["10.1.2.2", "10.1.2.3", "10.1.2.4"]);
+}
+
+#[test]
+fn different_problems_have_different_error_codes() {
+    let host = Host::new();
+    let conf = network();
+    let ask = |id: &str, ip: &str| {
+        let call = host.call_plugin("host-local", "ADD").conf(&conf).container(id).ifname("eth0").netns("/run/netns/x");
+        call.args(&format!("IP={ip}")).run().fails().code
+    };
+    let _ = add(&host, &conf, "a");
+    let duplicate = call(&host, "ADD", &conf, "a").fails().code;
+    let (outside, occupied) = (ask("b", "192.0.2.1"), ask("b", "10.1.2.2"));
+    host.run("mkdir -p /run/broken");
+    host.write_file("/run/broken/pool", "a file where a directory is expected");
+    let broken = call(&host, "ADD", &conf.clone().ipam("dataDir", "/run/broken"), "b").fails().code;
+    let mut codes = vec![duplicate, outside, occupied, broken];
+    codes.sort();
+    codes.dedup();
+    assert_eq!(codes.len(), 4, "{codes:?}");
+}
+
+#[test]
+fn network_names_with_slashes_are_refused() {
+    let host = Host::new();
+    for name in ["../../../run/out", "a/b", "..", ""] {
+        call(&host, "ADD", &network().with("name", name), "a").fails_with(7, &["network name"]);
+    }
+    assert_eq!(host.list_directory("/var/lib/cni"), Vec::<String>::new());
+}
+
+#[test]
+fn errors_name_the_key_of_the_invalid_value() {
+    let host = Host::new();
+    for (conf, words) in [
+        (pool().range_set(json!([{ "subnet": "10.1.2.0" }])), &["ipam.ranges[0][0].subnet", "10.1.2.0"][..]),
+        (pool().subnet("10.1.2.0/24").range_set(json!([{ "subnet": "x/8" }])), &["ipam.ranges[1][0].subnet", "x/8"]),
+        (pool().range_set(json!([{ "subnet": "10.1.2.0/24", "gateway": "y" }])), &["ipam.ranges[0][0].gateway", "y"]),
+        (
+            pool().range_set(json!([{ "subnet": "10.1.2.0/24", "rangeStart": "z" }])),
+            &["ipam.ranges[0][0].rangeStart", "z"],
+        ),
+        (network().ipam("routes", json!([{ "dst": "w" }])), &["ipam.routes[0].dst", "w"]),
+        (network().with("runtimeConfig", json!({ "ips": ["v"] })), &["runtimeConfig.ips[0]", "v"]),
+        (network().with("args", json!({ "cni": { "ips": ["u"] } })), &["args.cni.ips[0]", "u"]),
+    ] {
+        call(&host, "ADD", &conf, "a").fails().assert_contains(words);
+    }
+    assert_eq!(host.reserved_addresses("pool"), Vec::<String>::new());
+}
+
+#[test]
+fn reservations_are_shared_with_the_reference_plugin() {
+    let reference = Plugins::reference();
+    let ours = Plugins::under_test();
+    for (first, second) in [(&reference, &ours), (&ours, &reference)] {
+        let host = Host::new();
+        let conf = pool().subnet("10.1.2.0/24").subnet("fd00::/64");
+        let call = |plugins: &Plugins, verb: &str, id: &str| {
+            let call = host.call_plugin("host-local", verb).conf(&conf).container(id).ifname("eth0");
+            call.netns("/run/netns/x").with_plugins(plugins).run()
+        };
+        call(first, "ADD", "a").succeeds();
+        call(second, "ADD", "b").succeeds();
+        call(first, "ADD", "c").succeeds();
+        assert_eq!(
+            host.reserved_addresses("pool"),
+            ["10.1.2.2", "10.1.2.3", "10.1.2.4", "fd00::2", "fd00::3", "fd00::4"]
+        );
+        call(second, "ADD", "a").fails().assert_contains(&["duplicate allocation"]);
+        call(second, "DEL", "a").succeeds_silently();
+        call(first, "DEL", "b").succeeds_silently();
+        assert_eq!(host.reserved_addresses("pool"), ["10.1.2.4", "fd00::4"]);
+        call(second, "ADD", "d").succeeds();
+        call(first, "DEL", "c").succeeds_silently();
+        call(first, "DEL", "d").succeeds_silently();
+        assert_eq!(host.reserved_addresses("pool"), Vec::<String>::new());
+    }
+}
+
+#[test]
+fn files_have_the_modes_of_the_newest_reference_plugin() {
+    let host = Host::new();
+    let _ = add(&host, &network(), "a");
+    let modes = host.run(&format!("stat -c %a {STORE} {STORE}/10.1.2.2 {STORE}/last_reserved_ip.0"));
+    assert_eq!(modes.split_whitespace().collect::<Vec<_>>(), ["755", "600", "600"]);
+}
+
+#[test]
+fn del_works_with_ranges_that_add_refuses() {
+    let host = Host::new();
+    let _ = add(&host, &network(), "a");
+    call(&host, "DEL", &pool().range_set(json!([{ "subnet": "10.1.2.7/24" }])), "a").succeeds_silently();
+    assert_eq!(host.reserved_addresses("pool"), Vec::<String>::new());
+}
