@@ -17,7 +17,7 @@ use crate::{AddResult, Attachment, Chain, Host, Outcome, Plugins, Sandbox, UPLIN
 pub use networks::{all_networks, first_port};
 pub use questions::Answers;
 pub use server::{NamedServer, ask, ask_patiently};
-pub use watch::watch_ports;
+pub use watch::{Connection, watch_connections, watch_ports};
 
 /// The port on which each container answers, by TCP and UDP.
 const PORT: u16 = 80;
