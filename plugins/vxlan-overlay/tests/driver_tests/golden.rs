@@ -120,6 +120,11 @@ fn the_request_has_the_keys_of_0_3_0() {
     assert_request_is_written_as_read(include_str!("check-0.3.0.json"));
 }
 
+#[test]
+fn the_request_has_the_keys_of_0_4_0() {
+    assert_request_is_written_as_read(include_str!("check-0.4.0.json"));
+}
+
 #[track_caller]
 fn assert_request_is_written_as_read(released: &str) {
     let expected: serde_json::Value = serde_json::from_str(released).unwrap();

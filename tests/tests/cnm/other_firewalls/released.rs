@@ -147,3 +147,16 @@ fn upgrade_reports_ports_closed_by_a_key_that_gateway_modes_used_to_ignore() {
         container.assert_reaches(OUTSIDE[0]);
     }
 }
+
+#[test]
+fn an_upgrade_from_0_4_0_opens_no_port_that_ufw_has_closed() {
+    for site in Site::with_iptables() {
+        site.enable_ufw();
+        let _old = start_with(&site, "0.4.0");
+        site.assert_port_is("closed", "before cnm upgrade");
+
+        site.host.cnm("upgrade");
+        site.assert_port_is("closed", "upgraded");
+        assert_eq!(site.host.read_file(SETTINGS), None);
+    }
+}
