@@ -195,7 +195,12 @@ impl<H: Deref<Target = Host>> Machine<H> {
     #[must_use]
     #[track_caller]
     pub fn sandbox_of_process(&self, name: &str, pid: i64) -> Sandbox {
-        self.host.open_sandbox(name, &format!("/proc/{}/root/proc/{pid}/ns/net", self.init))
+        self.host.open_sandbox(name, &format!("{}/ns/net", self.process_directory(pid)))
+    }
+
+    /// Returns the path by which the test sees `/proc/PID` of the PID namespace.
+    pub(crate) fn process_directory(&self, pid: i64) -> String {
+        format!("/proc/{}/root/proc/{pid}", self.init)
     }
 
     /// Takes a snapshot of the state that plugins could change, without the runtimes' files. Shadows

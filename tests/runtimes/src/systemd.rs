@@ -1,6 +1,6 @@
 //! systemd as the first process of a PID namespace.
 
-use cnm_tests::{Finished, Running, eventually};
+use cnm_tests::{Finished, Running, Sandbox, eventually};
 
 use crate::{Machine, image};
 
@@ -102,6 +102,18 @@ impl Systemd {
         let path = "/root/image.tar";
         self.machine.run(&format!("cp {} {path}", image::root_archive(&self.machine).display()));
         path
+    }
+
+    /// Returns the network namespace of a process. `pid` is its id in systemd's PID namespace.
+    ///
+    /// # Panics
+    /// If there is no such process.
+    #[must_use]
+    #[track_caller]
+    pub fn sandbox_of_process(&self, name: &str, pid: i64) -> Sandbox {
+        let systemd = self.machine.read_file(PID_FILE).and_then(|text| text.trim().parse().ok());
+        let directory = self.machine.process_directory(systemd.expect("systemd runs"));
+        self.machine.open_sandbox(name, &format!("{directory}/root/proc/{pid}/ns/net"))
     }
 
     /// Runs a command line in the namespaces of systemd, which may fail. The line is split at white space.

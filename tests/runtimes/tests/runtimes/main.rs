@@ -22,6 +22,7 @@ mod podman;
 mod podman5;
 mod scenarios;
 mod units;
+mod upgrade;
 mod watcher;
 
 use std::net::IpAddr;

@@ -7,6 +7,7 @@ mod dns_comparison;
 mod hosts;
 mod one_host;
 mod others;
+mod released;
 
 use std::net::IpAddr;
 use std::ops::Deref;

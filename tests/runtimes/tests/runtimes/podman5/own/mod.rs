@@ -11,6 +11,7 @@ mod networks;
 mod options;
 mod overlay;
 mod ports;
+mod released;
 mod rootless;
 
 use cnm_runtime_tests::Podman;
