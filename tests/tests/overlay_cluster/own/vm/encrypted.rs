@@ -28,7 +28,7 @@ pub(super) fn configure(host: &cnm_tests::Host, name: &str, seed: &str, keys: &[
 }
 
 #[track_caller]
-fn assert_no_clear_text(capture: &mut Capture) {
+pub(super) fn assert_no_clear_text(capture: &mut Capture) {
     assert_eq!(vxlan_packets(capture, 4789), []);
 }
 

@@ -3,6 +3,7 @@
 mod encrypted;
 mod mixed;
 mod nat;
+mod released;
 
 use std::net::IpAddr;
 
