@@ -93,7 +93,7 @@ impl Feature {
 ///
 /// # Panics
 /// If a feature is missing; the message names its kernel option. Also if the caller is not in a module named `vm`,
-/// because `make test` would then not skip the test.
+/// because `make test-more` would then run the test.
 #[track_caller]
 pub fn require_features(features: &[Feature]) {
     let missing: Vec<Feature> = features.iter().copied().filter(|one| !one.is_available()).collect();

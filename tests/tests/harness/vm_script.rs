@@ -37,7 +37,10 @@ fn test_vm(stubs: &Stubs) -> Finished {
         r#"{{"reason":"compiler-artifact","profile":{{"test":true}},"executable":"{DIRECTORY}/exe-0a","manifest_path":"{DIRECTORY}/Cargo.toml"}}"#
     );
     stub("stub/cargo", &format!("echo '{artifact}'\nexit {}", stubs.cargo_status));
-    stub("exe-0a", &format!("echo 'vm::a: test'\necho 'own::vm::b: test'\nexit {}", stubs.list_status));
+    stub(
+        "exe-0a",
+        &format!("test \"$4\" = --ignored || printf '%s: test\\n' vm::a own::vm::b\nexit {}", stubs.list_status),
+    );
     for program in ["modprobe", "cpio", "busybox", "apt-cache"] {
         stub(&format!("stub/{program}"), "");
     }
@@ -49,7 +52,7 @@ fn test_vm(stubs: &Stubs) -> Finished {
     host.write_file(&format!("{DIRECTORY}/vm/job/0/exit-status"), "0");
     // PATH is a directory with only the necessary programs, so that others can be missing.
     for program in
-        "sh env jq sed awk basename realpath mkdir mktemp rm cat cp ls find gzip dirname timeout tail wc head sleep"
+        "sh env sed awk basename realpath mkdir mktemp rm cat cp ls find gzip dirname timeout tail wc head sleep"
             .split(' ')
     {
         let found = host.run(&format!("which {program}"));

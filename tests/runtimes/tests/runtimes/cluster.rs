@@ -1,6 +1,6 @@
 //! From two hosts with systemd to containers that talk by name, in six commands and without an edited file.
 
-/// `make test` omits modules with this name.
+/// Modules with this name belong to `make test-slow`.
 pub(crate) mod others {
     use std::collections::BTreeSet;
 

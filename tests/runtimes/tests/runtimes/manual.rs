@@ -1,6 +1,6 @@
 //! The sessions of the README and of "Getting started", with real containers on two hosts with systemd.
 
-/// `make test` omits modules with this name.
+/// Modules with this name belong to `make test-slow`.
 mod others {
     use cnm_runtime_tests::Systemd;
     use cnm_tests::{Host, Lan, Root};

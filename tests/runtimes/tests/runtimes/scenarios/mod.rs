@@ -2,7 +2,7 @@
 //! Each has many steps, because the start of a runtime takes long.
 
 mod own {
-    /// `make test` omits modules with this name.
+    /// Modules with this name belong to `make test-slow`.
     mod slow {
         mod apptainer;
         mod containerd2;

@@ -1,6 +1,6 @@
 //! The daemons need no more memory, descriptors and kernel objects after many containers have come and gone.
 
-/// `make test` omits modules with this name.
+/// Modules with this name belong to `make test-slow`.
 mod scale {
     use std::collections::BTreeSet;
     use std::fs;

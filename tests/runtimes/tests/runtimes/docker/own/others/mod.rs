@@ -1,4 +1,4 @@
-//! Tests that take long: `make test` omits them.
+//! Tests that take long, which `make test-slow` runs.
 
 mod boot;
 mod endpoint_options;
