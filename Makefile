@@ -14,8 +14,10 @@ N       ?= 5
 OPTIONS ?=
 # Number of endpoints in the longest cases of `make bench`.
 ENDPOINTS ?= 200
-# Selects tests of `make quick`, `test` and `test-slow` by a filter expression of nextest: T='binary(bridge)'
+# Selects tests, except those of test-kubernetes and test-vm, by a filter expression of nextest: T='test(/^bridge::/)'
 export T
+# With SAMPLE=yes, the long suites run only their samples, as in .ci/run: see tests/selection.
+export SAMPLE
 
 # The architectures of `make dist`.
 ARCHS   ?= amd64 arm64
@@ -30,9 +32,15 @@ DEV_BIN := $(abspath $(OUT))/dev-bin
 # The plugins are not position-independent, because the relocations at each start take 8 % of the time of an ADD.
 # overlay-agent and cnm-resolver, which receive packets, stay position-independent.
 NO_PIE  := RUSTFLAGS="$(RUSTFLAGS) -C relocation-model=static"
+# Builds the binaries other than the plugins. Both packages are always selected, so that their common dependencies have
+# the same features and are compiled once.
+BUILD_SMALL := scripts/cargo-static build --profile small $(LOCKED) -p cnm -p cnm-kubernetes --no-default-features --features cnm/agent
+# Run a suite of tests/selection: with the development build, or with the release build and earlier releases.
+TEST_DEV     = scripts/dev-bin $(LOCKED) --examples --tests && CNM_TEST_BIN="$${CNM_TEST_BIN:-$(DEV_BIN)}" scripts/test
+TEST_RELEASE = CNM_RELEASED=$${CNM_RELEASED:-$$(scripts/released)} && export CNM_RELEASED && CNM_TEST_BIN="$${CNM_TEST_BIN:-$$PWD/bin}" scripts/test
 
 .DEFAULT_GOAL := all
-.PHONY: all demo demo-overlay demo-evpn demo-docker cluster quick test test-files test-slow test-all test-podman5 test-podman6 test-docker28 test-deb test-reference test-vm mutants \
+.PHONY: all demo demo-overlay demo-evpn demo-docker cluster quick test test-more test-without-root test-files test-slow test-all test-podman5 test-podman6 test-docker28 test-deb test-reference test-vm mutants \
 	mutants-netfilter bench bench-overlay bench-encryption bench-docker fuzz check deb dist test-arm64 install uninstall clean help
 .PHONY: cnm-kubernetes image demo-kubernetes test-kubernetes bench-kubernetes bench-rules
 
@@ -42,7 +50,7 @@ all: ## build all programs in bin/
 	@scripts/install-packages build
 	@# Run both builds in parallel, because the last step of each uses only one CPU.
 	$(NO_PIE) scripts/cargo-static build --release $(LOCKED) -p cnm --no-default-features --features plugins --bin cnm-plugins & plugins=$$!; \
-	scripts/cargo-static build --profile small $(LOCKED) -p cnm --no-default-features --features agent --bin cnm --bin cnm-resolver --bin overlay-agent; \
+	$(BUILD_SMALL) --bin cnm --bin cnm-resolver --bin overlay-agent; \
 	others=$$?; wait $$plugins && exit $$others
 	@triple=$$(scripts/static-target) && plugins="$(OUT)/$$triple/release/cnm-plugins" && \
 	scripts/link-plugins "$$plugins" $(BIN_OUT) $$($(if $(filter bin,$(BIN_OUT)),"$$plugins",bin/bridge) --plugins) && \
@@ -54,8 +62,8 @@ all: ## build all programs in bin/
 # This binary is only shipped in the container image, so `all` does not build it.
 cnm-kubernetes:
 	@scripts/install-packages build
-	scripts/cargo-static build --profile image $(LOCKED) -p cnm-kubernetes
-	@scripts/link-plugins "$(OUT)/$$(scripts/static-target)/image/cnm-kubernetes" $(BIN_OUT) cnm-kubernetes
+	$(BUILD_SMALL) --bin cnm-kubernetes
+	@scripts/link-plugins "$(OUT)/$$(scripts/static-target)/small/cnm-kubernetes" $(BIN_OUT) cnm-kubernetes
 
 image: all cnm-kubernetes ## build the container image for Kubernetes: target/cnm-image.tar
 	@scripts/install-packages image
@@ -70,7 +78,7 @@ demo: ## demonstrate a bridge network with two containers (root)
 
 demo-overlay: ## demonstrate an overlay network across three hosts (root)
 	@scripts/install-packages demo
-	scripts/dev-bin $(LOCKED) --package cnm
+	scripts/dev-bin $(LOCKED)
 	BIN="$(DEV_BIN)" demo/overlay
 
 demo-evpn: all ## demonstrate an overlay network whose hosts find each other by BGP EVPN with FRR (root)
@@ -87,17 +95,27 @@ demo-kubernetes: image ## demonstrate the pod network of a real Kubernetes clust
 
 cluster: all ## create N=5 hosts in namespaces and open a shell; leaving the shell removes them (root)
 	@scripts/install-packages cluster
-	$(CARGO) build --quiet $(LOCKED) -p cnm-tests --example cluster
+	$(CARGO) build --quiet $(LOCKED) --workspace --example cluster
 	@CNM_TEST_BIN=bin "$(OUT)/debug/examples/cluster" $(OPTIONS) $(N)
 
 ##@ Test
 
-quick: ## run the tests that need no root and no package, within a minute
+quick: ## run the short tests that need no root and no package
 	scripts/test quick $(LOCKED)
 
-test: ## run all tests except the slow ones, with the development build (root); installs missing Debian packages
+test: ## run the unit tests, each plugin with real traffic, and the main paths (root); installs missing Debian packages
 	@scripts/install-packages test
-	scripts/test default $(LOCKED)
+	$(TEST_DEV) $(if $(T),development,test) $(LOCKED)
+
+test-more: ## run the other tests that need only the development build (root)
+	@scripts/install-packages test
+	{ scripts/list-tests $(LOCKED) && tests/kubernetes/run --list; } | scripts/select-tests --check
+	@# The examples in doc comments. Print only failures, because most crates have no example.
+	log=$$($(CARGO) test $(LOCKED) --workspace --doc 2>&1) || { echo "$$log"; exit 1; }
+	$(TEST_DEV) more $(LOCKED)
+
+test-without-root: ## run `make quick` without root's capabilities (root)
+	setpriv --bounding-set=-all --inh-caps=-all $(MAKE) quick
 
 # What the slow tests need: the files of a release, root file systems, and Nomad.
 test-files:
@@ -107,23 +125,24 @@ test-files:
 	$(MAKE) dist ARCHS=$(NATIVE); dist=$$?; wait $$roots && exit $$dist
 
 test-slow: test-files ## run the slow tests, with the release build (root)
-	scripts/test slow $(LOCKED)
+	$(TEST_RELEASE) slow $(LOCKED)
 
-test-all: test test-slow test-docker28 test-kubernetes test-vm ## run all tests except test-podman6, test-reference and test-arm64 (root)
+test-all: test test-more test-without-root test-slow test-docker28 test-kubernetes test-vm ## run all tests except test-podman6, test-reference and test-arm64 (root)
 
 test-podman5: all ## run the tests with podman 5 on Debian 13 (root)
 	@scripts/install-packages test
 	scripts/debian-root $(or $(CNM_PODMAN_DEBIAN),13)
-	CNM_TEST_BIN="$$PWD/bin" $(CARGO) test $(LOCKED) --workspace --test runtimes podman5:: -- --test-threads 12
+	$(TEST_RELEASE) podman5 $(LOCKED)
 
 test-podman6: ## run the same tests with podman 6, which is in Debian experimental (root)
 	$(MAKE) test-podman5 CNM_PODMAN_DEBIAN=experimental
 
 # The other suites use Debian 13's Docker 26, which creates a container's network namespace later than Docker 28.
+test-docker28: export CNM_DOCKER_DEBIAN := sid
 test-docker28: all ## run the tests of Docker with version 28 or newer, which is in Debian sid (root)
 	@scripts/install-packages test
 	scripts/debian-root sid
-	CNM_DOCKER_DEBIAN=sid CNM_TEST_BIN="$$PWD/bin" $(CARGO) test $(LOCKED) --workspace --test runtimes docker:: -- --test-threads 12
+	$(TEST_RELEASE) docker28 $(LOCKED)
 
 test-kubernetes: image ## test the pod network under a real kubelet (root)
 	@scripts/install-packages kubernetes
@@ -134,7 +153,7 @@ test-deb: ## install the packages and archives on Debian 12 and 13, and run the 
 	@scripts/install-packages test
 	scripts/debian-root 12
 	scripts/debian-root 13
-	CNM_TEST_BIN="$$PWD/bin" $(CARGO) test $(LOCKED) --workspace --test runtimes -- deb:: dist::
+	$(TEST_RELEASE) deb $(LOCKED)
 
 test-arm64: dist ## install the arm64 archive in an emulated machine, and run the demonstrations with it (root)
 	@scripts/install-packages test-arm64
@@ -145,7 +164,7 @@ test-reference: export CNM_REFERENCE := $(or $(CNM_REFERENCE),$(abspath $(OUT))/
 test-reference: all ## compare the plugins with the newest reference plugins, which are in Debian sid (root)
 	@scripts/install-packages test
 	test -e "$$CNM_REFERENCE/bridge" || scripts/debian-root sid
-	CNM_TEST_BIN="$$PWD/bin" $(CARGO) test $(LOCKED) --workspace --test reference newest::
+	CNM_TEST_BIN="$$PWD/bin" scripts/test newest-reference $(LOCKED)
 
 test-vm: all ## run the tests that need another kernel, in a virtual machine (root)
 	@scripts/install-packages test-vm
@@ -180,7 +199,7 @@ bench-rules: ## measure what each firewall rule costs a new connection to a publ
 	@scripts/install-packages bench
 	@scripts/install-packages test
 	scripts/debian-root sid
-	scripts/dev-bin $(LOCKED) --workspace --bins --examples
+	scripts/dev-bin $(LOCKED) --examples
 	@"$(OUT)/debug/examples/bench" --ours "$(DEV_BIN)" --reference "$(OUT)/debian-sid/usr/lib/cni" --only 'cost of each rule'
 
 bench-overlay: export CNM_TEST_BIN := $(CURDIR)/bin
@@ -192,7 +211,7 @@ bench-overlay: all ## measure overlay-agent on 300 simulated hosts, and an overl
 bench-encryption: export CNM_TEST_BIN := $(CURDIR)/bin
 bench-encryption: all ## compare overlays with and without encryption, in a virtual machine (root)
 	@scripts/install-packages test-vm
-	$(CARGO) build --quiet $(LOCKED) -p cnm-tests --example bench-encryption
+	$(CARGO) build --quiet $(LOCKED) --workspace --example bench-encryption
 	@mkdir -p "$(OUT)/vm/bench"
 	@echo "CNM_TEST_BIN='$$CNM_TEST_BIN' '$(abspath $(OUT))/debug/examples/bench-encryption'" >"$(OUT)/vm/bench/command"
 	@CNM_VM_PROCESSORS=2 scripts/vm/run "$(OUT)/vm/bench"; cat "$(OUT)/vm/bench/log"
@@ -200,7 +219,7 @@ bench-encryption: all ## compare overlays with and without encryption, in a virt
 bench-docker: all ## compare cnm's overlay with Docker Swarm's overlay (root)
 	@scripts/install-packages test
 	scripts/debian-root 13
-	@CNM_TEST_BIN="$$PWD/bin" $(CARGO) run --quiet $(LOCKED) -p cnm-runtime-tests --example bench-docker
+	@CNM_TEST_BIN="$$PWD/bin" $(CARGO) run --quiet $(LOCKED) --example bench-docker
 
 bench-kubernetes: image ## compare RunPodSandbox with the reference plugins, and measure a node among 5,000 and the cost of NetworkPolicies (root)
 	@scripts/install-packages bench
@@ -217,7 +236,7 @@ check: ## run rustfmt, shellcheck, actionlint, cargo-deny, clippy and rustdoc, c
 	scripts/tool actionlint .github/workflows/ci.yml
 	scripts/manifest | diff -u deploy/kubernetes/cnm.yaml -
 	scripts/check-dependencies
-	$(CARGO) run --quiet $(LOCKED) -p source-check --example source-check
+	$(CARGO) run --quiet $(LOCKED) --example source-check
 	$(CARGO) clippy $(LOCKED) --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(LOCKED) --workspace --no-deps
 

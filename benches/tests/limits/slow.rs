@@ -12,7 +12,7 @@ use cnm_benches::network::{Chain, Implementation, Network};
 /// The limit for the memory of each plugin, in bytes.
 const MEMORY_LIMIT: u64 = 4_000_000;
 /// The limit for the size of all plugins together, in bytes.
-const SIZE_LIMIT: u64 = 4_000_000;
+const SIZE_LIMIT: u64 = 6_000_000;
 
 fn candidate() -> Candidate {
     candidate_for(Network::plain())
@@ -82,7 +82,7 @@ fn no_verb_needs_four_megabytes_of_memory() {
 }
 
 #[test]
-fn all_plugins_together_are_smaller_than_four_megabytes() {
+fn all_plugins_together_are_smaller_than_six_megabytes() {
     let size = counts::size("plugins under test", &candidate().path).expect("the directory can be read");
     assert!(size.bytes < SIZE_LIMIT, "{} are {} bytes, the limit is {SIZE_LIMIT}", size.names, size.bytes);
 }

@@ -147,7 +147,7 @@ fn build() -> PathBuf {
     }
 
     #[expect(clippy::disallowed_methods, reason = "it only builds the binaries")]
-    let output = Command::new(workspace().join("scripts/dev-bin")).args(["--quiet", "--package", "cnm"]).output();
+    let output = Command::new(workspace().join("scripts/dev-bin")).arg("--quiet").output();
     let output = output.unwrap_or_else(|error| panic!("cannot start scripts/dev-bin: {error}"));
     assert!(output.status.success(), "scripts/dev-bin failed\n{}", String::from_utf8_lossy(&output.stderr));
     must("mark", fs::write(&mark, run));
