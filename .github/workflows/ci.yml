@@ -17,9 +17,6 @@ concurrency:
   group: ${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
-env:
-  CARGO_INCREMENTAL: "0"
-
 jobs:
   check:
     runs-on: ubuntu-24.04
@@ -52,16 +49,18 @@ jobs:
       matrix:
         targets: >-
           ${{ fromJSON(github.event_name == 'schedule'
-          && '["demo test", "test-slow", "test-docker28", "test-kubernetes", "test-vm", "test-podman6", "test-reference", "test-arm64"]'
-          || '["demo test", "test-slow", "test-docker28", "test-kubernetes", "test-vm"]') }}
+          && '["demo test test-without-root", "test-more", "test-slow", "test-docker28", "test-kubernetes", "test-vm", "test-podman6", "test-reference", "test-arm64"]'
+          || '["demo test test-without-root", "test-more", "test-slow", "test-docker28", "test-kubernetes", "test-vm"]') }}
     env:
       PROPTEST_RNG_SEED: ${{ github.event_name == 'schedule' && github.run_id || 1 }}
+      # A change gets the samples of the long suites. Each night and a tag get all tests.
+      SAMPLE: ${{ (github.event_name == 'pull_request' || github.event_name == 'push' && github.ref_type == 'branch') && 'yes' || 'no' }}
     steps:
       - uses: actions/checkout@v4
         with:
           # The upgrade tests build earlier releases from the git history. The README's commands must work in a shallow
           # clone.
-          fetch-depth: ${{ matrix.targets == 'demo test' && 1 || 0 }}
+          fetch-depth: ${{ startsWith(matrix.targets, 'demo') && 1 || 0 }}
       # scripts/kubernetes and scripts/tool need micromamba.
       - uses: mamba-org/setup-micromamba@v2
         with:
@@ -75,11 +74,11 @@ jobs:
           path: target/registry
           key: registry-${{ hashFiles('Cargo.lock') }}
       - name: Cache the binaries of earlier releases
-        if: matrix.targets == 'test-slow' || matrix.targets == 'test-vm'
+        if: contains(fromJSON('["test-slow", "test-docker28", "test-kubernetes", "test-vm", "test-podman6"]'), matrix.targets)
         uses: actions/cache@v4
         with:
           path: target/released
-          key: released-${{ hashFiles('scripts/released') }}
+          key: released-${{ matrix.targets == 'test-kubernetes' && 'images' || 'binaries' }}-${{ hashFiles('scripts/released') }}
       # The tests are written for Debian's packages. They need namespaces and the kernel's modules, so the container is
       # privileged.
       - name: make ${{ matrix.targets }}
@@ -88,7 +87,7 @@ jobs:
             --volume "$(command -v micromamba):/usr/local/bin/micromamba:ro" \
             --volume "$(command -v cargo-nextest):/usr/local/bin/cargo-nextest:ro" \
             --volume "$PWD/target/registry:/usr/local/cargo/registry" \
-            --env CARGO_INCREMENTAL --env PROPTEST_RNG_SEED rust:1-bookworm sh -ec '
+            --env PROPTEST_RNG_SEED --env SAMPLE rust:1-bookworm sh -ec '
               git config --global --add safe.directory /cnm
               make ${{ matrix.targets }}'
       - name: Keep the time of each test
@@ -96,7 +95,7 @@ jobs:
         uses: actions/upload-artifact@v4
         with:
           name: junit ${{ matrix.targets }}
-          path: target/nextest/*/junit.xml
+          path: target/tests/*/junit.xml
           if-no-files-found: ignore
 
   release:
