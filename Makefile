@@ -14,7 +14,7 @@ N       ?= 5
 OPTIONS ?=
 # Number of endpoints in the longest cases of `make bench`.
 ENDPOINTS ?= 200
-# Selects tests, except those of test-kubernetes and test-vm, by a filter expression of nextest: T='test(/^bridge::/)'
+# Selects tests by a filter expression of nextest: T='test(/^bridge::/)'. test-kubernetes and test-vm ignore it.
 export T
 # With SAMPLE=yes, the long suites run only their samples, as in .ci/run: see tests/selection.
 export SAMPLE
