@@ -103,7 +103,7 @@ cluster: all ## create N=5 hosts in namespaces and open a shell; leaving the she
 quick: ## run the short tests that need no root and no package
 	scripts/test quick $(LOCKED)
 
-test: ## run the unit tests, each plugin with real traffic, and the main paths (root); installs missing Debian packages
+test: ## run the unit tests, the plugins with real traffic, and the main paths (root); installs missing Debian packages
 	@scripts/install-packages test
 	$(TEST_DEV) $(if $(T),development,test) $(LOCKED)
 
@@ -115,7 +115,8 @@ test-more: ## run the other tests that need only the development build (root)
 	$(TEST_DEV) more $(LOCKED)
 
 test-without-root: ## run `make quick` without root's capabilities (root)
-	setpriv --bounding-set=-all --inh-caps=-all $(MAKE) quick
+	@# Keep the access to files, because the checkout may belong to another user.
+	setpriv --bounding-set=-all,+dac_override --inh-caps=-all $(MAKE) quick
 
 # What the slow tests need: the files of a release, root file systems, and Nomad.
 test-files:

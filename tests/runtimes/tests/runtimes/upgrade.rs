@@ -18,6 +18,9 @@ const UNITS: [(&str, &str); 3] = [
     ("cnm-overlay@.service", include_str!("../../../../packaging/systemd/cnm-overlay@.service")),
 ];
 
+/// The links of a host that cnm has not created.
+const OTHER_LINKS: [&str; 4] = ["lo", "eth0", "docker0", "docker_gwbridge"];
+
 /// The program that runs the containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Engine {
@@ -120,6 +123,15 @@ impl EngineHost {
         let installed = self.systemd.try_run("/root/new/cnm install");
         let output = installed.expect_success();
         assert_eq!(installed.error_text(), "", "{output}");
+        for (name, installed) in [
+            ("cnm", "/usr/local/bin/cnm"),
+            ("cnm", "/usr/local/libexec/netavark/overlay"),
+            ("cnm", "/usr/local/libexec/netavark/cnm-bridge"),
+            ("overlay-agent", "/usr/local/bin/overlay-agent"),
+            ("cnm-resolver", "/opt/cni/bin/cnm-resolver"),
+        ] {
+            self.systemd.run(&format!("cmp /root/new/{name} {installed}"));
+        }
         eventually("no daemon runs a deleted binary", || match list_daemons(&self.systemd.machine().processes()) {
             daemons if daemons == [("cnm-resolver", false), ("overlay-agent", false)] => Ok(()),
             daemons => Err(format!("{daemons:?}")),
@@ -132,7 +144,7 @@ impl EngineHost {
         eventually("nothing is left", || {
             let mut left = String::new();
             let links = self.systemd.machine().links();
-            left.extend(links.iter().map(|link| link.name.as_str()).filter(|name| name.starts_with('v')));
+            left.extend(links.iter().map(|link| link.name.as_str()).filter(|name| !OTHER_LINKS.contains(name)));
             let rules = self.systemd.run("nft --stateless list ruleset");
             left.extend(rules.lines().filter(|line| line.contains("10.94.") || line.contains("10.95.")));
             left += &self.systemd.run("find /var/lib/cni /var/lib/cnm -name 10.9[45].*");
