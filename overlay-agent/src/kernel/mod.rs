@@ -49,6 +49,10 @@ pub struct OverlayTables {
     /// The end of the grace period after the agent's start. During that period, the agent may not know all containers
     /// of another host yet, so it keeps the kernel's old entries for that host.
     grace_period_end: Instant,
+    /// The tunnel addresses for which the kernel had entries at the first update. The grace period applies only to
+    /// these hosts: gossip also brings a new agent process the states of dead hosts and of hosts' earlier addresses, and
+    /// the entries for those must go as soon as a ping fails.
+    inherited_hosts: Option<BTreeSet<IpAddr>>,
     /// The tunnel addresses of the hosts whose full list of endpoints has arrived. The grace period does not apply to
     /// these hosts.
     complete_hosts: BTreeSet<IpAddr>,
@@ -103,6 +107,7 @@ impl OverlayTables {
         Self {
             host,
             grace_period_end: Instant::now() + grace_period,
+            inherited_hosts: None,
             complete_hosts: BTreeSet::new(),
             remote_vteps: BTreeMap::new(),
             devices: BTreeMap::new(),
@@ -131,7 +136,8 @@ impl OverlayTables {
     /// `vtep`. They stay during the grace period, until that host's full list of endpoints has arrived.
     #[must_use]
     pub fn keeps_stale_entries(&self, vtep: IpAddr) -> bool {
-        self.is_starting() && !self.complete_hosts.contains(&vtep)
+        let is_inherited = self.inherited_hosts.as_ref().is_none_or(|hosts| hosts.contains(&vtep));
+        self.is_starting() && is_inherited && !self.complete_hosts.contains(&vtep)
     }
 
     /// Whether the agent is in the grace period after its start, in which it keeps its previous process's entries.
@@ -151,6 +157,7 @@ impl OverlayTables {
     pub fn update(&mut self, remote: &RemoteNetworks) -> Result<Update, KernelError> {
         self.foreign_networks = self.host.foreign_overlays()?;
         let mut tables = self.read_all()?;
+        self.inherited_hosts.get_or_insert_with(|| tables.tunnel_destinations());
 
         let mut changes = Vec::new();
         for overlay in

@@ -7,7 +7,7 @@
 //! Only overlays with a *control plane* are of interest. A control plane is a daemon (this agent, or a BGP daemon) that
 //! writes the FDB and neighbour entries for the containers of other hosts.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -78,6 +78,15 @@ impl Tables {
     /// Returns this host's overlays that have a control plane: this agent, or a BGP daemon.
     pub(super) fn overlays(&self) -> Vec<Overlay<'_>> {
         self.links.iter().filter_map(|device| self.overlay(device)).collect()
+    }
+
+    /// Returns the tunnel addresses to which any VXLAN device has a forwarding entry.
+    pub(super) fn tunnel_destinations(&self) -> BTreeSet<IpAddr> {
+        let destinations = self.entries.iter().filter_map(|listed| match listed.entry {
+            Entry::Tunnel { vtep, .. } => Some(vtep),
+            Entry::Port { .. } | Entry::Neighbour { .. } => None,
+        });
+        destinations.collect()
     }
 
     /// Returns the overlay whose VXLAN device is `device`. Returns `None` if `device` is not the VXLAN device of an

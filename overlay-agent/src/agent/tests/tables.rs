@@ -161,3 +161,17 @@ fn the_firewall_refuses_the_last_other_host_when_it_leaves_in_the_first_minute_o
         simulation.settle(AT_ONCE).await;
     });
 }
+
+/// The other hosts still pass on the dead host's state, so the new agent takes that host for alive at first.
+#[test]
+fn a_new_agent_forgets_a_dead_host_of_which_it_learns_by_gossip() {
+    for pause in [3, 6, 12, 30] {
+        with_containers(3, async |simulation| {
+            simulation.switch_off(2).await;
+            sleep(SECOND * pause).await;
+            simulation.start(0).await;
+            sleep(SECOND * 5).await;
+            assert_eq!(simulation.difference(), None, "after {pause} s");
+        });
+    }
+}
