@@ -171,9 +171,9 @@ impl<'a> Agent<'a> {
                 Some(result) = self.liveness.next() => self.on_ping_result(&result),
                 true = self.paths.changed() => self.on_path_measured(),
                 request = self.process.server.next() => self.on_request(request).await,
-                // The pings and port tests for a status request have finished, so the request can be answered.
+                // The pings and port tests for a request have finished, so the request can be answered.
                 Some(Ok((request, results))) = self.process.examinations.join_next() => {
-                    self.report(request, results);
+                    self.respond_after_probes(request, results);
                     Work::Nothing
                 }
                 signal = self.process.signals.next() => self.on_signal(signal),

@@ -42,7 +42,7 @@ pub(super) struct Process {
     /// were connected before the agent's first start, the agent must reserve their range afterwards. It finds the
     /// affected networks through this map, because the kernel does not show which networks have `ingress`.
     pub(super) ingress_requests: BTreeMap<Vni, AdmitRequest>,
-    /// The status requests whose pings and port tests are still running.
+    /// The requests whose pings and port tests are still running.
     pub(super) examinations: JoinSet<(PendingRequest, examine::Results)>,
     /// Notified when names of this host's containers have changed.
     pub(super) names_changed: Arc<Notify>,

@@ -71,6 +71,10 @@ pub(super) struct Removal {
     /// The hosts that are exempt from this removal, because they had the network or were unreachable at the time. For
     /// 30 days, such a host may keep the network, and undo the removal by writing the definition back to the catalog.
     pub(super) exempt: BTreeSet<HostId>,
+    /// The hosts that might have undone this removal, but were taken out of the cluster afterwards.
+    // COMPAT(0.4.0): that release omits the field.
+    #[serde(default, rename = "former", skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) former_members: BTreeSet<HostId>,
 }
 
 /// A change to a network's entry in the catalog.
@@ -84,6 +88,14 @@ pub(super) enum Edit {
     Replace(OverlayDefinition),
 }
 
+impl Edit {
+    /// Returns the definition that is written or removed.
+    pub(super) const fn network(&self) -> &OverlayDefinition {
+        let (Self::Join(network) | Self::Replace(network) | Self::Remove(Removal { network, .. })) = self;
+        network
+    }
+}
+
 impl Entry {
     /// Returns the entry's definition if it can be trusted to be up to date. It cannot be trusted in two cases:
     ///
@@ -92,6 +104,11 @@ impl Entry {
     pub(super) fn authoritative(&self) -> Option<&OverlayDefinition> {
         // COMPAT(0.3.0): an entry without the timestamp `written` comes from that release.
         self.network.as_ref().filter(|network| network.is_from_command() && self.written.is_some())
+    }
+
+    /// Returns the definition, or the one that the network had until its removal.
+    pub(super) fn last_definition(&self) -> Option<&OverlayDefinition> {
+        self.network.as_ref().or(self.removal.as_ref().map(|removal| &removal.network))
     }
 
     /// Whether this entry records a removal that forces `host` to give up the network. `network` holds the settings
@@ -104,11 +121,15 @@ impl Entry {
     /// - It is exempt from the removal, because it may still need the network (see [`Removal::exempt`]).
     pub(super) fn removes(&self, network: &OverlayDefinition, host: Option<HostId>) -> bool {
         let Self { written: Some(Reverse(removed_at)), removal: Some(removal), .. } = self else { return false };
+        let created = network.created.unwrap_or_default();
+        if host.is_some_and(|id| removal.former_members.contains(&id)) {
+            return network.is_from_command() && created <= *removed_at;
+        }
+
         // An exempt host may keep the network for 30 days. It must undo the removal within that time.
         // COMPAT(0.3.0): that release cannot undo a removal, so the 30 days do not apply to its hosts. They would
         // otherwise lose a network that they still use. Their networks have no `created` time.
         let is_in_time = network.created.is_none() || unix_time() < removed_at + CLAIM_LIFETIME_SECONDS;
-        let created = network.created.unwrap_or_default();
         // A host may have lost contact with the cluster and created the network just before the removal. The removing
         // host then knew of neither event, and did not list the host in `removal.exempt`. So also exempt a host from
         // the removal if it created the network at most `DETECTION_TIME` earlier.
@@ -137,11 +158,18 @@ impl Entry {
 
 impl Catalog {
     /// Ends the exemptions of `host` from all removals of networks, so that it cannot bring a removed network back (see
-    /// [`Removal::exempt`]). Called when the host is taken out of the cluster.
-    pub(super) fn end_exemptions(&mut self, host: HostId) {
+    /// [`Removal::exempt`]). Called when the host is taken out of the cluster. `last_heartbeat` is a Unix time.
+    pub(super) fn end_exemptions(&mut self, host: HostId, last_heartbeat: u64) {
         for entry in self.0.values_mut() {
-            if entry.removal.as_mut().is_some_and(|removal| removal.exempt.remove(&host)) {
-                entry.revision = entry.revision.saturating_add(1);
+            let Entry { written: Some(Reverse(removed_at)), removal: Some(removal), revision, .. } = entry else {
+                continue;
+            };
+            let was_listed = removal.exempt.remove(&host);
+            let has_failed_during_removal = removed_at.abs_diff(last_heartbeat) <= DETECTION_TIME;
+            if was_listed || has_failed_during_removal {
+                removal.former_members.insert(host);
+                // Together with the removal's 1, this wins against a `Join` that the host could not send any more.
+                *revision = revision.saturating_add(2);
             }
         }
     }

@@ -49,6 +49,8 @@ pub(super) struct Decision<'a> {
     /// After `network rm` on this host, the old settings are the ones that the removed overlay had. So a host can
     /// qualify even though `own` is `None`. Otherwise the old settings are `own`.
     pub(super) may_replace: bool,
+    /// See [`Members::is_cut_off`].
+    is_cut_off: bool,
     /// The overlay's entry in the catalog (the list of networks that all hosts replicate). Empty if there is no entry.
     pub(super) entry: Entry,
 }
@@ -74,7 +76,7 @@ impl Members {
         let previous = self.removed_here.get(name).or(own.as_ref().map(|copy| &copy.network));
         let may_replace =
             previous.zip(definition.as_ref()).is_some_and(|(old, current)| old.conflict(current).is_none());
-        Decision { definition, own, others, may_replace, entry }
+        Decision { definition, own, others, may_replace, is_cut_off: self.is_cut_off(), entry }
     }
 }
 
@@ -109,7 +111,7 @@ fn vote<'a>(mut copies: Vec<&'a HostDefinition<'_>>, entry: &'a Entry) -> Option
     }
 
     // If the entry says that the overlay was removed, compare the candidates with the settings from before the removal.
-    let in_catalog = entry.network.as_ref().or(entry.removal.as_ref().map(|removal| &removal.network));
+    let in_catalog = entry.last_definition();
     let winner = candidates.into_iter().min_by_key(|(network, votes)| {
         // COMPAT(0.3.0): if that version has written the catalog entry, the timestamp `written` is missing. Ignore such
         // an entry when comparing the candidates.
@@ -140,6 +142,12 @@ impl Decision<'_> {
         // blocks the request.
         let mut agreeing_hosts =
             self.others.iter().filter(|copy| copy.exists() && copy.network.conflict(current).is_none());
+        if self.may_replace
+            && self.is_cut_off
+            && let Some(copy) = agreeing_hosts.next()
+        {
+            return Err(cut_off_problem(&new, &difference, copy.host));
+        }
         let blocking_host = if self.may_replace {
             // This host may change the definition, but only in a way that does not harm the hosts that still use it.
             //
@@ -231,6 +239,18 @@ fn compare(own: &HostDefinition<'_>, other: &HostDefinition<'_>, current: &Overl
         other.host
     };
     Some(difference_problem(here, &difference, other.host, wrong_host))
+}
+
+/// Describes why a host that is cut off cannot change a setting that `other_host` uses.
+fn cut_off_problem(network: &OverlayDefinition, difference: &Difference, other_host: &str) -> Problem {
+    let Difference { setting, here, there } = difference;
+    let what = format!(
+        "the {setting} is {here} on this host and {there} on {other_host}, and this host reaches too few hosts to \
+         change the network"
+    );
+    let advice = "try again when `cnm cluster ls` shows more than half of the hosts as running; if a host is gone for \
+                  good, run: cnm cluster rm HOST";
+    network_problem(network.vni, &network.name, other_host, &what, advice)
 }
 
 /// Describes a setting that differs between this host and `other_host`, and advises to correct it on `wrong_host`.

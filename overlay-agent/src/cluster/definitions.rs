@@ -112,20 +112,25 @@ impl Cluster {
         // This host's settings for the network are normally in its claim (its reservation of address ranges). But an
         // earlier step of `cnm network rm` may have deleted the claim, and saved the settings in `being_removed`.
         let released = self.members.being_removed.remove(name);
-        let members = &self.members;
-        if let Decision { definition: Some(network), own, others, .. } = members.decide(name) {
-            // The catalog will show the network as removed from the whole cluster, but other hosts may still need it.
-            // So the following hosts are allowed to undo the removal (`exempt`):
-            // - The hosts that have the network.
-            // - All unreachable hosts, because they may have created the network without this host's knowledge.
-            let unreachable = members.known.iter().filter(|host| !members.is_steady(host.address)).map(|host| host.id);
-            let exempt = others.iter().map(|copy| copy.id).chain(unreachable).flatten().collect();
+        if let Decision { definition: Some(network), own, .. } = self.members.decide(name) {
             let removed = released.or(own.map(|copy| copy.network)).unwrap_or_else(|| network.clone());
             self.members.removed_here.insert(name.to_owned(), removed);
-            self.edit_catalog(Edit::Remove(Removal { network, exempt }));
+            self.edit_catalog(Edit::Remove(self.plan_removal(network)));
         }
         self.claims.networks.retain(|_, own| own.claim.network.name != name);
         self.advertise_claims();
+    }
+
+    /// Returns the record that `network` is removed from the whole cluster. Other hosts may still need the network, so
+    /// these hosts may undo the removal:
+    ///
+    /// - The hosts that have the network.
+    /// - All unreachable hosts, because they may have created the network without this host's knowledge.
+    fn plan_removal(&self, network: OverlayDefinition) -> Removal {
+        let members = &self.members;
+        let with_copy = members.decide(&network.name).others.into_iter().map(|copy| copy.id);
+        let unreachable = members.known.iter().filter(|host| !members.is_steady(host.address)).map(|host| host.id);
+        Removal { exempt: with_copy.chain(unreachable).flatten().collect(), former_members: BTreeSet::new(), network }
     }
 
     /// Writes this host's networks to the catalog if their entries are missing or due for renewal. Skips a network
@@ -172,10 +177,30 @@ impl Cluster {
         }
     }
 
+    /// Returns what a host that is cut off may write in place of `edit`. Such a host never writes settings that conflict
+    /// with the catalog's last ones, or a new name, because the unreachable hosts may use other settings. Until it is
+    /// back, the vote among the copies decides.
+    fn restrict_edit(&self, edit: Edit) -> Option<Edit> {
+        let entry = self.members.catalog.0.get(&edit.network().name)?;
+        if entry.last_definition()?.conflict(edit.network()).is_some() {
+            // Withdraw the old definition, so that this host can use its new settings if no other host has the old ones.
+            let mut removal = self.plan_removal(entry.authoritative()?.clone());
+            removal.exempt.insert(self.members.id);
+            return Some(Edit::Remove(removal));
+        }
+        match edit {
+            // A replacement would win against a change that the other hosts have made meanwhile.
+            Edit::Replace(network) => Some(Edit::Join(network)),
+            Edit::Join(_) | Edit::Remove(_) => Some(edit),
+        }
+    }
+
     /// Applies an edit to this host's catalog, and schedules sending the change to the other hosts.
     fn edit_catalog(&mut self, edit: Edit) {
-        let (Edit::Join(network) | Edit::Replace(network) | Edit::Remove(Removal { network, .. })) = &edit;
-        let entry = self.members.catalog.0.entry(network.name.clone()).or_default();
+        let allowed = if self.members.is_cut_off() { self.restrict_edit(edit) } else { Some(edit) };
+        let Some(edit) = allowed else { return };
+
+        let entry = self.members.catalog.0.entry(edit.network().name.clone()).or_default();
         let known = &self.members.known;
         // A host that is outside the cluster may join it later, and must not overwrite the cluster's entries then. So
         // it writes the lowest revision, 0. This host counts as outside if it knows no other host, and one of these is

@@ -334,6 +334,14 @@ impl Members {
         self.replicas.get(host.address).is_some_and(|member| member.record.id == host.id && self.is_alive(member))
     }
 
+    /// Whether this host, with the hosts whose heartbeats arrive, is at most half of the cluster. It then cannot tell
+    /// whether the other hosts are down, or go on working without it.
+    pub(super) fn is_cut_off(&self) -> bool {
+        let absent = self.known.iter().filter(|host| !self.sends_heartbeats(host)).count();
+        let all = self.known.iter().count() + 1;
+        absent * 2 >= all
+    }
+
     /// Whether an agent's heartbeats have been missing for long enough to report its host as unreachable.
     pub(crate) fn is_unreachable(&self, agent: SocketAddr) -> bool {
         self.replicas.heartbeat_age(agent) >= REPORT_TIMEOUT

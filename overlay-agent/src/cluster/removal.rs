@@ -9,35 +9,41 @@
 //! removals accepts the tombstone, too, as an ordinary newer record.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
 
 use agent_protocol::token;
 use ipnet::IpNet;
 
 use super::Cluster;
+use super::members::Members;
 use super::records::KnownHost;
-use crate::clock::unix_time;
+use crate::clock::{RESTART_GRACE_PERIOD, unix_time};
 use crate::problem::{Problem, host_problem};
 
 impl Cluster {
+    /// Returns the addresses of the hosts whose name or address is `wanted`.
+    pub(crate) fn addresses_of(&self, wanted: &str) -> Vec<IpAddr> {
+        self.members.known.iter().filter(|host| is_named(host, wanted)).map(|host| host.address.ip()).collect()
+    }
+
     /// Removes the host whose name or address is `wanted`. Returns its name and the subnets that it had reserved.
+    /// `answering` has those of [`Cluster::addresses_of`] that have just answered a ping.
     ///
     /// # Errors
-    /// If there is no such host, or if that host's agent is still running. Also fails right after this agent has
-    /// started, because it does not know yet which hosts are down.
-    pub(crate) fn remove_host(&mut self, wanted: &str) -> Result<(String, BTreeSet<IpNet>), Problem> {
+    /// If there is no such host, or if that host's agent is running or may only be restarting. Also fails right after
+    /// this agent has started, because it does not know yet which hosts are down.
+    pub(crate) fn remove_host(
+        &mut self,
+        wanted: &str,
+        answering: &[IpAddr],
+    ) -> Result<(String, BTreeSet<IpNet>), Problem> {
         let Self { members, schedule, .. } = self;
         let wanted = wanted.trim();
-        let is_named = |host: &&KnownHost| {
-            let name = &host.name;
-            let address = host.address;
-            let names =
-                [name.clone(), address.to_string(), address.ip().to_string(), format!("{name} ({})", address.ip())];
-            names.iter().any(|name| name.eq_ignore_ascii_case(wanted))
-        };
 
         // Several hosts can match, because a new host may have the name or the address of the host that it replaces.
         let (running, down): (Vec<&KnownHost>, Vec<_>) =
-            members.known.iter().filter(is_named).partition(|host| members.sends_heartbeats(host));
+            members.known.iter().filter(|host| is_named(host, wanted)).partition(|host| members.sends_heartbeats(host));
         let down: Vec<KnownHost> = down.into_iter().cloned().collect();
 
         let Some(name) = down.first().map(|host| host.name.clone()) else {
@@ -53,12 +59,21 @@ impl Cluster {
             let msg = "overlay-agent was started a moment ago, and does not know yet which hosts are down";
             return Err(Problem::error(msg, "try again in a few seconds"));
         }
+        if let Some(time) = down.iter().filter_map(|host| time_for_restart(members, host, answering)).max() {
+            let msg = format!("{name} is not down: only its agent does not answer, as during an upgrade");
+            let advice = format!("if the agent is gone for good, try again in {} seconds", time.as_secs() + 1);
+            return Err(host_problem(&name, msg, advice));
+        }
 
         let subnets = down.iter().flat_map(KnownHost::subnets).collect();
         // When a network is deleted from the cluster, the hosts that still have it or are unreachable may bring it back
         // later. The catalog (the cluster's list of networks) lists these hosts as *exempt* from the deletion. A
         // removed host must not bring a network back, so end its exemptions.
-        down.iter().filter_map(|host| host.id).for_each(|id| members.catalog.end_exemptions(id));
+        for host in &down {
+            if let Some(id) = host.id {
+                members.catalog.end_exemptions(id, host.last_heartbeat);
+            }
+        }
         // Replace each host's record with a tombstone: a record that marks the host as removed.
         down.into_iter().for_each(|host| members.known.remove(host));
         // The agent normally updates its list of known hosts, and the tombstones that it advertises, on a timer. `None`
@@ -99,4 +114,29 @@ impl Cluster {
             self.advertise_claims();
         }
     }
+}
+
+fn is_named(host: &KnownHost, wanted: &str) -> bool {
+    let KnownHost { name, address, .. } = host;
+    let names = [name.clone(), address.to_string(), address.ip().to_string(), format!("{name} ({})", address.ip())];
+    names.iter().any(|name| name.eq_ignore_ascii_case(wanted.trim()))
+}
+
+/// Returns how much longer the agent of `host`, which sends no heartbeats, may take to restart. `None` if the host is
+/// down, or its agent has been missing for [`RESTART_GRACE_PERIOD`].
+fn time_for_restart(members: &Members, host: &KnownHost, answering: &[IpAddr]) -> Option<Duration> {
+    let is_up = match members.replicas.get(host.address) {
+        // The agent drops the state of a host that is down. Another id means that another machine has the address.
+        Some(member) => member.record.id == host.id,
+        // This agent process may never have had the state, if it was started after the other agent had stopped.
+        None => {
+            let is_own_address = host.address == members.own_address();
+            !is_own_address && answering.contains(&host.address.ip()) && members.may_have_key(host.address)
+        }
+    };
+    if !is_up {
+        return None;
+    }
+    let without_heartbeat = members.replicas.heartbeat_age(host.address).min(members.replicas.listening_time());
+    RESTART_GRACE_PERIOD.checked_sub(without_heartbeat)
 }

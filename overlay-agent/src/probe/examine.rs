@@ -53,11 +53,12 @@ impl Plan {
     /// Plans a ping of each host.
     pub(crate) fn new(members: &Members) -> Self {
         let hosts = members.others().map(|host| host.address).chain(members.hosts_down().map(|host| host.address));
-        Self {
-            gossip: members.socket().clone(),
-            hosts: hosts.map(|agent| agent.ip()).collect(),
-            targets: Targets::new(),
-        }
+        Self::for_addresses(members, hosts.map(|agent| agent.ip()).collect())
+    }
+
+    /// Plans a ping of each of `hosts`.
+    pub(crate) fn for_addresses(members: &Members, hosts: Vec<IpAddr>) -> Self {
+        Self { gossip: members.socket().clone(), hosts, targets: Targets::new() }
     }
 
     /// Plans a test of each UDP port on which another host receives VXLAN for one of the `local` networks. Skips hosts
@@ -101,6 +102,11 @@ impl Plan {
 }
 
 impl Results {
+    /// Returns the hosts that have answered their ping.
+    pub(crate) fn answering_hosts(&self) -> Vec<IpAddr> {
+        self.round_trips.keys().copied().collect()
+    }
+
     /// Adds the round-trip times, the tested ports and any new problems to `status`.
     ///
     /// Call this right after [`Plan::run`] has finished. This function uses the latest heartbeats in `members` to

@@ -329,7 +329,7 @@ pub(crate) fn leave_when_idle(runtime: &Runtime) -> Result<Option<Removed>, Erro
 /// Removes another host from the cluster.
 ///
 /// # Errors
-/// If there is no such host, or its agent is still running.
+/// If there is no such host, or it is not down.
 pub fn remove(host: &str) -> Result<Removed, Error> {
     agent::require(&Request::Remove { host: host.to_owned() })
 }

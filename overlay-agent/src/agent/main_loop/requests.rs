@@ -80,13 +80,6 @@ impl Agent<'_> {
                 self.state.save_cluster(&self.cluster);
                 Response::Network { network: Some(network.clone()), binding: false }
             }
-            Request::Remove { host } => match self.cluster.remove_host(host) {
-                Ok((host, subnets)) => {
-                    self.state.save_cluster(&self.cluster);
-                    Response::Removed { host, subnets }
-                }
-                Err(error) => Response::Refused { error },
-            },
             Request::Drain { links } => match self.dataplane.drain(links) {
                 Ok(drained) if drained.is_empty() => Response::Drained { drained },
                 Ok(drained) => {
@@ -96,7 +89,7 @@ impl Agent<'_> {
                 Err(error) => Response::Refused { error: Problem::error(error.to_string(), "run `cnm drain` again") },
             },
             Request::Leave {} => return self.leave(pending),
-            Request::Status {} | Request::Examine {} => return self.examine(pending),
+            Request::Status {} | Request::Examine {} | Request::Remove { .. } => return self.examine(pending),
         };
         pending.respond(response);
     }
@@ -113,26 +106,47 @@ impl Agent<'_> {
         Response::Network { network: self.cluster.find_network(name), binding: self.cluster.is_binding(name) }
     }
 
-    /// Starts to probe the other hosts, in order to answer a status request. The probes run in a separate task, so that
-    /// they do not block the main loop. When they have finished, [`Self::report`] sends the response.
+    /// Starts to probe the other hosts that a request is about. The probes run in a separate task, so that they do not
+    /// block the main loop. When they have finished, [`Self::respond_after_probes`] sends the response.
     fn examine(&mut self, pending: PendingRequest) {
-        let mut plan = examine::Plan::new(self.cluster.members());
+        let members = self.cluster.members();
+        let mut plan = match &pending.request {
+            Request::Remove { host } => examine::Plan::for_addresses(members, self.cluster.addresses_of(host)),
+            _ => examine::Plan::new(members),
+        };
         // Unlike `Status`, `Examine` also tests the other hosts' VXLAN ports.
         if matches!(pending.request, Request::Examine {}) {
-            plan.add_port_tests(self.cluster.members(), &self.dataplane.local);
+            plan.add_port_tests(members, &self.dataplane.local);
         }
         let results = plan.run(self.probe_sockets.clone());
         self.process.examinations.spawn(async move { (pending, results.await) });
     }
 
-    /// Answers a status request. `results` are the outcomes of the pings and port tests that [`Self::examine`] has sent
-    /// to the other hosts for this request.
-    pub(super) fn report(&self, pending: PendingRequest, results: examine::Results) {
+    /// Answers a request for which [`Self::examine`] has probed other hosts.
+    pub(super) fn respond_after_probes(&mut self, pending: PendingRequest, results: examine::Results) {
+        let response = match &pending.request {
+            Request::Remove { host } => self.remove_host(host, &results),
+            _ => self.report(results),
+        };
+        pending.respond(response);
+    }
+
+    fn remove_host(&mut self, host: &str, results: &examine::Results) -> Response {
+        match self.cluster.remove_host(host, &results.answering_hosts()) {
+            Ok((host, subnets)) => {
+                self.state.save_cluster(&self.cluster);
+                Response::Removed { host, subnets }
+            }
+            Err(error) => Response::Refused { error },
+        }
+    }
+
+    fn report(&self, results: examine::Results) -> Response {
         let members = self.cluster.members();
         let mut status = status::collect(members, &self.process.config.name, &self.dataplane.local, self.problems());
         status::add_round_trips(&mut status.hosts, &self.paths.round_trips());
         results.add_to(&mut status, members);
-        pending.respond(Response::Status(status));
+        Response::Status(status)
     }
 
     /// Leaves the cluster, and responds after the other hosts have had time to learn of it.

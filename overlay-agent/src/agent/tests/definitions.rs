@@ -80,7 +80,7 @@ pub(super) async fn check_and_resolve_conflicts(simulation: &Simulation) {
     }
 }
 
-async fn find(simulation: &Simulation, host: usize, number: u8) -> (Option<OverlayDefinition>, bool) {
+pub(super) async fn find(simulation: &Simulation, host: usize, number: u8) -> (Option<OverlayDefinition>, bool) {
     match simulation.ask(host, Request::Find { name: name(number) }).await {
         Response::Network { network, binding } => (network, binding),
         response => panic!("{response:?} is no network"),
@@ -97,10 +97,10 @@ fn claim_file(simulation: &Simulation, host: usize, number: u8) -> PathBuf {
     simulation.state_directory(host).join(format!("{}.json", vni(number)))
 }
 
-fn name(number: u8) -> String {
+pub(super) fn name(number: u8) -> String {
     format!("created{number}")
 }
 
-fn vni(number: u8) -> Vni {
+pub(super) fn vni(number: u8) -> Vni {
     100 + Vni::from(number)
 }

@@ -1,5 +1,6 @@
 //! Tests of whole agents in the simulation. All times are virtual.
 
+mod cut_off;
 mod definitions;
 mod paths;
 mod random;

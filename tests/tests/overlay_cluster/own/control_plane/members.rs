@@ -82,6 +82,16 @@ impl Member {
         self.agent = None;
     }
 
+    /// Runs `cnm cluster rm` for a host whose agent has ended. That host answers no pings meanwhile, as if it were off.
+    pub(crate) fn remove_host(&self, other: &Self) {
+        other.run(
+            "nft add table inet off ; add chain inet off output { type filter hook output priority 0 ; policy drop ; }",
+        );
+        self.wait_for(&other.name, "down", true);
+        self.cnm(&format!("cluster rm {}", other.name));
+        other.run("nft delete table inet off");
+    }
+
     /// Joins the cluster of another host, and waits for it.
     pub(crate) fn join(&mut self, other: &Self) {
         self.cnm(&format!("cluster join {}", other.cnm("cluster token")));

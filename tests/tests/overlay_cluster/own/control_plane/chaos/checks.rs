@@ -29,6 +29,19 @@ pub(super) fn settle(what: &str, check: impl Fn() -> Vec<String>) {
     }
 }
 
+/// Checks that each host gets the heartbeats of all other hosts.
+pub(super) fn heartbeats(world: &World) -> Vec<String> {
+    let mut found = Vec::new();
+    for (machine, system) in world.systems() {
+        let hosts = system.cnm_json("cluster ls");
+        let is_fresh = |host: &&Value| host["alive"] == true && host["silenceSeconds"].as_f64().unwrap_or(0.0) < 1.0;
+        if array(&hosts).filter(is_fresh).count() < world.machines.len() {
+            found.push(format!("{} lists {hosts}", machine.name));
+        }
+    }
+    found
+}
+
 /// Checks that each host lists every other host once, that a host reports its network exactly if another host defines
 /// it differently, and that all hosts without the network would get the same definition.
 pub(super) fn definitions(world: &World) -> Vec<String> {

@@ -42,13 +42,15 @@ enum Step {
     /// The host is switched off. The others remove that host and a network, and may create the network with other
     /// flags. Then the host returns.
     ReturnAfterRemoval,
+    /// The host is cut off, and changes a network that another host uses. Then it returns.
+    ChangeWhileCutOff,
     /// The host gets another address.
     Move,
     Pause,
 }
 
 /// The steps with their weights.
-const WEIGHTS: [(Step, usize); 25] = [
+const WEIGHTS: [(Step, usize); 26] = [
     (Step::Run, 22),
     (Step::RunAgain, 8),
     (Step::Attach, 4),
@@ -72,6 +74,7 @@ const WEIGHTS: [(Step, usize); 25] = [
     (Step::Join, 3),
     (Step::JoinWithContainer, 4),
     (Step::ReturnAfterRemoval, 3),
+    (Step::ChangeWhileCutOff, 3),
     (Step::Move, 3),
     (Step::Pause, 6),
 ];
@@ -118,6 +121,7 @@ fn perform(world: &mut World, step: Step, random: &mut Random) {
                 world.join_all();
             }
             Step::ReturnAfterRemoval => return_after_removal(world, host, network, number),
+            Step::ChangeWhileCutOff => change_while_cut_off(world, host, network, number),
             Step::Create | Step::Change | Step::Remove => define(system, step, network, number, removed),
             _ => use_containers(system, step, network, (&format!("c{started}"), number), removed),
         }
@@ -291,6 +295,36 @@ fn return_after_removal(world: &mut World, host: usize, network: &Network, numbe
         define(system, Step::Change, network, number, &mut world.removed);
     }
     world.machines[host].switch_on(&world.lan);
+}
+
+/// Checks that a host that is cut off changes only itself: a host that could start a container before still can.
+fn change_while_cut_off(world: &mut World, host: usize, network: &Network, number: usize) {
+    let witness = (host + 1) % world.machines.len();
+    let starts_container = |world: &mut World| {
+        world.started += 1;
+        let name = format!("c{}", world.started);
+        run(world.machines[witness].system.as_mut().expect("a running machine"), &name, network.name, None, "")
+    };
+    // Let the changes from earlier faults arrive first, so that they are not blamed on this one.
+    end_faults(world);
+    wait_until_all_are_alive(world);
+    let has_started_before = starts_container(world);
+
+    for step in [Step::Isolate, Step::Pause] {
+        break_or_mend(world, step, host, 1);
+    }
+    let system = world.machines[host].system.as_mut().expect("a running machine");
+    define(system, Step::Change, network, number, &mut world.removed);
+
+    break_or_mend(world, Step::Heal, host, 0);
+    wait_until_all_are_alive(world);
+    assert!(!has_started_before || starts_container(world), "the host that was cut off has changed {}", network.name);
+}
+
+/// Waits until each host gets heartbeats from all others, and has had time to merge their catalogs.
+fn wait_until_all_are_alive(world: &mut World) {
+    checks::settle("heartbeats", || checks::heartbeats(world));
+    break_or_mend(world, Step::Pause, 0, 1);
 }
 
 fn leave(system: &mut System, removed: &mut Vec<Endpoints>) {

@@ -153,9 +153,9 @@ fn a_host_that_restarts_finds_the_others_without_its_seed() {
     second.start_agent();
     third.start_agent();
     third.wait_for("h2", "alive", true);
-    eventually("the seed is removed", || {
-        Some(third.try_cnm("cluster rm h1")).filter(|removed| removed.status.success()).ok_or_else(String::new)
-    });
+    third.wait_for("h1", "down", true);
+    assert!(third.cnm_fails("cluster rm h1").contains("is not down"));
+    third.remove_host(&first);
     second.wait_for_no_problems();
 }
 

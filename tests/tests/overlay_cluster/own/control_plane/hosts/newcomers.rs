@@ -156,7 +156,7 @@ fn a_removal_wins_against_a_host_that_was_taken_out_of_the_cluster_afterwards() 
     let (first, mut second, _lan) = two_members();
     create_and_fail(&first, &mut second);
     first.cnm("network rm shop");
-    first.cnm("cluster rm h2");
+    first.remove_host(&second);
     assert_removal_wins(&first, &mut second);
 }
 
@@ -223,7 +223,7 @@ fn an_outdated_option_is_reported_after_the_host_that_changed_it_is_gone() {
 
     second.kill_agent();
     first.wait_for("h2", "alive", false);
-    first.cnm("cluster rm h2");
+    first.remove_host(&second);
     first.wait_for_problem("status", &["8000000000 on the cluster", "on this host, stop"]);
 
     first.cnm("network rm shop");

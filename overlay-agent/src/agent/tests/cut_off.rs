@@ -1,0 +1,154 @@
+//! What a host may conclude from the silence of other hosts.
+
+use agent_protocol::{AdmitRequest, LinkSettings, Request, Response};
+use tokio::time::sleep;
+
+use super::definitions::{create, find, name, remove, vni};
+use super::{SECOND, with_containers};
+use crate::agent::simulation::{Simulation, address};
+
+const OLD_PORT: u16 = 4000;
+const NEW_PORT: u16 = 4001;
+
+/// Asks whether a host may use the first network with `port`, as `network create` and ADD do.
+async fn admit(simulation: &Simulation, host: usize, port: u16) -> Result<(), String> {
+    let settings = LinkSettings { name: name(0), port, mtu: 1450, subnets: [].into(), encrypted: false };
+    match simulation.ask(host, Request::Admit(AdmitRequest::new(vni(0), settings, address(host)))).await {
+        Response::Refused { error } => Err(error.msg),
+        _ => Ok(()),
+    }
+}
+
+async fn remove_host(simulation: &Simulation, host: usize) -> Result<(), String> {
+    match simulation.ask(0, Request::Remove { host: format!("host{host}") }).await {
+        Response::Refused { error } => Err(error.msg),
+        _ => Ok(()),
+    }
+}
+
+/// Separates the hosts from `first` on from the others, and waits until both sides have noticed.
+async fn cut_off(simulation: &Simulation, first: usize) {
+    sleep(SECOND * 2).await;
+    simulation.partition(|host| host >= first);
+    sleep(SECOND * 6).await;
+}
+
+async fn reunite(simulation: &Simulation) {
+    simulation.partition(|_| false);
+    sleep(SECOND * 60).await;
+}
+
+#[test]
+fn hosts_that_are_cut_off_cannot_change_the_network_of_the_others() {
+    for (hosts, first_cut_off) in [(2, 1), (3, 2), (4, 2), (5, 3)] {
+        with_containers(hosts, async |simulation| {
+            let last = hosts - 1;
+            create(simulation, 0, 0, OLD_PORT).await;
+            sleep(SECOND).await;
+            create(simulation, last, 0, OLD_PORT).await;
+            cut_off(simulation, first_cut_off).await;
+
+            remove(simulation, last, 0).await;
+            let refusal = admit(simulation, last, NEW_PORT).await.unwrap_err();
+            assert!(refusal.contains("reaches too few hosts"), "{refusal}");
+            // A command that has passed the check just before the outage still reports its network.
+            create(simulation, last, 0, NEW_PORT).await;
+
+            reunite(simulation).await;
+            assert_eq!(admit(simulation, 0, OLD_PORT).await, Ok(()), "{hosts} hosts");
+            assert!(admit(simulation, last, NEW_PORT).await.is_err(), "{hosts} hosts");
+        });
+    }
+}
+
+#[test]
+fn a_host_that_is_cut_off_yields_to_a_copy_that_it_could_not_see() {
+    with_containers(3, async |simulation| {
+        create(simulation, 2, 0, OLD_PORT).await;
+        cut_off(simulation, 2).await;
+        create(simulation, 0, 0, OLD_PORT).await;
+
+        for _ in 0..3 {
+            remove(simulation, 2, 0).await;
+            assert_eq!(admit(simulation, 2, NEW_PORT).await, Ok(()));
+            create(simulation, 2, 0, NEW_PORT).await;
+            sleep(SECOND * 3).await;
+        }
+
+        reunite(simulation).await;
+        assert_eq!(admit(simulation, 0, OLD_PORT).await, Ok(()));
+        assert!(admit(simulation, 2, NEW_PORT).await.is_err());
+    });
+}
+
+#[test]
+fn a_new_name_of_a_host_that_is_cut_off_yields_to_the_same_name_of_the_others() {
+    with_containers(3, async |simulation| {
+        cut_off(simulation, 2).await;
+        create(simulation, 2, 0, NEW_PORT).await;
+        sleep(SECOND * 3).await;
+        create(simulation, 0, 0, OLD_PORT).await;
+
+        reunite(simulation).await;
+        assert_eq!(find(simulation, 1, 0).await.0.unwrap().port, OLD_PORT);
+    });
+}
+
+#[test]
+fn the_change_of_a_host_that_is_cut_off_stays_if_no_other_host_has_the_network() {
+    with_containers(2, async |simulation| {
+        create(simulation, 1, 0, OLD_PORT).await;
+        cut_off(simulation, 1).await;
+        remove(simulation, 1, 0).await;
+        create(simulation, 1, 0, NEW_PORT).await;
+
+        reunite(simulation).await;
+        assert_eq!(find(simulation, 0, 0).await.0.unwrap().port, NEW_PORT);
+        assert_eq!(admit(simulation, 1, NEW_PORT).await, Ok(()));
+    });
+}
+
+#[test]
+fn most_hosts_can_change_a_network_while_one_is_cut_off() {
+    with_containers(3, async |simulation| {
+        create(simulation, 0, 0, OLD_PORT).await;
+        sleep(SECOND).await;
+        create(simulation, 2, 0, OLD_PORT).await;
+        cut_off(simulation, 2).await;
+        remove(simulation, 0, 0).await;
+        assert_eq!(admit(simulation, 0, NEW_PORT).await, Ok(()));
+        create(simulation, 0, 0, NEW_PORT).await;
+
+        reunite(simulation).await;
+        assert_eq!(find(simulation, 1, 0).await.0.unwrap().port, NEW_PORT);
+    });
+}
+
+#[test]
+fn a_host_whose_agent_has_stopped_can_be_removed_only_after_a_minute() {
+    with_containers(2, async |simulation| {
+        simulation.stop(1).await;
+        for _ in 0..11 {
+            sleep(SECOND * 5).await;
+            assert!(remove_host(simulation, 1).await.unwrap_err().contains("is not down"));
+        }
+        sleep(SECOND * 6).await;
+        assert_eq!(remove_host(simulation, 1).await, Ok(()));
+    });
+}
+
+#[test]
+fn a_new_agent_removes_a_host_that_is_off_but_not_one_whose_agent_has_stopped() {
+    with_containers(3, async |simulation| {
+        simulation.stop(1).await;
+        simulation.switch_off(2).await;
+        simulation.stop(0).await;
+        simulation.start(0).await;
+        sleep(SECOND * 4).await;
+        assert!(remove_host(simulation, 1).await.unwrap_err().contains("is not down"));
+        assert_eq!(remove_host(simulation, 2).await, Ok(()));
+
+        sleep(SECOND * 60).await;
+        assert_eq!(remove_host(simulation, 1).await, Ok(()));
+    });
+}
