@@ -54,7 +54,7 @@ pub async fn run(config: &Path, socket: &Path, state: &Path, signals: Signals) -
 /// cannot be saved in the directory `state` are saved in the directory `fallback`.
 async fn run_process(mut process: Process, state: &Path, fallback: &Path) -> anyhow::Result<()> {
     let Some(mut address) = wait_for_address(&mut process).await else { return Ok(()) };
-    let mut state = StateDirectory::open(state, fallback, &process.config.name, address.ip());
+    let mut state = StateDirectory::open(state, fallback, &process.config.name, address.ip())?;
     let mut is_behind_nat = false;
 
     loop {

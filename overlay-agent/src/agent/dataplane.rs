@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::ingress::{self, RoutingMesh};
 use crate::kernel::{OverlayTables, Update};
 use crate::names::{self, NameFiles, RoundTrips};
-use crate::networks::{EndpointChanges, LocalNetworks};
+use crate::networks::{Endpoint, EndpointChanges, LocalNetworks};
 use crate::notifications::Received;
 
 /// Selects whether [`Dataplane::update`] processes only recent changes, or all containers.
@@ -74,9 +74,19 @@ impl Dataplane {
         };
 
         let names_result = names::add_local(&*self.names, &mut networks);
+        if names_result.is_err() {
+            keep_advertised(&self.local, &mut networks, |old, new| new.names.clone_from(&old.names));
+        }
         self.note_failure(names_result);
+
         let ports_result =
             self.ingress.add_local(&cluster.ingress_networks(), &mut networks, cluster.remote(), &self.kernel);
+        if ports_result.is_err() {
+            keep_advertised(&self.local, &mut networks, |old, new| {
+                new.ports.clone_from(&old.ports);
+                new.drained = old.drained;
+            });
+        }
         self.note_failure(ports_result);
 
         self.advertise(networks, cluster).await
@@ -90,6 +100,7 @@ impl Dataplane {
             self.ingress.add_local(&cluster.ingress_networks(), &mut networks, cluster.remote(), &self.kernel)
         {
             warn!("{error}; the agent tries again within ten seconds");
+            networks.clone_from(&self.local);
         }
 
         self.advertise(networks, cluster).await?;
@@ -202,6 +213,21 @@ impl Dataplane {
     fn note_failure(&mut self, result: Result<(), KernelError>) {
         if let Err(error) = result {
             self.failures.insert(error.to_string());
+        }
+    }
+}
+
+/// Calls `copy` with the `advertised` and the new endpoint of each container that is still connected. After a failed
+/// read, this keeps the container's names or ports from disappearing on the other hosts.
+fn keep_advertised(advertised: &LocalNetworks, networks: &mut LocalNetworks, copy: impl Fn(&Endpoint, &mut Endpoint)) {
+    for (vni, network) in networks {
+        for (mac, new) in &mut network.endpoints {
+            // The first name is the container's id. Another container may have got the same address and MAC.
+            if let Some(old) = advertised.get(vni).and_then(|network| network.endpoints.get(mac))
+                && old.names.first() == new.names.first()
+            {
+                copy(old, new);
+            }
         }
     }
 }

@@ -4,12 +4,13 @@
 //! still run, and this host must keep sending packets to them.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::cluster::Members;
 use crate::probe::paths::Paths;
@@ -36,7 +37,14 @@ pub(super) struct Liveness {
 /// The result of a ping.
 pub(super) struct PingResult {
     pub(super) host: SocketAddr,
-    has_answered: bool,
+    outcome: Outcome,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Answered,
+    TimedOut,
+    NotSent,
 }
 
 impl Liveness {
@@ -53,14 +61,23 @@ impl Liveness {
                 let timeout = ping::extend_timeout(PING_TIMEOUT, paths.longest_round_trip_to(host));
                 let answers = ping::answers(sockets.clone(), host.ip(), fallbacks, timeout);
                 self.pings.spawn(async move {
-                    // If the agent lacks `CAP_NET_RAW`, it cannot ping, and `has_answered` is always false. Every host
-                    // without heartbeats then counts as down.
-                    let has_answered = answers.await;
+                    let outcome = match answers.await {
+                        Ok(true) => Outcome::Answered,
+                        Ok(false) => Outcome::TimedOut,
+                        // Without `CAP_NET_RAW`, no ping will ever work, so the heartbeats alone decide.
+                        Err(error) if error.kind() == ErrorKind::PermissionDenied => Outcome::TimedOut,
+                        Err(error) => {
+                            warn!(
+                                "cannot ping {host}: {error}; its containers stay connected until a ping can be sent"
+                            );
+                            Outcome::NotSent
+                        }
+                    };
                     // Sleep to delay the next ping: no new ping task starts for this host until this task has ended.
-                    if has_answered {
+                    if outcome != Outcome::TimedOut {
                         tokio::time::sleep(PING_INTERVAL).await;
                     }
-                    PingResult { host, has_answered }
+                    PingResult { host, outcome }
                 });
             }
         }
@@ -77,15 +94,19 @@ impl Liveness {
 impl PingResult {
     /// Whether the pinged host counts as down. If so, logs the reason.
     ///
-    /// A host whose heartbeats have resumed is never down. Any other host is down unless it has answered the ping and
-    /// is assumed to have the cluster's secret key ([`Members::may_have_key`]).
+    /// A host whose heartbeats have resumed is never down. Any other host is down if the ping has timed out, or if it
+    /// lacks the cluster's secret key ([`Members::may_have_key`]).
     pub(super) fn finds_host_down(&self, members: &Members) -> bool {
-        // A ping reply is not enough, because a stolen machine still answers pings after the administrator has rotated
-        // the cluster key to lock it out. A host proves that it has a valid key by sending an authenticated datagram.
-        let is_running = self.has_answered && members.may_have_key(self.host);
-        let is_down = !is_running && members.others().any(|host| host.address == self.host && !members.is_alive(host));
+        let reason = match self.outcome {
+            Outcome::TimedOut => "does not answer",
+            // A ping reply is not enough, because a stolen machine still answers pings after the administrator has
+            // rotated the cluster key to lock it out. A host proves that it has a valid key by sending an authenticated
+            // datagram.
+            _ if !members.may_have_key(self.host) => "has sent nothing with a valid key",
+            Outcome::Answered | Outcome::NotSent => return false,
+        };
+        let is_down = members.others().any(|host| host.address == self.host && !members.is_alive(host));
         if is_down {
-            let reason = if self.has_answered { "has sent nothing with a valid key" } else { "does not answer" };
             info!("{} {reason}: no packets are sent to containers on that host until it is back", self.host);
         }
         is_down

@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use agent_protocol::{AdmitRequest, HostSubnets, LocalSource};
-use anyhow::Context;
+use anyhow::{Context, bail};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -57,7 +57,7 @@ pub(crate) struct StateDirectory {
     unsaved: BTreeMap<StateFile, Location>,
     /// The first error from writing to the state directory. It is cleared when all files are saved.
     write_error: Option<String>,
-    /// The first error from reading a state file at startup, and the time of that error.
+    /// The first damaged state file that was found at startup, and the time of that.
     read_error: Option<(String, Instant)>,
 }
 
@@ -126,14 +126,17 @@ impl StateDirectory {
     /// If no host id is saved, this function creates one. The new id is random if it can be saved in the state
     /// directory `path`. Otherwise the id is derived from `/etc/machine-id` and this host's `name` and `address`, so
     /// that a reboot does not change it.
-    pub(crate) fn open(path: &Path, fallback: &Path, name: &str, address: IpAddr) -> Self {
+    ///
+    /// # Errors
+    /// If a file exists but cannot be read. Without it, the agent would replace this host's id or release its subnets.
+    pub(crate) fn open(path: &Path, fallback: &Path, name: &str, address: IpAddr) -> anyhow::Result<Self> {
         let mut state = Self { path: path.to_owned(), fallback: fallback.to_owned(), ..Self::default() };
-        let saved_id = state.load(StateFile::Id);
-        state.hosts = state.load(StateFile::Hosts).unwrap_or_default();
-        state.catalog = state.load(StateFile::Networks).unwrap_or_default();
-        state.proven_seeds = state.load(StateFile::Seeds).unwrap_or_default();
-        for vni in [path, fallback].into_iter().flat_map(list_claims).collect::<BTreeSet<Vni>>() {
-            let claim = state.load(StateFile::Claim(vni));
+        let saved_id = state.load(StateFile::Id)?;
+        state.hosts = state.load(StateFile::Hosts)?.unwrap_or_default();
+        state.catalog = state.load(StateFile::Networks)?.unwrap_or_default();
+        state.proven_seeds = state.load(StateFile::Seeds)?.unwrap_or_default();
+        for vni in &list_claims(path)? | &list_claims(fallback)? {
+            let claim = state.load(StateFile::Claim(vni))?;
             state.claims.extend(claim.map(|claim| (vni, claim)));
         }
 
@@ -144,7 +147,7 @@ impl StateDirectory {
             state.save(StateFile::Id);
         }
         state.retry();
-        state
+        Ok(state)
     }
 
     pub(crate) fn persistent_state(&self) -> PersistentState {
@@ -276,16 +279,24 @@ impl StateDirectory {
     ///
     /// If the file in the state directory is outdated or damaged, it is added to `unsaved`, so that `retry` rewrites
     /// it.
-    fn load<T: DeserializeOwned>(&mut self, file: StateFile) -> Option<T> {
-        if let Ok(Some(content)) = read(&file.path_in(&self.fallback)) {
+    fn load<T: DeserializeOwned>(&mut self, file: StateFile) -> anyhow::Result<Option<T>> {
+        if let Some(bytes) = read(&file.path_in(&self.fallback))?
+            && let Ok(content) = serde_json::from_slice(&bytes)
+        {
             self.unsaved.insert(file, Location::Fallback);
-            return Some(content);
+            return Ok(Some(content));
         }
-        read(&file.path_in(&self.path)).unwrap_or_else(|error| {
-            self.read_error.get_or_insert((format!("{error:#}"), Instant::now()));
-            self.unsaved.insert(file, Location::Memory);
-            None
-        })
+
+        let path = file.path_in(&self.path);
+        let Some(bytes) = read(&path)? else { return Ok(None) };
+        match serde_json::from_slice(&bytes) {
+            Ok(content) => Ok(Some(content)),
+            Err(error) => {
+                self.read_error.get_or_insert((format!("{} is not valid: {error}", path.display()), Instant::now()));
+                self.unsaved.insert(file, Location::Memory);
+                Ok(None)
+            }
+        }
     }
 
     /// Whether `cnm network rm` has removed a network, which it signals by deleting the network's file `VNI.json`.
@@ -303,7 +314,7 @@ impl StateDirectory {
             Some(Location::Fallback) => &self.fallback,
             Some(Location::Memory) => return false,
         };
-        !file.path_in(directory).exists()
+        fs::metadata(file.path_in(directory)).is_err_and(|error| is_missing(&error))
     }
 
     fn delete_claim(&mut self, vni: Vni) {
@@ -343,8 +354,9 @@ impl StateDirectory {
             StateFile::Seeds => write(&path, &self.proven_seeds),
             StateFile::Claim(vni) => match self.claims.get(&vni) {
                 Some(claim) => write(&path, claim),
-                None if path.exists() => fs::remove_file(&path).with_context(|| format!("delete {}", path.display())),
-                None => Ok(()),
+                // On a read-only file system, unlink(2) fails even for a missing file.
+                None if fs::metadata(&path).is_err_and(|error| is_missing(&error)) => Ok(()),
+                None => fs::remove_file(&path).with_context(|| format!("delete {}", path.display())),
             },
         }
     }
@@ -362,18 +374,25 @@ fn derive_id(name: &str, address: IpAddr) -> HostId {
 }
 
 /// Returns the VNIs for which `directory` has a file `VNI.json`.
-fn list_claims(directory: &Path) -> impl Iterator<Item = Vni> {
-    let entries = fs::read_dir(directory).into_iter().flatten().map_while(Result::ok);
-    entries.filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".json")?.parse().ok())
+fn list_claims(directory: &Path) -> anyhow::Result<BTreeSet<Vni>> {
+    let entries = match fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
+        Err(error) if is_missing(&error) => Vec::new(),
+        entries => entries.with_context(|| format!("cannot read {}", directory.display()))?,
+    };
+    Ok(entries.iter().filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".json")?.parse().ok()).collect())
 }
 
 /// Reads a file. Returns `None` if it does not exist.
-fn read<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> {
-    let bytes = match fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        bytes => bytes.with_context(|| format!("read {}", path.display()))?,
-    };
-    serde_json::from_slice(&bytes).map(Some).with_context(|| format!("{} is not valid", path.display()))
+fn read(path: &Path) -> anyhow::Result<Option<Vec<u8>>> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) if is_missing(&error) => Ok(None),
+        Err(error) => bail!("cannot read {}: {error}; if the file stays unreadable, delete it", path.display()),
+    }
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
 /// Replaces a file atomically, so that it is complete even after a power failure.
@@ -381,4 +400,26 @@ fn write(path: &Path, value: &impl Serialize) -> anyhow::Result<()> {
     let text = serde_json::to_string(value)? + "\n";
     file::replace(path, &path.with_extension("new"), text.as_bytes(), Access::Public, Durability::Synced)
         .with_context(|| format!("write {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn a_file_that_cannot_be_read_is_not_replaced() {
+        for name in ["id", "hosts.json", "networks.json", "94.json"] {
+            let directory = tempfile::tempdir().unwrap();
+            let file = directory.path().join(name);
+            // A link to itself fails with ELOOP, also for root.
+            symlink(&file, &file).unwrap();
+
+            let fallback = directory.path().join("fallback");
+            let error = StateDirectory::open(directory.path(), &fallback, "h1", [192, 0, 2, 1].into()).unwrap_err();
+            assert!(error.to_string().contains(name), "{error}");
+            assert!(file.is_symlink());
+        }
+    }
 }

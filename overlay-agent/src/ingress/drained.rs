@@ -6,6 +6,7 @@
 //! they survive a restart of the agent.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -23,9 +24,13 @@ pub(super) struct Drained {
 
 impl Drained {
     /// Reads the link indexes that the previous agent process has saved.
-    pub(super) fn open(path: PathBuf) -> Self {
-        let links = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
-        Self { path, links: links.unwrap_or_default() }
+    pub(super) fn open(path: PathBuf) -> Result<Self, KernelError> {
+        let links = match std::fs::read(&path) {
+            Ok(text) => serde_json::from_slice(&text).unwrap_or_default(),
+            Err(error) if error.kind() == ErrorKind::NotFound => BTreeSet::new(),
+            Err(error) => return Err(KernelError::io(format!("read {}", path.display()), &error)),
+        };
+        Ok(Self { path, links })
     }
 
     /// Marks the containers with these host-side veths as drained.

@@ -288,7 +288,7 @@ impl Ingress {
             local_ports_generation: None,
             balanced_ports_generation: None,
             probes: Probes::default(),
-            drained: Drained::open(drained_path),
+            drained: Drained::open(drained_path)?,
             outages: Outages::default(),
             balanced_ports: IngressPorts::new(),
             is_cleared: false,

@@ -51,35 +51,42 @@ pub async fn path_mtu(host: IpAddr, size: usize) -> io::Result<Option<usize>> {
 /// Whether a host answers a ping within `timeout`. `fallbacks` are further addresses of the same host, and are pinged
 /// only if `address` does not answer at once.
 ///
-/// Without the capability `CAP_NET_RAW`, the result is always `false`.
+/// # Errors
+/// If no fallback has answered, and no socket for `address` can be opened.
 pub(crate) async fn answers(
     sockets: Arc<dyn ProbeSockets>,
     address: IpAddr,
     fallbacks: Vec<Destination>,
     timeout: Duration,
-) -> bool {
+) -> io::Result<bool> {
     let delayed = fallbacks.into_iter().map(|destination| (destination, INTERVAL));
     let mut pings = JoinSet::new();
     for (destination, delay) in delayed.chain([(address.into(), Duration::ZERO)]) {
         let sockets = sockets.clone();
         pings.spawn(async move {
             time::sleep(delay).await;
-            let Ok(mut pinger) = Pinger::open(&*sockets, destination, timeout.saturating_sub(delay)) else {
-                return false;
+            let mut pinger = match Pinger::open(&*sockets, destination, timeout.saturating_sub(delay)) {
+                Ok(pinger) => pinger,
+                // A fallback's bridge may have been deleted meanwhile.
+                Err(_) if !delay.is_zero() => return Ok(false),
+                Err(error) => return Err(error),
             };
             // Any ICMP packet from the host proves that the host is up. For example, if its agent is stopped, the host
             // answers this agent's gossip packets with "port unreachable". So count every packet as the reply to the
             // first echo request (index 0).
-            pinger.exchange(SMALLEST_SIZE, |_| Some(0)).await.is_some()
+            Ok(pinger.exchange(SMALLEST_SIZE, |_| Some(0)).await.is_some())
         });
     }
 
-    while let Some(has_answered) = pings.join_next().await {
-        if has_answered.unwrap_or_default() {
-            return true;
+    let mut result = Ok(false);
+    while let Some(ping) = pings.join_next().await {
+        match ping? {
+            Ok(true) => return Ok(true),
+            Ok(false) => {}
+            Err(error) => result = Err(error),
         }
     }
-    false
+    result
 }
 
 /// A socket for echo requests to one address.

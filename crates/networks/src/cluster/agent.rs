@@ -7,13 +7,15 @@ use std::path::{Path, PathBuf};
 use agent_protocol::status::Status;
 use agent_protocol::{CONFIG_FILE, ProblemJson, Request};
 use cni::{Code, Error};
-use model::FIREWALL_LAYOUT;
+use model::{FIREWALL_LAYOUT, OVERLAY_AGENT_SOCKET};
 use problem::Problem;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use system::daemon::has_systemd;
 use system::process::{self, Call};
 use system::programs;
+
+use crate::daemon_socket::Listener;
 
 /// The name of the agent's binary and of its systemd unit.
 pub const PROGRAM: &str = "overlay-agent";
@@ -81,8 +83,19 @@ fn invalid_response(error: serde_json::Error) -> Error {
         .with_details("install the same version of overlay-agent and cnm")
 }
 
-/// Returns advice that says why the agent is not running, and how to start it.
+/// Whether a process listens on the agent's socket.
+pub(crate) fn is_running() -> bool {
+    matches!(Listener::at(Path::new(OVERLAY_AGENT_SOCKET)), Listener::Running(_))
+}
+
+/// Returns advice that says why the agent does not answer, and what to do.
 pub(crate) fn diagnose() -> String {
+    if is_running() {
+        return "it runs, but is overloaded, suspended or waiting for an address; see `journalctl -u overlay-agent`, \
+                and try again"
+            .to_owned();
+    }
+
     let start_advice = "start it with: systemctl start overlay-agent";
     if !Path::new(CONFIG_FILE).exists() {
         return format!(

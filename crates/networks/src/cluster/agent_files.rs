@@ -5,6 +5,7 @@
 //! - A *claim* is this host's reservation of host subnets in one overlay. The agent saves each claim in a state file.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -63,9 +64,14 @@ pub(super) fn seeds_if_unedited(token: &Token) -> Option<Vec<IpAddr>> {
     (format_configuration(&token) == text).then_some(token.seeds)
 }
 
-/// Whether the agent's state files list any other host.
-pub(super) fn remembers_hosts() -> bool {
-    read_state_files().any(|(path, hosts)| path.ends_with("hosts.json") && hosts != json!([]))
+/// Whether the agent's state files list any other host, or might do so because they cannot be read.
+pub(super) fn may_remember_hosts() -> bool {
+    [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY].into_iter().any(|directory| {
+        match fs::read(Path::new(directory).join("hosts.json")) {
+            Ok(text) => text.trim_ascii() != b"[]",
+            Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+        }
+    })
 }
 
 /// Returns the names of the overlays in which the agent has reserved host subnets for this host's containers.

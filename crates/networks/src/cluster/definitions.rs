@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::time::SystemTime;
 
 use agent_protocol::{CreateFlags, Creator, Difference, OverlayDefinition, Request, VXLAN_PORT};
-use cni::Error;
+use cni::{Code, Error};
 use ipnet::IpNet;
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::Origin;
@@ -87,12 +87,11 @@ pub fn list_all(runtime: &Runtime) -> Vec<OverlayDefinition> {
 /// harmless as long as no host needs both networks.
 ///
 /// # Errors
-/// If the cluster has an overlay with the same name but different settings.
+/// If the cluster has an overlay with the same name but different settings, or if the running agent does not say.
 pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let name = &network.name;
     if let Some(new) = definition(network)
-        && let Ok(NetworkResponse { network: Some(current), binding: true }) =
-            agent::ask(&Request::Find { name: name.clone() })
+        && let Some(current) = find_binding(name)?
         && let Some(Difference { setting, here, there }) =
             with_default_host_prefixes(new).difference(&with_default_host_prefixes(current))
     {
@@ -119,6 +118,18 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
     Ok(())
 }
 
+/// Returns the cluster's definition of a network, if `network create` on this host must use it.
+fn find_binding(name: &str) -> Result<Option<OverlayDefinition>, Error> {
+    match agent::ask::<NetworkResponse>(&Request::Find { name: name.to_owned() }) {
+        Ok(response) => Ok(response.network.filter(|_| response.binding)),
+        Err(error) if error.code == Code::NotAvailable && agent::is_running() => {
+            Err(error.with_details(agent::diagnose()))
+        }
+        // A network can be created before the host joins a cluster, and with an agent that is too old for the request.
+        Err(_) => Ok(None),
+    }
+}
+
 /// Fills in the default `hostPrefix` for each subnet that has none, so that an omitted value compares equal to an
 /// explicit default. `hostPrefix` is the prefix length of one host's address range.
 ///
@@ -139,7 +150,7 @@ fn with_default_host_prefixes(mut network: OverlayDefinition) -> OverlayDefiniti
 pub(crate) fn forget(runtime: &Runtime, name: &str) -> bool {
     agent_files::delete_claim(name);
     let response = agent::ask::<NetworkResponse>(&Request::Forget { name: name.to_owned() });
-    if response.is_err() && agent_files::remembers_hosts() {
+    if response.is_err() && agent_files::may_remember_hosts() {
         runtime.note(format!(
             "the other hosts still list the overlay, because overlay-agent did not answer; once it is running, \
              repeat: cnm network rm {name}"

@@ -113,7 +113,7 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
 /// If the host is in another cluster, or the agent does not start.
 pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
     if !Path::new(CONFIG_FILE).exists() {
-        if is_agent_running() {
+        if agent::is_running() {
             return Err(already_member_error("overlay-agent runs with another configuration file"));
         }
         agent_files::write_configuration(token)?;
@@ -192,7 +192,7 @@ fn are_own_addresses(addresses: &[IpAddr]) -> Result<bool, Error> {
 /// Whether an earlier [`join`] wrote the agent's configuration file, but no other host has ever answered.
 /// `current_token` holds the port and the keys of that file.
 fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
-    let has_contact = agent_files::remembers_hosts()
+    let has_contact = agent_files::may_remember_hosts()
         || agent::ask::<Status>(&Request::Status {}).is_ok_and(|status| !status.hosts.is_empty());
     if has_contact {
         return Ok(false);
@@ -320,7 +320,7 @@ fn check_no_containers(runtime: &Runtime) -> Result<(), Error> {
 
 /// Like [`leave`], but first waits until the agent has noticed that the links of all overlays are deleted.
 pub(crate) fn leave_when_idle(runtime: &Runtime) -> Result<Option<Removed>, Error> {
-    if is_agent_running() {
+    if agent::is_running() {
         wait_for_status(|status| status.networks.is_empty())?;
     }
     leave(runtime)
@@ -342,11 +342,7 @@ fn already_member_error(reason: &str) -> Error {
 
 /// Whether this host is in a cluster, or has the configuration for one.
 pub(crate) fn is_member() -> bool {
-    Path::new(CONFIG_FILE).exists() || is_agent_running()
-}
-
-fn is_agent_running() -> bool {
-    matches!(Listener::at(Path::new(OVERLAY_AGENT_SOCKET)), Listener::Running(_))
+    Path::new(CONFIG_FILE).exists() || agent::is_running()
 }
 
 /// Starts the agent. If this host already has overlay networks, advertises their settings to the cluster.
@@ -367,7 +363,7 @@ fn start_agent(runtime: &Runtime) -> Result<Started, Error> {
                 "Docker cannot use overlays: {error}; correct that, and run: systemctl enable --now cnm-overlay.socket"
             ));
         }
-    } else if !is_agent_running() {
+    } else if !agent::is_running() {
         return Ok(Started::ByUser(agent::find_program()?));
     }
 

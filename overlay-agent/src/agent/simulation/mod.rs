@@ -62,7 +62,7 @@ pub(super) struct Simulation {
     /// The setting `seeds` (the hosts to contact first) for agents that are started or reloaded from now on. Initially
     /// it lists hosts 0 and 1.
     pub(super) seeds: Vec<IpAddr>,
-    names: Vec<Names>,
+    pub(super) names: Vec<Names>,
     agents: BTreeMap<usize, RunningAgent>,
     directory: TempDir,
     /// How many agents were started. The count gives each agent's Unix socket a unique name.

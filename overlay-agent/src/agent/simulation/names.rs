@@ -1,8 +1,8 @@
-//! Keeps the container DNS files of a simulated host in memory. Only remote containers are stored: the simulation does
-//! not run the plugin `dnsname`, which writes the names of local containers.
+//! Keeps the container DNS files of a simulated host in memory.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashSet};
+use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
 
@@ -15,13 +15,19 @@ use crate::names::NameFiles;
 /// address.
 type Lines = HashSet<(IpAddr, String, IpAddr)>;
 
-/// The DNS files of one host, by network name. Clones share the same files.
+/// The DNS files of one host. Clones share the same files.
 #[derive(Clone, Default)]
-pub(super) struct Names(Rc<RefCell<BTreeMap<String, Lines>>>);
+pub(in crate::agent) struct Names {
+    /// The remote containers, by network name.
+    remote: Rc<RefCell<BTreeMap<String, Lines>>>,
+    /// What `dnsname` would write for the local containers.
+    pub(in crate::agent) local: Rc<RefCell<BTreeMap<IpAddr, Vec<String>>>>,
+    pub(in crate::agent) is_unreadable: Rc<Cell<bool>>,
+}
 
 impl Names {
     pub(super) fn of(&self, network: &str) -> Lines {
-        self.0.borrow().get(network).cloned().unwrap_or_default()
+        self.remote.borrow().get(network).cloned().unwrap_or_default()
     }
 }
 
@@ -31,7 +37,10 @@ fn lines_of(entries: &[RemoteEntry]) -> impl Iterator<Item = (IpAddr, String, Ip
 
 impl NameFiles for Names {
     fn local_names(&self, _: &str) -> Result<BTreeMap<IpAddr, Vec<String>>, KernelError> {
-        Ok(BTreeMap::new())
+        if self.is_unreadable.get() {
+            return Err(KernelError::io("read the names", &io::Error::other("failed by the test")));
+        }
+        Ok(self.local.borrow().clone())
     }
 
     fn set_remote(
@@ -40,12 +49,12 @@ impl NameFiles for Names {
         entries: &[RemoteEntry],
         keeps: &dyn Fn(IpAddr) -> bool,
     ) -> Result<(), KernelError> {
-        self.0.borrow_mut().entry(network.to_owned()).or_default().retain(|(host, ..)| keeps(*host));
+        self.remote.borrow_mut().entry(network.to_owned()).or_default().retain(|(host, ..)| keeps(*host));
         self.change_remote(network, &[], entries)
     }
 
     fn change_remote(&self, network: &str, old: &[RemoteEntry], new: &[RemoteEntry]) -> Result<(), KernelError> {
-        let mut networks = self.0.borrow_mut();
+        let mut networks = self.remote.borrow_mut();
         let lines = networks.entry(network.to_owned()).or_default();
         for line in lines_of(old) {
             lines.remove(&line);
@@ -55,7 +64,7 @@ impl NameFiles for Names {
     }
 
     fn remove_remote_except(&self, networks: &[&str]) -> Result<(), KernelError> {
-        self.0.borrow_mut().retain(|network, _| networks.contains(&network.as_str()));
+        self.remote.borrow_mut().retain(|network, _| networks.contains(&network.as_str()));
         Ok(())
     }
 }

@@ -175,3 +175,18 @@ fn a_new_agent_forgets_a_dead_host_of_which_it_learns_by_gossip() {
         });
     }
 }
+
+#[test]
+fn the_names_of_a_container_stay_advertised_while_their_file_cannot_be_read() {
+    with_containers(2, async |simulation| {
+        let files = &simulation.names[1];
+        files.local.borrow_mut().insert(container_address(VNI, 1, 0), vec!["db".to_owned()]);
+        for is_unreadable in [false, true] {
+            files.is_unreadable.set(is_unreadable);
+            sleep(SECOND * 11).await;
+            let endpoints = &simulation.status(0).await.networks[0].endpoints;
+            assert!(endpoints.iter().any(|listed| listed.endpoint.names.contains(&"db".to_owned())), "{endpoints:?}");
+            assert_eq!(simulation.status(1).await.problems.len(), usize::from(is_unreadable));
+        }
+    });
+}

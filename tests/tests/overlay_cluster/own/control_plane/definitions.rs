@@ -1,6 +1,7 @@
 //! A network's name means the same on all hosts, or `cnm` says that it does not.
 
 use cnm_tests::eventually;
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::members::{Member, two_members, wait_until_reached};
@@ -249,4 +250,18 @@ pub(super) fn wait_until_gone(host: &Member, network: &str) {
         exists if exists.status.success() => Err(host.cnm("network ls")),
         _ => Ok(()),
     });
+}
+
+#[test]
+fn a_suspended_agent_is_not_taken_for_a_cluster_without_the_overlay() {
+    let (first, second, _lan) = two_members();
+    first.cnm("network create -d overlay --disable-dns --internal shop");
+    second.wait_for_network("shop");
+
+    let agent = second.agent().expect("an agent");
+    agent.signal(Signal::SIGSTOP);
+    let error = second.cnm_fails("network create -d overlay --disable-dns --subnet 10.95.0.0/16 shop");
+    agent.signal(Signal::SIGCONT);
+    assert!(error.contains("it runs, but") && !error.contains("cluster init"), "{error}");
+    assert_eq!(second.read_file("/etc/cni/net.d/zz-shop.conflist"), None);
 }

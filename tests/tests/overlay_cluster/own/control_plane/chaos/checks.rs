@@ -34,7 +34,8 @@ pub(super) fn heartbeats(world: &World) -> Vec<String> {
     let mut found = Vec::new();
     for (machine, system) in world.systems() {
         let hosts = system.cnm_json("cluster ls");
-        let is_fresh = |host: &&Value| host["alive"] == true && host["silenceSeconds"].as_f64().unwrap_or(0.0) < 1.0;
+        let is_fresh =
+            |host: &&Value| host["self"] == true || host["silenceSeconds"].as_f64().is_some_and(|age| age < 1.0);
         if array(&hosts).filter(is_fresh).count() < world.machines.len() {
             found.push(format!("{} lists {hosts}", machine.name));
         }
