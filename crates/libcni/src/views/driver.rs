@@ -65,9 +65,9 @@ impl<'a> DriverConf<'a> {
         self.0.number("mtu", 1..=u32::MAX).ok()?
     }
 
-    /// Whether the containers are in a VLAN of the bridge.
-    pub fn has_vlan(&self) -> bool {
-        matches!(self.0.get("vlan"), Ok(Some(_)))
+    /// The bridge's VLAN that has the containers. `None` if the key `vlan` is missing or 0.
+    pub fn vlan(&self) -> Option<u16> {
+        self.0.number("vlan", 1..=u16::MAX).ok()?
     }
 
     /// Whether the network uses an existing bridge that cnm does not manage. Fails if `unmanaged` is not a boolean.

@@ -31,19 +31,29 @@ pub fn check_name_length(name: &str) -> Result<(), Error> {
         .with_details(format!("use at most {MAX_NAME_LENGTH}, because it becomes a part of file names")))
 }
 
-/// Checks that no existing network uses the new network's bridge. A new network with a VLAN or with `mode=unmanaged`
-/// may share a bridge.
+/// The VLAN of a bridge port for which no VLAN is configured.
+const DEFAULT_VLAN: u16 = 1;
+
+/// Checks that no existing network uses the new network's bridge. A new network may share a bridge if it has a VLAN of
+/// its own, or `mode=unmanaged`.
 pub fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(), Error> {
     let conf = new.driver_conf();
     let Some(name) = conf.bridge() else { return Ok(()) };
-    if conf.has_vlan() || conf.is_unmanaged()? {
+    if conf.is_unmanaged()? {
         return Ok(());
     }
-    match networks.iter().find(|other| other.driver_conf().bridge() == Some(name)) {
-        None => Ok(()),
-        Some(other) => Err(Error::config(format!("network {} has the bridge {name} already", other.name))
-            .with_details("choose another name for the bridge, or leave it out")),
+
+    for other in networks.iter().filter(|other| other.bridge_name().as_deref() == Some(name)) {
+        let Some(vlan) = conf.vlan() else {
+            return Err(Error::config(format!("network {} has the bridge {name} already", other.name))
+                .with_details("choose another name for the bridge, or leave it out"));
+        };
+        if vlan == other.driver_conf().vlan().unwrap_or(DEFAULT_VLAN) {
+            return Err(Error::config(format!("network {} has VLAN {vlan} of the bridge {name} already", other.name))
+                .with_details("choose another VLAN or another bridge"));
+        }
     }
+    Ok(())
 }
 
 /// Checks that the burst of each bandwidth limit is large enough for one packet of the network's MTU. The kernel drops
@@ -221,5 +231,22 @@ mod tests {
         let other = network_after_loopback(r#"{"type": "bridge", "bridge": "other"}"#);
         assert!(check_bridge(&nomad, &[other]).is_ok());
         assert!(check_bridge(&nomad, std::slice::from_ref(&nomad)).is_err());
+    }
+
+    #[test]
+    fn networks_share_a_bridge_only_in_different_vlans() {
+        let network = |keys: &str| network_after_loopback(&format!(r#"{{"type": "bridge", {keys}}}"#));
+        for (existing, new, is_accepted) in [
+            (r#""bridge": "br0", "vlan": 7"#, r#""bridge": "br0", "vlan": 8"#, true),
+            (r#""bridge": "br0", "vlan": 7"#, r#""bridge": "br1", "vlan": 7"#, true),
+            (r#""bridge": "br0", "vlan": 7"#, r#""bridge": "br0", "vlan": 7"#, false),
+            (r#""bridge": "br0", "vlan": 7"#, r#""bridge": "br0", "vlan": 7, "unmanaged": true"#, true),
+            (r#""bridge": "br0""#, r#""bridge": "br0", "vlan": 7"#, true),
+            (r#""bridge": "br0""#, r#""bridge": "br0", "vlan": 1"#, false),
+            (r#""bridge": "br0""#, r#""bridge": "br0", "vlan": 0"#, false),
+            (r#""vlan": 7"#, r#""bridge": "cni0", "vlan": 7"#, false),
+        ] {
+            assert_eq!(check_bridge(&network(new), &[network(existing)]).is_ok(), is_accepted, "{existing}; {new}");
+        }
     }
 }

@@ -255,6 +255,7 @@ fn networks_on_one_bridge_have_different_vlans() {
     host.cnm("network create -o bridge=br0 -o vlan=7 a");
     host.cnm("network create -o bridge=br0 -o vlan=8 b");
     assert!(host.cnm_error("network create -o bridge=br0 c").contains("network a has the bridge br0 already"));
+    host.assert_refuses("network create -o bridge=br0 -o vlan=8 c", "network b has VLAN 8 of the bridge br0 already");
 }
 
 /// The plugins check the values of options, so a wrong translation is an error here.
