@@ -1,9 +1,11 @@
 //! Checks that the user is root, and otherwise suggests the same command line with `sudo`.
 
 use std::env;
+use std::io::{self, ErrorKind};
 
 use cni::{Code, Error};
 use system::process::is_root;
+use system::user_namespace::is_in_user_namespace;
 
 /// The environment variables that affect cnm. The suggested `sudo` command repeats them, because sudo removes them from
 /// the environment.
@@ -24,6 +26,16 @@ pub fn require_root() -> Result<(), Error> {
     let arguments = env::args_os().map(|argument| quote(&argument.to_string_lossy()));
     let command: Vec<String> = variables.chain(arguments).collect();
     Err(Error::new(Code::InvalidEnvironment, format!("run as root: sudo {}", command.join(" "))))
+}
+
+/// Whether a failed read means that the file does not exist for this user: it is missing, or a rootless user may not
+/// read root's file. If root is denied access, as by SELinux, the file's content is unknown.
+pub(crate) fn is_missing_for_user(error: &io::Error) -> bool {
+    match error.kind() {
+        ErrorKind::NotFound => true,
+        ErrorKind::PermissionDenied => !is_root() || is_in_user_namespace(),
+        _ => false,
+    }
 }
 
 /// Quotes a word for a shell, if necessary.

@@ -30,7 +30,7 @@ pub(crate) fn suggest_create_command(runtime: &Runtime, subnets: &[IpNet], setti
 /// host's subnets nor the subnets of a container network.
 fn free_subnet(runtime: &Runtime) -> Option<IpNet> {
     let networks = store::read_networks(runtime).unwrap_or_default().networks;
-    let mut used = subnets::of_networks(&networks, &runtime.config_dir);
+    let mut used = subnets::of_networks(runtime, &networks).ok()?;
     used.extend(subnets::of_host().unwrap_or_default());
     let subnets = (94..=254).filter_map(|number| format!("10.{number}.0.0/16").parse().ok());
     subnets.into_iter().find(|subnet| find_overlap(&used, subnet).is_none())

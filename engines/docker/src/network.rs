@@ -21,7 +21,7 @@ use libcni::plugin_chain::network_of;
 use libcni::runtime::Runtime;
 use networks::cluster::definitions;
 use networks::connect::mistakes::warn_of_missing_cluster;
-use networks::create::checks::{check_bridge, check_bursts, check_configuration, has_dns};
+use networks::create::checks::{check_bridge, check_bursts, check_configuration, check_unlisted_networks, has_dns};
 use networks::engines::multi_engine;
 use networks::new_network::NewNetwork;
 use networks::remove::{IfInUse, remove_network};
@@ -288,6 +288,7 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
         // Docker joins the existing overlay, so skip the remaining steps, which are for a new overlay.
         return network.write().map(|()| cni);
     }
+    check_unlisted_networks(runtime, &cni, &networks)?;
     // Fail if another network uses the same bridge.
     check_bridge(&cni, &networks)?;
     definitions::check_against_cluster(runtime, &cni)?;

@@ -9,7 +9,9 @@ use libcni::metadata::{Metadata, Origin};
 use libcni::runtime::Runtime;
 use networks::cluster::definitions;
 use networks::connect::mistakes::warn_of_missing_cluster;
-use networks::create::checks::{check_bridge, check_bursts, check_configuration, complete_subnets, has_dns};
+use networks::create::checks::{
+    check_bridge, check_bursts, check_configuration, check_unlisted_networks, complete_subnets, has_dns,
+};
 use networks::create::defaults::{Choices, Defaults};
 use networks::engines::multi_engine;
 use networks::new_network::error::NetworkError;
@@ -136,6 +138,7 @@ fn validate_and_complete(
         multi_engine::check_same_overlay_settings(&config, existing)?;
         return Ok(document.into_json());
     }
+    check_unlisted_networks(runtime, &config, &networks)?;
     // Refuse a bridge that another network uses.
     check_bridge(&config, &networks)?;
     definitions::check_against_cluster(runtime, &config)?;

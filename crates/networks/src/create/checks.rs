@@ -15,6 +15,7 @@ use crate::new_network::error::{Cause, NetworkError};
 use crate::new_network::options::{ENABLE_IPV4, ENABLE_IPV6, replace_key_with_option};
 use crate::new_network::{Driver, Families, NewSubnet, dns_plugin, mtu};
 use crate::store::subnets::{self, UsedSubnet, find_overlap};
+use crate::store::unlisted::Unlisted;
 
 /// The maximum length of a new network's name.
 ///
@@ -54,6 +55,32 @@ pub fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(
         }
     }
     Ok(())
+}
+
+/// Checks that the new network's name and bridge are not in a file that `networks` lacks: a file of nerdctl, or an
+/// invalid file. Two networks of one name would share their address reservations and firewall rules.
+pub fn check_unlisted_networks(
+    runtime: &Runtime,
+    new: &NetworkConfig,
+    networks: &[NetworkConfig],
+) -> Result<(), Error> {
+    let unlisted = Unlisted::read(runtime, networks)?;
+    // Docker's driver saves a network before it learns the network's name, so the file may be the new network's own.
+    if let Some(file) = unlisted.find_file(&new.name).filter(|file| *file != new.file.as_path()) {
+        return Err(Error::config(format!("network {} exists already, in {}", new.name, file.display()))
+            .with_details("choose another name"));
+    }
+
+    let conf = new.driver_conf();
+    if let Some(bridge) = conf.bridge()
+        && !conf.is_unmanaged()?
+        && let Some(file) = unlisted.invalid_files.iter().find(|file| file.values("bridge").contains(&bridge))
+    {
+        return Err(Error::config(format!("the invalid file {} has the bridge {bridge} already", file.path.display()))
+            .with_details("correct or delete that file"));
+    }
+    let others: Vec<NetworkConfig> = unlisted.networks.into_iter().filter(|other| other.file != new.file).collect();
+    check_bridge(new, &others)
 }
 
 /// Checks that the burst of each bandwidth limit is large enough for one packet of the network's MTU. The kernel drops
@@ -136,7 +163,7 @@ pub fn complete_subnets(
         runtime.note(format!("the subnet {subnet} is not used, because IPv{version} is switched off"));
     }
 
-    let mut used = subnets::of_networks(networks, &runtime.config_dir);
+    let mut used = subnets::of_networks(runtime, networks)?;
     // A network that the host routes must not overlap the host's addresses and routes. Networks like macvlan are
     // exempt, because they usually share the subnet of the host's LAN.
     if driver.is_routed_by_host() {

@@ -133,11 +133,12 @@ impl Defaults {
     /// - `encrypted`. If this host's `cnm.toml` demands encryption, joining an unencrypted overlay must fail.
     pub fn read_options(runtime: &Runtime, name: &str, driver: Driver) -> Result<OptionValues, Error> {
         let mut defaults = CreateSettings::read()?.network_options(driver.name())?;
-        let exists_on_host = || {
-            store::read_networks(runtime).is_ok_and(|stored| stored.networks.iter().any(|network| network.name == name))
-        };
-        if driver == Driver::Overlay && !defaults.is_empty() && (definitions::find(name).is_some() || exists_on_host())
-        {
+        if driver != Driver::Overlay || defaults.is_empty() {
+            return Ok(defaults);
+        }
+
+        let exists_on_host = store::read_networks(runtime)?.networks.iter().any(|network| network.name == name);
+        if exists_on_host || definitions::find(name).is_some() {
             defaults.retain(|option, value| {
                 let applies = option == "encrypted" || may_differ_between_hosts(option);
                 if !applies {

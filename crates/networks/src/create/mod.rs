@@ -16,13 +16,14 @@ use std::net::IpAddr;
 
 use cni::{Code, Error};
 use libcni::configuration::{NetworkConfig, RESERVED_NETWORK_NAME, find_exact_network};
+use libcni::metadata::Origin;
 use libcni::runtime::Runtime;
 
 use crate::cluster::definitions;
 use crate::cni_status::default_bridge;
 use crate::cni_status::host_addresses::check_host_addresses;
 use crate::cni_status::{check_plugins, is_invalid_configuration};
-use crate::create::checks::{check_bridge, check_bursts, complete_subnets, has_dns};
+use crate::create::checks::{check_bridge, check_bursts, check_unlisted_networks, complete_subnets, has_dns};
 use crate::create::defaults::{Choices, Defaults};
 use crate::new_network::error::NetworkError;
 use crate::new_network::options::{families, replace_key_with_option};
@@ -119,6 +120,7 @@ fn create_with_defaults(
         return Ok(overlay);
     }
     check_name_is_allowed(name)?;
+    check_name_has_no_containers(runtime, name)?;
 
     let conflist = build_conflist(runtime, &new, flags, &networks)?;
     let network = conflist.to_network(&runtime.config_dir)?;
@@ -128,12 +130,13 @@ fn create_with_defaults(
     // containerd and CRI-O use the directory's first file as the pod network. The prefix `zz-` sorts this file last, so
     // that it does not take the pod network's place.
     let file = runtime.config_dir.join(format!("zz-{name}.conflist"));
-    if file.exists() {
+    if file.try_exists().map_err(|error| Error::io("read", &file, error))? {
         let error = Error::config(format!("{} exists, but does not define the network {name}", file.display()));
         return Err(error.with_details("repair or delete the file").into());
     }
     store::conflist::check_not_pod_network(&runtime.config_dir, &file)?;
 
+    check_unlisted_networks(runtime, &network, &networks)?;
     // Refuse a bridge that another network already uses.
     check_bridge(&network, &networks)?;
     definitions::check_against_cluster(runtime, &network)?;
@@ -153,6 +156,22 @@ fn check_name_is_allowed(name: &str) -> Result<(), Error> {
             "there cannot be a network {name}: Docker reserves this name for its default bridge network"
         ));
         return Err(error.with_details("choose another name"));
+    }
+    Ok(())
+}
+
+/// Fails if another program, such as Nomad, has running containers in a network of this name, whose file cnm does not
+/// know. A network that cnm has created may be created again, which restores its deleted file.
+fn check_name_has_no_containers(runtime: &Runtime, name: &str) -> Result<(), Error> {
+    // The containers of the built-in network `bridge` do not prevent its replacement.
+    if name == default_bridge::NAME {
+        return Ok(());
+    }
+    let mut networks = Vec::new();
+    store::results::add_networks(runtime, &mut networks, &runtime.attachments_to(name)?);
+    if networks.iter().any(|network| network.metadata.origin == Origin::Other) {
+        let msg = format!("network {name} exists already: containers use it, and another program has configured it");
+        return Err(Error::config(msg).with_details("choose another name"));
     }
     Ok(())
 }

@@ -1,7 +1,6 @@
 //! The settings for new networks, in `/etc/cni/cnm.toml`.
 
 use std::collections::BTreeMap;
-use std::io;
 
 use cni::Error;
 use serde::Deserialize;
@@ -10,6 +9,7 @@ use system::text;
 
 use crate::create::pool::{Pool, Pools};
 use crate::new_network::{Driver, parse_driver};
+use crate::privileges::is_missing_for_user;
 use crate::store::podman::DRIVERS;
 use crate::text::misspelling::most_similar;
 
@@ -30,14 +30,12 @@ pub struct CreateSettings {
 }
 
 impl CreateSettings {
-    /// Reads and validates `/etc/cni/cnm.toml`. Returns empty settings if the file is missing, or if the user has no
-    /// permission to read it.
+    /// Reads and validates `/etc/cni/cnm.toml`. Returns empty settings if the file is missing, or if a rootless user
+    /// has no permission to read it.
     pub fn read() -> Result<Self, Error> {
         match text::read(FILE) {
             Ok(text) => Self::parse(&text).map_err(|error| error.context(FILE)),
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
-                Ok(Self::default())
-            }
+            Err(error) if is_missing_for_user(&error) => Ok(Self::default()),
             Err(error) => Err(Error::io("read", FILE, error)),
         }
     }

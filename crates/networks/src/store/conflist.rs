@@ -21,7 +21,10 @@ pub(crate) fn is_for_pods(directory: &Path, file: &Path) -> bool {
 /// containerd and CRI-O use the first file as the pod network, so they would connect all new pods to the new network.
 pub(crate) fn check_not_pod_network(directory: &Path, file: &Path) -> Result<(), Error> {
     let first = first_file(directory)?;
-    if first.is_some_and(|first| *first < *file) || !Path::new(KUBELET).exists() {
+    if first.is_some_and(|first| *first < *file) {
+        return Ok(());
+    }
+    if !Path::new(KUBELET).try_exists().map_err(|error| Error::io("read", KUBELET, error))? {
         return Ok(());
     }
     let msg = format!("Kubernetes would use {} as the network for all new pods", file.display());

@@ -10,6 +10,7 @@ pub mod engine_containers;
 pub mod podman;
 pub mod results;
 pub mod subnets;
+pub(crate) mod unlisted;
 
 use std::fs;
 use std::path::Path;

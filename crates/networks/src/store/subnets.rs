@@ -1,17 +1,16 @@
 //! Finds the subnets that networks and the host use, so that a new network gets a free one.
 
-use std::fs;
-use std::path::Path;
-
 use cni::Error;
 use ipnet::IpNet;
-use libcni::configuration::{NetworkConfig, read_directory};
+use libcni::configuration::NetworkConfig;
 use libcni::id::short_id;
+use libcni::runtime::Runtime;
 use linux::Linux;
 use model::{ALL_LINKS, Kernel, Netns};
 
 use crate::store::docker::{self, DockerNetwork};
 use crate::store::podman;
+use crate::store::unlisted::Unlisted;
 
 /// The minimum prefix length of a route whose destination counts as a used subnet. A route with a shorter prefix is a
 /// default route or stands in for one, like a VPN's route to 0.0.0.0/1.
@@ -34,15 +33,24 @@ pub fn find_overlap<'a>(used: &'a [UsedSubnet], subnet: &IpNet) -> Option<&'a Us
 /// Returns the subnets of these networks:
 ///
 /// - The given `networks`.
-/// - nerdctl's networks in the subdirectories of `directory`.
+/// - The networks that have a file, but are not in `networks`, such as nerdctl's.
 /// - podman's netavark networks.
 /// - New Docker overlay networks that are not in `networks` yet. Docker passes only a network's id to cnm's driver, and
 ///   the network appears in `networks` only after the driver has fetched its name.
-pub fn of_networks(networks: &[NetworkConfig], directory: &Path) -> Vec<UsedSubnet> {
+///
+/// # Errors
+/// If a network's file cannot be read.
+pub fn of_networks(runtime: &Runtime, networks: &[NetworkConfig]) -> Result<Vec<UsedSubnet>, Error> {
+    let unlisted = Unlisted::read(runtime, networks)?;
     let mut used = Vec::new();
-    for network in networks.iter().chain(&read_subdirectories(directory)) {
+    for network in networks.iter().chain(&unlisted.networks) {
         for subnet in network.ip_subnets() {
             used.push(UsedSubnet { subnet, user: format!("subnet {subnet} of network {}", network.name) });
+        }
+    }
+    for file in &unlisted.invalid_files {
+        for subnet in file.subnets() {
+            used.push(UsedSubnet { subnet, user: format!("subnet {subnet} in {}", file.path.display()) });
         }
     }
 
@@ -61,14 +69,7 @@ pub fn of_networks(networks: &[NetworkConfig], directory: &Path) -> Vec<UsedSubn
         let user = |subnet| format!("subnet {subnet} of Docker's network {}", short_id(&id));
         used.extend(subnets.into_iter().map(|subnet| UsedSubnet { subnet, user: user(subnet) }));
     }
-    used
-}
-
-/// Reads the networks in the subdirectories of `directory`. nerdctl has a subdirectory for each containerd namespace.
-fn read_subdirectories(directory: &Path) -> Vec<NetworkConfig> {
-    let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
-    let directories = entries.flatten().map(|entry| entry.path()).filter(|path| path.is_dir());
-    directories.filter_map(|directory| read_directory(&directory).ok()).flat_map(|content| content.networks).collect()
+    Ok(used)
 }
 
 /// The subnets of the host's addresses and routes.

@@ -6,3 +6,4 @@ mod overlay;
 mod readiness;
 mod remove;
 mod unknown_keys;
+mod unlisted;
