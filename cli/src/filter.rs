@@ -37,6 +37,8 @@ pub(crate) enum Filter {
 pub(crate) enum Usage {
     InUse,
     Unused,
+    /// This process cannot see the network's containers.
+    Unknown,
 }
 
 impl Filter {

@@ -10,7 +10,7 @@
 
 use cni::{Code, Error};
 use libcni::cache::Attachment;
-use libcni::configuration::{NetworkConfig, find_exact_network};
+use libcni::configuration::{NetworkConfig, find_exact_network, find_network};
 use libcni::endpoint::{Locator, NetnsState};
 use libcni::id::short_id;
 use libcni::metadata::Origin;
@@ -19,10 +19,13 @@ use libcni::sandbox::short_name;
 use networks::cluster::definitions;
 use networks::create::remote_overlays::{self, is_remote_overlay};
 use networks::properties::{driver, scope};
-use networks::remove::{IfInUse, OverlayRemoval, check_removable, remove_network, remove_without_file};
+use networks::remove::{
+    IfInUse, OverlayRemoval, check_has_no_file, check_removable, remove_network, remove_without_file,
+};
 use networks::store::{self, podman::is_manageable_here};
 use networks::text::readable::Readable;
 use serde_json::{Value, json};
+use system::process::is_root;
 use system::progress;
 
 use crate::arguments::{CreateArguments, InspectArguments, ListArguments, RemoveArguments};
@@ -46,34 +49,75 @@ pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<O
     let mut errors = Vec::new();
     let if_in_use = if arguments.force { IfInUse::Force } else { IfInUse::Refuse };
     for argument in progress::count("network", &arguments.networks) {
-        let network = match store::network_among(runtime, &networks, argument) {
-            // `cnm ls` also lists overlays that exist only on other hosts, so a script may pass such an overlay to
-            // `rm`. Do not fail with "not found". Release whatever this host still has of the overlay.
-            Err(_) if let Some(name) = overlay_without_file(runtime, argument) => {
-                match remove_without_file(runtime, &name) {
-                    // Other hosts may still have the overlay, so do not list it as removed.
-                    Ok(OverlayRemoval::OnlyThisHost) => {
-                        eprintln!("note: {argument} exists only on other hosts; remove it there")
-                    }
-                    Ok(OverlayRemoval::Complete) => removed.push(argument),
-                    Err(error) => errors.push(error),
-                }
-                continue;
-            }
-            // Like Docker: with --force, a missing network is not an error.
-            Err(error) if arguments.force && error.code == Code::InvalidConfig => continue,
-            network => network,
-        };
-        match network.and_then(|network| remove_one(runtime, &network, if_in_use).map(|()| network)) {
-            Ok(network) => {
+        let removal = match store::network_among(runtime, &networks, argument) {
+            Ok(network) => remove_one(runtime, &network, if_in_use).map(|()| {
                 networks.retain(|other| other.file != network.file);
-                removed.push(argument);
+                Removal::Removed
+            }),
+            Err(not_found) if not_found.code == Code::InvalidConfig => {
+                remove_unlisted(runtime, &networks, argument, if_in_use, not_found)
             }
+            Err(error) => Err(error),
+        };
+        match removal {
+            Ok(Removal::Removed) => removed.push(argument),
+            Ok(Removal::Skipped) => {}
             Err(error) => errors.push(error),
         }
     }
     let text = removed.iter().map(|name| format!("{name}\n")).collect();
     Ok(Output { text, json: json!(removed), errors })
+}
+
+/// What `cnm network rm` has done with one argument.
+enum Removal {
+    Removed,
+    /// The network does not exist, or exists only on other hosts.
+    Skipped,
+}
+
+/// Handles an argument of `cnm network rm` that selects none of this host's `networks`. `not_found` is the error of
+/// that lookup.
+fn remove_unlisted(
+    runtime: &Runtime,
+    networks: &[NetworkConfig],
+    argument: &str,
+    if_in_use: IfInUse,
+    not_found: Error,
+) -> Result<Removal, Error> {
+    check_has_no_file(runtime, networks, argument)?;
+    // `cnm ls` also lists overlays that exist only on other hosts, so a script may pass such an overlay to `rm`. Do not
+    // fail with "not found". Release whatever this host still has of the overlay.
+    if let Some(name) = overlay_without_file(runtime, argument) {
+        if remove_without_file(runtime, &name)? == OverlayRemoval::Complete {
+            return Ok(Removal::Removed);
+        }
+        eprintln!("note: {argument} exists only on other hosts; remove it there");
+        return Ok(Removal::Skipped);
+    }
+
+    let mut networks = networks.to_vec();
+    store::results::add_networks(runtime, &mut networks, &runtime.attachments()?);
+    if find_network(&networks, argument).is_some() {
+        // The network is known only from its containers, so cnm cannot delete its file.
+        return Err(not_found);
+    }
+    networks.extend(remote_overlays::list(runtime, &networks));
+    check_id_is_unambiguous(&networks, argument)?;
+
+    // Like Docker: with --force, a missing network is not an error.
+    if if_in_use == IfInUse::Force { Ok(Removal::Skipped) } else { Err(not_found) }
+}
+
+/// Fails if the ids of several networks begin with `argument`.
+fn check_id_is_unambiguous(networks: &[NetworkConfig], argument: &str) -> Result<(), Error> {
+    let matching = networks.iter().filter(|network| network.metadata.id.starts_with(argument));
+    let names: Vec<&str> = matching.map(|network| network.name.as_str()).collect();
+    if argument.is_empty() || names.len() < 2 {
+        return Ok(());
+    }
+    Err(Error::config(format!("several networks have an id that begins with {argument}"))
+        .with_details(format!("use one of their names: {}", names.join(", "))))
 }
 
 /// Resolves `argument` to the name of an overlay that has no configuration file on this host. Either other hosts have
@@ -114,7 +158,8 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
     networks.retain(|network| {
         let usage = match count_endpoints(network) {
             Some(1..) => Usage::InUse,
-            Some(0) | None => Usage::Unused,
+            Some(0) => Usage::Unused,
+            None => Usage::Unknown,
         };
         is_selected(&arguments.filter, network, usage)
     });
@@ -171,7 +216,12 @@ pub(crate) fn exists(runtime: &Runtime, argument: &str) -> Result<Output, Error>
     // Also search other hosts' overlays, and the networks that are known only from their containers' saved results.
     if find_exact_network(&networks, argument).is_none() {
         networks = remote_overlays::list(runtime, &networks);
-        store::results::add_networks(runtime, &mut networks, &runtime.cache.read().unwrap_or_default().attachments);
+        match runtime.cache.read() {
+            Ok(saved) => store::results::add_networks(runtime, &mut networks, &saved.attachments),
+            Err(error) if is_root() => return Err(error),
+            // Only root can read the saved results.
+            Err(_) => {}
+        }
     }
     match find_exact_network(&networks, argument) {
         Some(network) => Ok(Output::new(String::new(), json!({"name": network.name}))),

@@ -31,6 +31,7 @@ use crate::cni_status::is_invalid_configuration;
 use crate::engines::multi_engine;
 use crate::properties::has_pod_routes;
 use crate::remove::pruner::{PruneOptions, Pruner, Report};
+use crate::store::unlisted::Unlisted;
 use crate::{ingress, store};
 
 /// What a removal does if containers are still connected.
@@ -82,6 +83,20 @@ pub fn check_removable(network: &NetworkConfig) -> Result<(), Error> {
         .with_details(format!("remove it with `{command} network rm {name}`")))
 }
 
+/// Checks that no file has the network `argument`, a name or id that matches none of the `listed` networks.
+///
+/// # Errors
+/// If an invalid file or a file of nerdctl has the network, or if a file cannot be read.
+pub fn check_has_no_file(runtime: &Runtime, listed: &[NetworkConfig], argument: &str) -> Result<(), Error> {
+    let error = Error::config(format!("network {argument} cannot be removed"));
+    if let Some(advice) = store::invalid_file_advice(runtime, argument) {
+        return Err(error.with_details(advice));
+    }
+    let unlisted = Unlisted::read(runtime, listed)?;
+    let Some(file) = unlisted.find_file(argument) else { return Ok(()) };
+    Err(error.with_details(format!("cnm does not use its file {}; remove it with its own runtime", file.display())))
+}
+
 /// Whether [`remove_without_file`] has removed an overlay from the whole cluster, or only from this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OverlayRemoval {
@@ -121,7 +136,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     let name = &network.name;
     // The lock keeps `cnm connect` from connecting a container during the removal.
     let _lock = lock_network(name, LockMode::Exclusive)?;
-    if !network.file.exists() {
+    if !network.file.try_exists().map_err(|error| Error::io("read", &network.file, error))? {
         // Another command has removed the network since it was read.
         return Ok(Report::new(name));
     }
@@ -133,7 +148,10 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     // Remove the temporary network namespace that a killed cnm process may have left connected to this network. cnm
     // connects such a namespace in place of a container, to create the links that an overlay's routing mesh (the option
     // `ingress`) needs on a host without containers.
-    ingress::remove_stale_sandbox(runtime, network)?;
+    match ingress::remove_stale_sandbox(runtime, network) {
+        Err(error) if if_in_use == IfInUse::Force => warn_of_stale_state(runtime, &error),
+        removed => removed?,
+    }
     if if_in_use == IfInUse::Refuse {
         check_unused(runtime, network)?;
     }
@@ -145,7 +163,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         // - The user has given `--force`.
         // - The configuration is invalid. ADD would refuse it too, so it cannot be used to connect containers.
         Err(error) if if_in_use == IfInUse::Force || is_invalid_configuration(&error) => {
-            runtime.warn(format!("{error}; the network is removed anyway, but its links or rules may remain"));
+            warn_of_stale_state(runtime, &error);
             Report::new(name)
         }
         pruned => pruned?,
@@ -185,6 +203,10 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     Ok(pruned)
 }
 
+fn warn_of_stale_state(runtime: &Runtime, error: &Error) {
+    runtime.warn(format!("{error}; the network is removed anyway, but its links or rules may remain"));
+}
+
 /// Disconnects the containers that use cnm's own configuration file of a shared overlay.
 ///
 /// Docker, podman and `cnm` can share an overlay on one host, each with its own configuration file. `cnm network rm`
@@ -194,12 +216,15 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
 ///
 /// Does nothing if `network` was not created by `cnm network create`, for example if it is Docker's configuration.
 fn disconnect_cnm_containers(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
-    let mut attachments = runtime.attachments_to(&network.name)?;
     if network.metadata.origin != Origin::Cnm {
         return Ok(());
     }
-    attachments
-        .retain(|attachment| network_of(runtime, attachment).is_ok_and(|saved| saved.metadata.origin == Origin::Cnm));
+    let mut attachments = Vec::new();
+    for attachment in runtime.attachments_to(&network.name)? {
+        if network_of(runtime, &attachment)?.metadata.origin == Origin::Cnm {
+            attachments.push(attachment);
+        }
+    }
     if if_in_use == IfInUse::Refuse {
         refuse_running(&network.name, &attachments)?;
     }

@@ -57,6 +57,7 @@ fn commands_that_only_read_files_work_without_root() {
     let sandboxes = json("sandbox ls");
     assert_eq!((&sandboxes[0]["name"], &sandboxes[0]["endpoints"]), (&json!("web"), &json!(null)));
     assert!(as_nobody(&host, "ls").text().contains("net      first    local   -              ?\n"));
+    assert_eq!(as_nobody(&host, "ls --quiet --filter dangling=true").expect_success(), "");
     assert!(as_nobody(&host, "sandbox ls").text().contains("web    exists   ?\n"));
     for line in ["help", "--version"] {
         assert_eq!(as_nobody(&host, line).error_text(), "", "{line}");

@@ -223,3 +223,34 @@ fn the_sandbox_of_a_killed_command_does_not_keep_a_network_with_ingress() {
     assert_eq!(host.saved_results(), [""; 0]);
     assert!(!host.try_run("ip link show vx96").status.success());
 }
+
+#[test]
+fn an_ambiguous_id_is_an_error_even_with_force() {
+    let host = TestHost::new();
+    for (name, digit) in [("one", "1"), ("two", "2")] {
+        let id = format!("abcd{}", digit.repeat(60));
+        let list = json!({"cniVersion": "1.0.0", "name": name, "nerdctlID": id, "plugins": [{"type": "bridge"}]});
+        host.write_file(&format!("/run/conf/{name}.conflist"), list.to_string());
+    }
+
+    for line in ["rm abcd", "rm --force abcd", "rm --force ab"] {
+        host.assert_refuses(line, "use one of their names: one, two");
+    }
+    assert_eq!(host.cnm("rm --force abcd1"), "abcd1\n");
+}
+
+#[test]
+fn force_ignores_a_failed_del_of_a_killed_commands_sandbox() {
+    let host = TestHost::new();
+    let _one = host.sandbox("one");
+    host.add_bridge_and_fake_network();
+    host.cnm("connect net one");
+    let group = host.json("ip -j link show master br-net")[0]["group"].as_str().unwrap().parse::<u32>().unwrap();
+    host.cnm("disconnect net one");
+    let _stale = host.sandbox(&format!("cnm-ingress-{group:08x}"));
+    host.set_fake_error("second", "DEL", "busy");
+
+    host.assert_refuses("rm net", "busy");
+    assert!(host.cnm_warnings("rm --force net").contains("the network is removed anyway"));
+    assert_eq!(host.read_file("/run/conf/net.conflist"), None);
+}

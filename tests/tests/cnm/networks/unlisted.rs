@@ -79,3 +79,26 @@ fn root_creates_no_network_without_the_defaults_that_it_may_not_read() {
 
     assert!(error.contains("error: cannot read /etc/cni/cnm.toml"), "{error}");
 }
+
+#[test]
+fn forced_removal_fails_for_a_network_that_exists_and_stays() {
+    let host = TestHost::new();
+    let _one = host.sandbox("one");
+    host.write_file(FILE, web_network());
+    host.cnm("connect web one");
+
+    for fault in ["openat:error=EIO", "statx:error=EIO"] {
+        let removed = host.run_cnm_with_fault(FILE, fault, "rm --force web");
+        assert!(!removed.status.success() && removed.error_text().contains("Input/output error"), "{fault}");
+    }
+
+    host.write_file(FILE, web_network() + ",");
+    host.assert_refuses("rm --force web", &format!("its file {FILE} cannot be used"));
+    host.run(&format!("rm {FILE}"));
+    host.assert_refuses("rm --force web", "containers still use this network");
+    host.cnm("disconnect web one");
+    assert_eq!(host.cnm("rm --force web"), "");
+
+    host.write_file("/run/conf/default/nerdctl-web.conflist", web_network());
+    host.assert_refuses("rm --force web", "/run/conf/default/nerdctl-web.conflist");
+}
