@@ -33,9 +33,10 @@ pub(crate) fn connect(runtime: &Runtime, arguments: ConnectArguments, style: Sty
     let (network, attachment) = connect::connect(runtime, selector.clone(), options)
         .map_err(|error| mistakes::explain(runtime, &selector, "connect", error))?;
 
-    let mut ports = if has_ports { ports_text(style, &attachment) } else { String::new() };
+    let published = attachment.published_ports(&network);
+    let mut ports = if has_ports { ports_text(style, &published) } else { String::new() };
     // If ufw blocks a published port, print the `ufw route allow` command that opens the port.
-    if !attachment.port_mappings().is_empty() {
+    if !published.is_empty() {
         // Ignore a failure to read the firewall rules: the sandbox is already connected, and `cnm status` reports such
         // a failure.
         ports += &ufw_advice_for(std::slice::from_ref(&attachment)).unwrap_or_default();
@@ -99,13 +100,13 @@ pub(crate) fn check(runtime: &Runtime, arguments: AttachmentArguments, style: St
 }
 
 /// Returns a line for each published port, like `port 8080/tcp  to port 80`.
-fn ports_text(style: Style, attachment: &Attachment) -> String {
+fn ports_text(style: Style, mappings: &[PortMapping]) -> String {
     let line = |mapping: &PortMapping| {
         let port = format!("{}/{}", mapping.host_port, mapping.protocol);
         let address = mapping.host_ip.as_ref().map(|address| format!("at {address}, ")).unwrap_or_default();
         style.field("port", &port, &format!("{address}to port {}", mapping.container_port))
     };
-    attachment.port_mappings().iter().map(line).collect()
+    mappings.iter().map(line).collect()
 }
 
 /// Describes a result of ADD: interfaces, addresses, routes and DNS.

@@ -10,6 +10,7 @@ use libcni::container;
 use libcni::endpoint::{Locator, NetnsState};
 use libcni::metadata::Origin;
 use libcni::parallel;
+use libcni::plugin_chain::network_of;
 use libcni::port_mapping::PortMapping;
 use libcni::repair::{RepairMode, repair};
 use libcni::runtime::Runtime;
@@ -183,15 +184,20 @@ fn describe_container(runtime: &Runtime, locator: &Locator, attachment: &Attachm
         name: container::name_or_sandbox(attachment),
         ifname: attachment.ifname.clone(),
         addresses: attachment.addresses().into_iter().map(without_prefix_length).collect(),
-        ports: published_ports(attachment),
+        ports: published_ports(runtime, attachment),
         problems: find_container_problems(runtime, locator, attachment),
     }
 }
 
 /// Returns an attachment's published ports, like `8080→80/tcp`. They include the ports that Docker publishes itself,
 /// without the plugin `portmap`.
-fn published_ports(attachment: &Attachment) -> Vec<String> {
-    let mut mappings = attachment.port_mappings();
+fn published_ports(runtime: &Runtime, attachment: &Attachment) -> Vec<String> {
+    let mut mappings = match network_of(runtime, attachment) {
+        Ok(network) if network.metadata.origin != Origin::Docker => attachment.published_ports(&network),
+        // Docker publishes each port, even if the network has no `portmap`. Without the network's configuration, only
+        // the requested ports are known.
+        _ => attachment.port_mappings(),
+    };
     if let Some(dockers_ports) = attachment.capabilities.get(DOCKERS_PORTS) {
         mappings.extend(PortMapping::parse_list(dockers_ports));
     }

@@ -1,10 +1,14 @@
 //! Reads and writes the published ports of an attachment: the entries of the capability `portMappings`.
 
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
 use cni::json::same_key;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::cache::Attachment;
+use crate::configuration::NetworkConfig;
 
 /// The name of the capability by which a runtime passes published ports to the plugin `portmap`.
 pub const PORT_MAPPINGS: &str = "portMappings";
@@ -41,6 +45,12 @@ impl PortMapping {
             host_ip: text("hostIP").map(str::to_owned),
         })
     }
+
+    /// Returns the host address of the port, or `None` for all addresses. `default` is the network's `defaultHostIP`.
+    fn host_address(&self, default: Option<IpAddr>) -> Option<IpAddr> {
+        let address: Option<IpAddr> = self.host_ip.as_deref().and_then(|address| address.parse().ok());
+        address.map(|address| address.to_canonical()).or(default.filter(|default| *default != Ipv4Addr::UNSPECIFIED))
+    }
 }
 
 /// Returns the value of a key in a JSON object. Keys are case-insensitive, as in Go: containerd writes `HostPort`.
@@ -50,9 +60,45 @@ fn find_field<'a>(object: &'a Value, key: &str) -> Option<&'a Value> {
 }
 
 impl Attachment {
-    /// Returns the attachment's published ports.
+    /// Returns the ports that the runtime has requested, including those that are not published.
     pub fn port_mappings(&self) -> Vec<PortMapping> {
         self.capabilities.get(PORT_MAPPINGS).map(PortMapping::parse_list).unwrap_or_default()
+    }
+
+    /// Returns the requested ports that the attachment's `network` publishes. Leaves out the mappings that `portmap`
+    /// skips, as listed in `docs/reference/plugins/portmap.md`, and those at `::1`, which never answer.
+    pub fn published_ports(&self, network: &NetworkConfig) -> Vec<PortMapping> {
+        if !network.accepts_port_mappings() {
+            return Vec::new();
+        }
+        let default = network.portmaps().next().and_then(|portmap| portmap.default_host_ip());
+        let has_ipv4 = self.ips().any(|ip| ip.is_ipv4());
+        let has_ipv6 = self.ips().any(|ip| ip.is_ipv6());
+
+        let mut published = Vec::new();
+        let mut by_host_port: HashMap<_, Vec<PortMapping>> = HashMap::new();
+        for mapping in self.port_mappings() {
+            let address = mapping.host_address(default);
+            let same_port = by_host_port.entry((mapping.protocol.clone(), mapping.host_port)).or_default();
+            let is_taken = same_port.iter().any(|earlier| {
+                earlier.container_port != mapping.container_port && overlap(earlier.host_address(default), address)
+            });
+            if is_taken {
+                continue;
+            }
+            same_port.push(mapping.clone());
+
+            let is_published = match address {
+                Some(IpAddr::V6(address)) => has_ipv6 && address != Ipv6Addr::LOCALHOST,
+                Some(IpAddr::V4(address)) if !address.is_unspecified() => has_ipv4,
+                // For an IPv6-only container, 0.0.0.0 means all addresses.
+                _ => has_ipv4 || has_ipv6,
+            };
+            if is_published {
+                published.push(mapping);
+            }
+        }
+        published
     }
 
     /// Appends a port to the attachment's `portMappings`. The existing entries are left unchanged, even if they are
@@ -63,6 +109,22 @@ impl Attachment {
         } else {
             self.capabilities.insert(PORT_MAPPINGS.into(), json!([mapping]));
         }
+    }
+}
+
+impl NetworkConfig {
+    /// Whether one of the network's plugins gets the ports to publish.
+    pub fn accepts_port_mappings(&self) -> bool {
+        self.plugins.iter().any(|plugin| plugin.capabilities.iter().any(|name| name == PORT_MAPPINGS))
+    }
+}
+
+/// Whether two host addresses of one port get the same connections. `None` stands for both wildcard addresses. A
+/// specific address takes precedence over a wildcard address, so these two do not overlap.
+fn overlap(first: Option<IpAddr>, second: Option<IpAddr>) -> bool {
+    match (first, second) {
+        (None, Some(address)) | (Some(address), None) => address.is_unspecified(),
+        _ => first == second,
     }
 }
 
@@ -81,6 +143,33 @@ mod tests {
             {"HostPort": 8080, "ContainerPort": 80, "Protocol": "TCP", "HostIP": ""},
         ]);
         assert_eq!(PortMapping::parse_list(&list), [web_port(), web_port()]);
+    }
+
+    /// Returns the container ports that `portmap` publishes for a container with the address `ip`. The mappings have
+    /// the `host_ips`, the host port 8080, and the container ports 1, 2, …
+    fn published(default_host_ip: &str, ip: Option<&str>, host_ips: &[&str]) -> Vec<u16> {
+        let portmap =
+            json!({"type": "portmap", "capabilities": {"portMappings": true}, "defaultHostIP": default_host_ip});
+        let list = json!({"name": "web", "plugins": [portmap]}).to_string();
+        let network = NetworkConfig::from_saved(list.as_bytes(), "/nonexistent".as_ref()).unwrap();
+        let result = json!({"ips": [{"address": ip}]}).as_object().cloned();
+        let mut attachment = Attachment { result, ..Attachment::default() };
+        for (host_ip, container_port) in host_ips.iter().zip(1..) {
+            let host_ip = Some((*host_ip).to_owned());
+            attachment.add_port_mapping(&PortMapping { container_port, host_ip, ..web_port() });
+        }
+        attachment.published_ports(&network).iter().map(|mapping| mapping.container_port).collect()
+    }
+
+    #[test]
+    fn skipped_mappings_are_not_published() {
+        let ipv4 = Some("10.1.2.3/24");
+        let ipv6 = Some("fd00::3/64");
+        assert_eq!(published("0.0.0.0", ipv4, &["::", "2001:db8::1", "::ffff:192.0.2.1", "0.0.0.0"]), [3, 4]);
+        assert_eq!(published("0.0.0.0", ipv6, &["192.0.2.1", "::1", "2001:db8::1", "0.0.0.0"]), [3, 4]);
+        assert_eq!(published("0.0.0.0", ipv4, &["", "0.0.0.0", "192.0.2.1", "192.0.2.1"]), [1, 3]);
+        assert_eq!(published("127.0.0.1", ipv6, &["", "::"]), [2]);
+        assert!(published("0.0.0.0", None, &[""]).is_empty());
     }
 
     #[test]

@@ -3,7 +3,6 @@
 //! The plugins cannot check for listening processes: podman and nerdctl bind the ports themselves before they call a
 //! plugin, so every port would seem to be in use.
 
-use std::io::ErrorKind::AddrInUse;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 
 use cni::{Code, Error};
@@ -11,13 +10,15 @@ use libcni::container;
 use libcni::port_mapping::PortMapping;
 use linux::Linux;
 use model::{ALL_LINKS, Kernel, Netns};
+use nix::errno::Errno;
 
 use crate::held_ports::HeldPort;
 
 /// The port of DNS.
 const DNS_PORT: u16 = 53;
 
-/// Fails if a process listens on a host port of `mappings`, or if another container publishes the port.
+/// Fails if a process listens on a host port of `mappings`, or if another container publishes the port. The error
+/// then has [`Code::InvalidEnvironment`].
 ///
 /// `default_host_ip` is the host address at which the network publishes mappings without `hostIP`. `held` lists the
 /// ports that other containers publish, whether with nftables or with iptables.
@@ -75,12 +76,13 @@ fn find_listener(
     if let Some(ip) = host_ip
         && !ip.is_unspecified()
     {
-        return Ok(is_port_in_use(protocol, ip, port).then_some(ip));
+        return Ok(is_port_in_use(protocol, ip, port)?.then_some(ip));
     }
 
     // If the port can be bound at the wildcard addresses, no process listens on it at any address.
-    let wildcards = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
-    if !wildcards.into_iter().any(|ip| is_port_in_use(protocol, ip, port)) {
+    if !is_port_in_use(protocol, Ipv4Addr::UNSPECIFIED.into(), port)?
+        && !is_port_in_use(protocol, Ipv6Addr::UNSPECIFIED.into(), port)?
+    {
         return Ok(None);
     }
     // Some process listens on the port. That is a conflict only at an address where the port will be published. For
@@ -89,7 +91,7 @@ fn find_listener(
         // COMPAT(0.1.0-beta): `cnm-resolver` listens on port 53 of the gateway addresses, for containers that were
         // connected by 0.1.0-beta. Those sockets are not a conflict.
         let is_resolver = port == DNS_PORT && resolver_addresses.contains(&ip);
-        if !is_resolver && is_port_in_use(protocol, ip, port) {
+        if !is_resolver && is_port_in_use(protocol, ip, port)? {
             return Ok(Some(ip));
         }
     }
@@ -97,14 +99,22 @@ fn find_listener(
 }
 
 /// Whether binding a TCP or UDP port fails with EADDRINUSE. Always false for other protocols.
-fn is_port_in_use(protocol: &str, ip: IpAddr, port: u16) -> bool {
+fn is_port_in_use(protocol: &str, ip: IpAddr, port: u16) -> Result<bool, Error> {
     let address = SocketAddr::new(ip, port);
     let result = match protocol {
         "tcp" => TcpListener::bind(address).map(drop),
         "udp" => UdpSocket::bind(address).map(drop),
         _ => Ok(()),
     };
-    result.is_err_and(|error| error.kind() == AddrInUse)
+    let Err(error) = result else { return Ok(false) };
+    match error.raw_os_error().map(Errno::from_raw) {
+        Some(Errno::EADDRINUSE) => Ok(true),
+        // The host lacks the address or its family, so no process listens there.
+        Some(Errno::EADDRNOTAVAIL | Errno::EAFNOSUPPORT | Errno::EINVAL | Errno::ENODEV) => Ok(false),
+        // Publishing needs no socket, so it must work without the permission to bind the port.
+        Some(Errno::EACCES | Errno::EPERM) => Ok(false),
+        _ => Err(Error::new(Code::Io, format!("cannot test whether port {port}/{protocol} is free: {error}"))),
+    }
 }
 
 /// Returns the addresses at which a port without `hostIP` is published. These are the host's addresses, with two

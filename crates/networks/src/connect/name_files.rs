@@ -60,9 +60,12 @@ pub fn update_all(runtime: &Runtime) {
         && let Ok(attachments) = runtime.attachments()
     {
         for path in names.iter().map(|name| linux::named_netns::path(name)) {
-            // Pass no attachments for a deleted sandbox, so that `update` deletes its files.
-            let attachments = if path.exists() { attachments.as_slice() } else { &[] };
-            update(runtime, &path.to_string_lossy(), attachments);
+            match path.try_exists() {
+                Ok(true) => update(runtime, &path.to_string_lossy(), &attachments),
+                // Pass no attachments for a deleted sandbox, so that `update` deletes its files.
+                Ok(false) => update(runtime, &path.to_string_lossy(), []),
+                Err(error) => runtime.warn(format!("cannot update the DNS settings of {}: {error}", path.display())),
+            }
         }
     }
 }
@@ -123,7 +126,10 @@ fn write(directory: &Path, resolv_conf: &str) -> io::Result<()> {
         if generated.contains(&path) {
             // Overwrite the file in place: running processes have it bind-mounted, and would not see a replacement.
             fs::write(&path, text)?;
-        } else if path.symlink_metadata().is_err() {
+        } else if let Err(error) = path.symlink_metadata() {
+            if error.kind() != ErrorKind::NotFound {
+                return Err(error);
+            }
             file::replace(&path, &directory.join(".cnm-new"), text.as_bytes(), Access::Public, Durability::Volatile)?;
             // Every user in the sandbox must be able to read the file, regardless of the umask.
             fs::set_permissions(&path, Permissions::from_mode(0o644))?;

@@ -5,10 +5,10 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use cni::Error;
+use cni::{Code, Error};
 use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
-use libcni::port_mapping::{PORT_MAPPINGS, PortMapping};
+use libcni::port_mapping::PortMapping;
 
 use crate::connect::host_ports::check_host_ports;
 
@@ -59,6 +59,23 @@ impl Publish {
         let ports = self.host_ports.as_ref().filter(|ports| ports.len() == self.container_ports.len())?;
         Some(ports.start() + (container_port - self.container_ports.start()))
     }
+
+    /// Returns the next of the `candidates` that is not among the `taken_ports`, and on which no process listens.
+    fn find_free_port(
+        &self,
+        container_port: u16,
+        candidates: &mut RangeInclusive<u16>,
+        taken_ports: &HashSet<u16>,
+    ) -> Result<Option<u16>, Error> {
+        for host_port in candidates.filter(|port| !taken_ports.contains(port)) {
+            match check_host_ports(&[self.mapping(host_port, container_port)], None, &[]) {
+                Ok(()) => return Ok(Some(host_port)),
+                Err(in_use) if in_use.code == Code::InvalidEnvironment => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
 }
 
 fn parse_ports(text: &str) -> Result<RangeInclusive<u16>, String> {
@@ -85,7 +102,7 @@ pub(super) fn add_ports(
     if requests.is_empty() {
         return Ok(());
     }
-    if !network.plugins.iter().any(|plugin| plugin.capabilities.iter().any(|name| name == PORT_MAPPINGS)) {
+    if !network.accepts_port_mappings() {
         return Err(Error::config(format!("--publish: network {} cannot publish ports", network.name))
             .with_details("use a network with the plugin `portmap`, for example one from `cnm network create NAME`"));
     }
@@ -107,14 +124,12 @@ pub(super) fn add_ports(
         ))
         .with_details("choose other host ports, or stop a container or program that uses one of these");
         for port in request.container_ports.clone() {
-            // A port is free if no container publishes it (`taken_ports`) and no process listens on it
-            // (`check_host_ports`).
-            let is_free = |host_port: &u16| {
-                !taken_ports.contains(host_port)
-                    && check_host_ports(&[request.mapping(*host_port, port)], None, &[]).is_ok()
+            let host_port = match request.fixed_host_port(port) {
+                Some(host_port) => host_port,
+                None => {
+                    request.find_free_port(port, &mut candidates, &taken_ports)?.ok_or_else(|| no_free_port.clone())?
+                }
             };
-            let host_port = request.fixed_host_port(port).or_else(|| candidates.find(is_free));
-            let host_port = host_port.ok_or_else(|| no_free_port.clone())?;
             taken_ports.insert(host_port);
             attachment.add_port_mapping(&request.mapping(host_port, port));
         }

@@ -39,3 +39,18 @@ web  bridge  10.80.0.0/24
         "{text}"
     );
 }
+
+#[test]
+fn only_published_ports_are_listed() {
+    let host = TestHost::new();
+    let _sandboxes = ["one", "two"].map(|name| host.sandbox(name));
+    host.cnm("network create web");
+
+    let printed = host.cnm("connect web one -p [::]:8080:80 -p 8081:80");
+    assert!(printed.contains("8081/tcp") && !printed.contains("8080/tcp"), "{printed}");
+    assert_eq!(host.cnm_json("graph web")[0]["containers"][0]["ports"], json!(["8081→80/tcp"]));
+
+    // The built-in network has no `portmap`.
+    host.cnm(&format!("connect bridge two --cap {}", json!({"portMappings": [{"hostPort": 82, "containerPort": 80}]})));
+    assert_eq!(host.cnm_json("graph bridge")[0]["containers"][0]["ports"], json!([]));
+}

@@ -1,6 +1,6 @@
 //! What `cnm connect` does for a sandbox in place of a container runtime: DNS settings and published ports.
 
-use crate::test_host::TestHost;
+use crate::test_host::{TestHost, cnm_program};
 
 #[test]
 fn a_sandbox_finds_names_beside_systemd_resolved_until_it_is_disconnected() {
@@ -50,6 +50,35 @@ fn ports_are_published_with_the_syntax_of_docker() {
     host.assert_refuses("connect bridge two -p 80", "network bridge cannot publish ports");
     assert!(host.cnm("connect web two -p 80").contains("32769/tcp"));
     host.cnm("rm -f web");
+}
+
+#[test]
+fn a_port_that_cannot_be_tested_is_not_free() {
+    let host = TestHost::new();
+    let _one = host.sandbox("one");
+    host.cnm("create --disable-dns web");
+
+    // `listen` is the last step of the test, and `cnm connect` has no other use for it.
+    let strace = "strace -o /dev/null -e inject=listen:error=ENOMEM";
+    for ports in ["8080:80", "80"] {
+        let line = format!("env NETCONFPATH=/run/conf {strace} {} connect web one -p {ports}", cnm_program());
+        let error = host.try_run(&line).error_text();
+        assert!(error.contains("cannot test whether port"), "{error}");
+    }
+}
+
+#[test]
+fn the_users_resolv_conf_is_kept_if_it_cannot_be_examined() {
+    const FILE: &str = "/etc/netns/mine/resolv.conf";
+    let host = TestHost::new();
+    let _mine = host.sandbox("mine");
+    host.write_file(FILE, "nameserver 192.0.2.53\n");
+    host.cnm("create web");
+
+    let connected = host.run_cnm_with_fault(FILE, "statx:error=EIO", "connect web mine");
+
+    assert!(connected.error_text().contains("cannot update the DNS settings"), "{}", connected.error_text());
+    assert_eq!(host.read_file(FILE).unwrap(), "nameserver 192.0.2.53\n");
 }
 
 #[test]
