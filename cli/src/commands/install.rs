@@ -120,7 +120,7 @@ fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result
         let path = bin_dir.join(command);
         // Skip a binary that is missing or already in place. Both can happen after `cargo install`: the user may not
         // have built `overlay-agent`, and cargo may have put `cnm` directly into `bin_dir`.
-        if source.exists() && !is_same_file(&source, &path) {
+        if exists(&source)? && !is_same_file(&source, &path) {
             files.push(Item::Binary { source, path });
         }
     }
@@ -137,6 +137,10 @@ fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result
     Ok(files)
 }
 
+fn exists(path: &Path) -> Result<bool, Error> {
+    path.try_exists().map_err(|error| Error::io("read", path, error))
+}
+
 /// Installs the files. Then restarts the daemons and systemd units, and updates the running containers' networking.
 fn install_and_activate(
     runtime: &Runtime,
@@ -146,8 +150,11 @@ fn install_and_activate(
 ) -> Result<Output, Error> {
     // Record the systemd units that `start_units` must enable. Record only new units: the administrator may have
     // disabled an existing one.
-    let new_units = DEFAULT_UNITS.into_iter().filter(|unit| !layout.unit_dir.join(unit).exists());
-    installation.pending_units().extend(new_units.map(String::from));
+    for unit in DEFAULT_UNITS {
+        if !exists(&layout.unit_dir.join(unit))? {
+            installation.pending_units().insert(unit.to_owned());
+        }
+    }
     // cnm creates its state directories on demand. Record those that do not exist yet as part of the installation, so
     // that `cnm uninstall` deletes them.
     for directory in STATE_DIRECTORIES {

@@ -2,7 +2,9 @@
 //! directory's subdirectory `replaced-by-cnm` until `cnm uninstall` restores it.
 
 use std::collections::HashMap;
-use std::fs::{self, Metadata};
+use std::fs::{self, FileType, Metadata};
+use std::io;
+use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -12,7 +14,7 @@ use networks::repair::mark_endpoints::REPLACED;
 use system::file::{self, copy_identity};
 use system::programs::is_own_binary;
 
-use super::transaction::{Content, Transaction, parent};
+use super::transaction::{Content, Transaction, find_metadata, parent};
 
 /// Returns the path of a plugin's backup.
 pub(super) fn backup_path(plugin: &Path) -> PathBuf {
@@ -24,7 +26,7 @@ pub(super) fn find_foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Err
     let mut is_cnm_by_identity = HashMap::new();
     let mut foreign = Vec::new();
     for path in paths {
-        let Ok(metadata) = path.symlink_metadata() else { continue };
+        let Some(metadata) = find_metadata(path)? else { continue };
         // COMPAT(0.2.0): a hard link of `UNIQUE_PLUGIN` (a plugin that only cnm has) belongs to cnm, whatever its
         // content is.
         //
@@ -59,6 +61,19 @@ fn is_backed_up(plugin: &Path) -> bool {
     plugin.symlink_metadata().is_ok_and(|metadata| is_link_of(&metadata, &backup_path(plugin)))
 }
 
+/// Whether two existing paths are files with the same content, or symlinks with the same target.
+fn have_same_content(first: &Path, second: &Path) -> Result<bool, Error> {
+    let read = |path: &Path| -> io::Result<(FileType, Vec<u8>)> {
+        let kind = path.symlink_metadata()?.file_type();
+        let content =
+            if kind.is_symlink() { fs::read_link(path)?.into_os_string().into_vec() } else { fs::read(path)? };
+        Ok((kind, content))
+    };
+    let first_content = read(first).map_err(|error| Error::io("read", first, error))?;
+    let second_content = read(second).map_err(|error| Error::io("read", second, error))?;
+    Ok(first_content == second_content)
+}
+
 /// Adds the backup of a plugin to the files that `transaction` will install. An earlier backup with different content
 /// is kept under a numbered name, like `bridge.1`.
 pub(super) fn stage_backup(transaction: &mut Transaction, plugin: &Path) -> Result<(), Error> {
@@ -66,14 +81,12 @@ pub(super) fn stage_backup(transaction: &mut Transaction, plugin: &Path) -> Resu
         return Ok(());
     }
     let backup = backup_path(plugin);
-    let is_equal = || {
-        fs::read(plugin).is_ok_and(|content| fs::read(&backup).is_ok_and(|backup_content| backup_content == content))
-    };
-    if backup.symlink_metadata().is_ok() && !is_equal() {
-        let mut numbered = (1..=u32::MAX).map(|number| backup.with_extension(number.to_string()));
-        if let Some(unused_path) = numbered.find(|path| path.symlink_metadata().is_err()) {
-            transaction.stage(&unused_path, Content::Link(&backup))?;
+    if find_metadata(&backup)?.is_some() && !have_same_content(plugin, &backup)? {
+        let mut number = 1_u32;
+        while find_metadata(&backup.with_extension(number.to_string()))?.is_some() {
+            number += 1;
         }
+        transaction.stage(&backup.with_extension(number.to_string()), Content::Link(&backup))?;
     }
     transaction.stage(&backup, Content::Link(plugin))
 }
@@ -85,10 +98,14 @@ pub(super) fn restore(plugins: &[PathBuf]) -> Result<Vec<PathBuf>, Error> {
     let mut restored = Vec::new();
     for path in plugins {
         let backup = backup_path(path);
-        if is_backed_up(path) {
+        if find_metadata(&backup)?.is_none() {
+            continue;
+        }
+        let is_foreign = foreign.contains(&path);
+        if is_backed_up(path) || (is_foreign && have_same_content(path, &backup)?) {
             // The plugin was never replaced, so only its backup must be deleted.
             file::remove(&backup).map_err(|error| Error::io("delete", &backup, error))?;
-        } else if backup.symlink_metadata().is_ok() && !foreign.contains(&path) {
+        } else if !is_foreign {
             fs::rename(&backup, path).map_err(|error| Error::io("restore", path, error))?;
             restored.push(path.clone());
         }

@@ -18,7 +18,7 @@ use system::running::{self, RunningProcess, Signal};
 use system::upgrade::Relaunch;
 use system::wait::wait_until;
 
-use super::units::{AGENT_UNIT, REPAIR_UNIT, systemctl};
+use super::units::{AGENT_UNIT, REPAIR_UNIT, is_active, systemctl};
 
 /// How long to wait for a daemon to come back with its new binary. The timeout applies in two cases:
 ///
@@ -62,7 +62,7 @@ pub(crate) fn replace_daemons() -> Result<Vec<String>, Error> {
 
 /// Restarts a unit if it is active. `systemctl try-restart` is unsuitable, because it fails for a missing unit.
 fn try_restart(unit: &str) -> io::Result<()> {
-    if systemctl(&["is-active", unit]).is_ok() { systemctl(&["restart", unit]).map(drop) } else { Ok(()) }
+    if is_active(unit)? { systemctl(&["restart", unit]).map(drop) } else { Ok(()) }
 }
 
 /// The daemons that an upgrade replaces.

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use system::file;
 
 use backups::{backup_path, find_foreign_files};
-use transaction::{Content, Transaction, delete_staging, parent, remove_if_empty};
+use transaction::{Content, Transaction, delete_staging, find_metadata, parent, remove_if_empty};
 
 /// The path of the [`Record`], the list of installed files, relative to the `share` directory.
 const RECORD: &str = "cnm/installed.json";
@@ -86,6 +86,7 @@ impl Installation {
         match fs::read(path).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
             Ok(record) => installation.record = record,
             Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) if error.raw_os_error().is_some() => return Err(Error::io("read", path, error)),
             Err(error) => {
                 return Err(Error::io("read", path, error).with_details("delete it, and run `cnm install` again"));
             }
@@ -120,7 +121,7 @@ impl Installation {
     /// Records a directory and its ancestors if they do not exist yet, so that [`Self::remove`] deletes them when they
     /// are empty.
     pub(crate) fn record_missing(&mut self, directory: &Path) {
-        for missing in directory.ancestors().take_while(|directory| !directory.exists()) {
+        for missing in directory.ancestors().take_while(|directory| matches!(directory.try_exists(), Ok(false))) {
             self.record.directories.insert(self.without_root(missing));
         }
     }
@@ -215,8 +216,12 @@ impl Installation {
         // - Another installer has overwritten the plugin (`foreign`), so the file is not cnm's.
         // - The plugin has a backup, which `restore_plugins` renames over it. Deleting the plugin first would leave a
         //   moment without any plugin of that name, and a runtime may call the plugin at any time.
-        let must_delete = |path: &&PathBuf| !foreign.contains(path) && backup_path(path).symlink_metadata().is_err();
-        let plugins_to_delete: Vec<&PathBuf> = plugins.iter().filter(must_delete).collect();
+        let mut plugins_to_delete = Vec::new();
+        for path in &plugins {
+            if !foreign.contains(&path) && find_metadata(&backup_path(path))?.is_none() {
+                plugins_to_delete.push(path);
+            }
+        }
         let restored = self.restore_plugins()?;
         plugins_to_delete.into_iter().try_for_each(|path| remove_file(path))?;
 

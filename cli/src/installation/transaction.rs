@@ -4,19 +4,22 @@
 //! starts a plugin meanwhile gets the old or the new binary, and never the error "text file busy".
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, symlink};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use cni::Error;
 use system::file;
 
-/// The staging subdirectory. It holds the new files, and hard links to the old files for a rollback.
+/// The staging subdirectory. It holds the new files, and the old files for a rollback.
 const STAGING: &str = ".cnm-install";
 /// COMPAT(0.2.0): the names of the temporary files that cnm 0.2.0 leaves behind if `cnm install` is killed.
 const EARLIER_STAGING: [&str; 2] = [".cnm-new", ".cnm-link"];
+/// The errors that mean that a hard link is impossible. A file system without hard links returns EPERM or EOPNOTSUPP.
+const CANNOT_LINK: [ErrorKind; 4] =
+    [ErrorKind::CrossesDevices, ErrorKind::PermissionDenied, ErrorKind::TooManyLinks, ErrorKind::Unsupported];
 
 /// The content of a file to install.
 #[derive(Clone, Copy)]
@@ -28,7 +31,7 @@ pub(super) enum Content<'a> {
     SharedBinary(&'a Path),
     /// A text file with this content.
     Text(&'a str),
-    /// A hard link to the file at the given path.
+    /// A hard link to the file at the given path, or else a copy.
     Link(&'a Path),
 }
 
@@ -36,7 +39,7 @@ pub(super) enum Content<'a> {
 struct Staged {
     path: PathBuf,
     new: PathBuf,
-    /// A hard link to the replaced file, for a rollback. `None` if `path` did not exist.
+    /// The replaced file, kept for a rollback. `None` if `path` did not exist.
     old: Option<PathBuf>,
 }
 
@@ -94,7 +97,7 @@ impl Transaction {
     }
 
     /// Writes the new file to `.cnm-install/new-NAME` in the directory of `path`. If `path` exists, keeps the old file
-    /// as the hard link `.cnm-install/old-NAME`.
+    /// as `.cnm-install/old-NAME`.
     fn try_stage(&mut self, path: &Path, content: Content<'_>) -> io::Result<()> {
         let directory = parent(path);
         if self.directories.insert(directory.to_owned()) {
@@ -112,9 +115,9 @@ impl Transaction {
             Content::Binary(source) => self.copy_binary(source, &new),
             Content::SharedBinary(source) => self.share_binary(source, &new),
             Content::Text(text) => self.write(&new, 0o644, |file| file.write_all(text.as_bytes())),
-            Content::Link(original) => fs::hard_link(original, &new),
+            Content::Link(original) => link_or_copy(original, &new),
         }?;
-        let old = match fs::hard_link(path, &old) {
+        let old = match link_or_copy(path, &old) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             linked => linked.map(|()| Some(old))?,
         };
@@ -128,9 +131,6 @@ impl Transaction {
 
     /// Creates `path` as a hard link to an already staged copy of `source`. Copies `source` if that is not possible.
     fn share_binary(&mut self, source: &Path, path: &Path) -> io::Result<()> {
-        // A file system without hard links returns EPERM or EOPNOTSUPP.
-        const CANNOT_LINK: [ErrorKind; 3] =
-            [ErrorKind::CrossesDevices, ErrorKind::PermissionDenied, ErrorKind::Unsupported];
         if let Some(copy) = self.shared_copies.get(source) {
             match fs::hard_link(copy, path) {
                 Err(error) if CANNOT_LINK.contains(&error.kind()) => {}
@@ -186,6 +186,37 @@ impl Transaction {
         self.directories.iter().try_for_each(|directory| {
             delete_staging(directory).map_err(|error| Error::io("delete", directory.join(STAGING), error))
         })
+    }
+}
+
+/// Creates `path` as a hard link to the file or symlink `original`. On a file system without hard links, creates a copy
+/// with the same owner, permissions and modification time.
+fn link_or_copy(original: &Path, path: &Path) -> io::Result<()> {
+    match fs::hard_link(original, path) {
+        Err(error) if CANNOT_LINK.contains(&error.kind()) => {}
+        linked => return linked,
+    }
+
+    let metadata = original.symlink_metadata()?;
+    if metadata.is_symlink() {
+        return symlink(fs::read_link(original)?, path);
+    }
+    let mut copy = File::create_new(path)?;
+    io::copy(&mut File::open(original)?, &mut copy)?;
+    let created = copy.metadata()?;
+    if (created.uid(), created.gid()) != (metadata.uid(), metadata.gid()) {
+        fchown(&copy, Some(metadata.uid()), Some(metadata.gid()))?;
+    }
+    copy.set_permissions(metadata.permissions())?;
+    copy.set_modified(metadata.modified()?)?;
+    copy.sync_all()
+}
+
+/// Returns the metadata of a file or symlink, or `None` if it does not exist.
+pub(super) fn find_metadata(path: &Path) -> Result<Option<Metadata>, Error> {
+    match path.symlink_metadata() {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        metadata => metadata.map(Some).map_err(|error| Error::io("read", path, error)),
     }
 }
 

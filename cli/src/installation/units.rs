@@ -6,6 +6,7 @@ use std::path::Path;
 
 use cni::Error;
 use libcni::runtime::DEFAULT_CNI_PATH;
+use system::process::{self, Call};
 use system::programs;
 
 /// The unit of `overlay-agent`.
@@ -21,6 +22,24 @@ pub(crate) const DEFAULT_UNITS: [&str; 2] = [REPAIR_UNIT, DOCKER_UNIT];
 /// Runs `systemctl`, and returns its output.
 pub(crate) fn systemctl(arguments: &[&str]) -> io::Result<String> {
     programs::systemctl(arguments).map_err(io::Error::other)
+}
+
+/// Whether a unit is active. A missing unit is not.
+///
+/// # Errors
+/// If `systemctl` cannot be run, or cannot ask systemd.
+pub(crate) fn is_active(unit: &str) -> io::Result<bool> {
+    let program = programs::find("systemctl", "systemd").map_err(io::Error::other)?;
+    let output = process::run(&Call { arguments: &["is-active", unit], ..Call::new(&program) })?;
+    match output.status.code() {
+        Some(0) => Ok(true),
+        // systemctl(1): 3 means that the unit is not active, and 4 that there is no such unit.
+        Some(3 | 4) => Ok(false),
+        _ => {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            Err(io::Error::other(format!("systemctl is-active {unit}: {}: {}", output.ending(), stderr.trim())))
+        }
+    }
 }
 
 /// Starts each of cnm's units that is enabled but not running. Returns the text to print, with a line `started UNIT`

@@ -20,7 +20,7 @@ mod slow {
     const PLUGINS: &str = "#!/bin/sh\n# /run/cnm.lock\ntest \"$1\" = --plugins && echo bridge ptp\n";
     /// A `systemctl` that only knows which units are enabled.
     const SYSTEMCTL: &str = "#!/bin/sh\ncase $1 in enable) touch /run/enabled/$3;; disable) rm -f /run/enabled/$3;; \
-                             is-*) test -e /run/enabled/$2;; esac\n";
+                             is-*) test -e /run/enabled/$2 || exit 3;; esac\n";
     /// A wrapper for a command that the package's scripts run. It counts the calls that concern three of the plugins,
     /// and fails at the call number `$FAIL`.
     const WRAPPER: &str = "#!/bin/sh\ncase \"$*\" in */bandwidth* | */dummy* | */vrf*)

@@ -226,6 +226,43 @@ fn podmans_drivers_share_one_copy_on_another_file_system() {
     assert_eq!(count_copies_of_cnm(&host, ""), 2);
 }
 
+/// A command prefix that imitates a file system without hard links.
+const NO_HARD_LINKS: &str = "strace -o /dev/null -e inject=linkat:error=EPERM";
+
+#[test]
+fn plugins_are_replaced_and_restored_without_hard_links() {
+    let host = host_with_small_plugins();
+    host.run("chown 7:8 /opt/cni/bin/bridge");
+    let describe = || host.run("stat -c %u:%g:%a:%y /opt/cni/bin/bridge");
+    let (files, bridge) = (list_files(&host, "/opt /usr/local"), describe());
+
+    for _ in 0..2 {
+        host.run(&format!("{NO_HARD_LINKS} {CNM} install --root /"));
+        assert_eq!(host.list_directory("/opt/cni/bin/replaced-by-cnm"), ["bridge", "portmap"]);
+    }
+    host.run(&format!("{NO_HARD_LINKS} {CNM} uninstall --root /"));
+
+    assert_eq!((list_files(&host, "/opt /usr/local"), describe()), (files, bridge));
+    assert_eq!(host.read_file("/opt/cni/bin/bridge").unwrap(), "other bridge");
+}
+
+#[test]
+fn a_failed_stat_loses_no_plugin_of_another_project() {
+    let host = host_with_small_plugins();
+    let assert_fails = |path: &str, command: &str| {
+        let strace = format!("strace -o /dev/null -P {path} -e inject=statx:error=EIO:when=1");
+        let error = host.try_run(&format!("{strace} {CNM} {command} --root /")).error_text();
+        assert!(error.contains(&format!("cannot read {path}")), "{command}: {error}");
+    };
+
+    assert_fails("/opt/cni/bin/bridge", "install");
+    host.run(&format!("{CNM} install --root /"));
+    assert_fails("/opt/cni/bin/replaced-by-cnm/bridge", "uninstall");
+    host.run(&format!("{CNM} uninstall --root /"));
+
+    assert_eq!(host.read_file("/opt/cni/bin/bridge").unwrap(), "other bridge");
+}
+
 /// These tests copy all binaries, which are large without optimisation.
 mod slow {
     use super::*;
