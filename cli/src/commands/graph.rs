@@ -43,14 +43,14 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
     let mut kernel = if is_root() { Some(Linux::open(None)?) } else { None };
 
     let names = select_networks(runtime, arguments, &configurations, &attachments, kernel.as_mut())?;
-    let status = query_agent(arguments, &configurations);
+    let status = query_agent(runtime, arguments, &configurations);
     let ports = list_ingress_ports(&status);
     let locator = Locator::default();
     let mut containers = describe_containers(runtime, &locator, &attachments, &names);
 
     let mut networks = Vec::new();
     for name in progress::count("network", names) {
-        let mut network = describe_network(&name, &configurations, kernel.as_mut())?;
+        let mut network = describe_network(runtime, &name, &configurations, kernel.as_mut())?;
         network.ports = ports.iter().filter(|port| port.network == name).map(describe_port).collect();
         add_containers(&mut network, &locator, containers.remove(name.as_str()).unwrap_or_default());
         network.sort();
@@ -94,17 +94,26 @@ fn select_networks(
 
 /// Asks `overlay-agent` for the ingress ports and, for an SVG image, whether the other hosts are reachable. Returns an
 /// empty status if the graph needs neither, or if the agent cannot be asked.
-fn query_agent(arguments: &GraphArguments, configurations: &[NetworkConfig]) -> Status {
+fn query_agent(runtime: &Runtime, arguments: &GraphArguments, configurations: &[NetworkConfig]) -> Status {
     if !is_root() {
         return Status::default();
     }
-    if arguments.svg {
-        agent::examine_hosts().unwrap_or_default()
+    let status = if arguments.svg {
+        agent::examine_hosts()
     } else if configurations.iter().any(has_ingress) {
-        agent::status().unwrap_or_default()
+        agent::status()
     } else {
+        return Status::default();
+    };
+
+    let needs_agent =
+        configurations.iter().any(|network| network.overlay().is_some_and(|overlay| overlay.uses_agent()));
+    status.unwrap_or_else(|error| {
+        if needs_agent {
+            runtime.warn(format!("other hosts and ingress ports are not shown: {error}"));
+        }
         Status::default()
-    }
+    })
 }
 
 /// Describes the containers of the named networks in parallel, and groups them by network name.
@@ -128,13 +137,14 @@ fn describe_containers<'a>(
 
 /// Describes a network's driver and subnets, and reports a deleted configuration file as a problem.
 fn describe_network(
+    runtime: &Runtime,
     name: &str,
     configurations: &[NetworkConfig],
     kernel: Option<&mut Linux>,
 ) -> Result<GraphNetwork, Error> {
     let mut network = GraphNetwork { name: name.to_owned(), ..GraphNetwork::default() };
     let Some(configuration) = configurations.iter().find(|configuration| configuration.name == name) else {
-        network.problems = problems_without_file(kernel, name)?;
+        network.problems = problems_without_file(runtime, kernel, name)?;
         return Ok(network);
     };
 
@@ -144,7 +154,7 @@ fn describe_network(
     // runtime saved at a container's ADD. If `cnm`, podman or Docker has created the network, the file was therefore
     // deleted. Any other program (`Origin::Other`) may just keep its file in a directory that cnm does not read.
     if configuration.is_from_cached_result && configuration.metadata.origin != Origin::Other {
-        network.problems = problems_without_file(kernel, name)?;
+        network.problems = problems_without_file(runtime, kernel, name)?;
     }
     Ok(network)
 }
@@ -166,9 +176,13 @@ fn describe_port(port: &PublishedPort) -> String {
     format!("{} of all hosts → {}", port.port, port.containers.join(", "))
 }
 
-/// Returns the problems to show for a network whose configuration file was deleted: the deletion itself, and any host
-/// links that the network has left unused. Finding the links requires root; for other users, `kernel` is `None`.
-fn problems_without_file(kernel: Option<&mut Linux>, name: &str) -> Result<Vec<String>, Error> {
+/// Returns the problems to show for a network without a usable configuration file: the file's error, or else its
+/// deletion and any host links that are left unused. Finding the links requires root; for other users, `kernel` is
+/// `None`.
+fn problems_without_file(runtime: &Runtime, kernel: Option<&mut Linux>, name: &str) -> Result<Vec<String>, Error> {
+    if let Some(advice) = store::invalid_file_advice(runtime, name) {
+        return Ok(vec![advice]);
+    }
     let mut problems = vec!["its configuration file was deleted".to_owned()];
     let links = kernel.map_or(Ok(Vec::new()), |kernel| lifecycle::unused_links(kernel, name))?;
     if !links.is_empty() {

@@ -23,8 +23,10 @@ pub(crate) enum Listener {
     Running(Option<RunningProcess>),
     /// The daemon has exited without deleting its socket.
     Dead,
-    /// The socket file does not exist, or cannot be accessed.
+    /// The socket file does not exist.
     Absent,
+    /// The connection has failed for another reason, such as a missing permission. The daemon may be running.
+    Unknown,
 }
 
 impl Listener {
@@ -37,7 +39,8 @@ impl Listener {
             // `peer` returns the daemon's PID. `&[]` accepts a process with any command line.
             Ok(stream) => Self::Running(peer(stream).and_then(|id| RunningProcess::open(id, &[]))),
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => Self::Dead,
-            Err(_) => Self::Absent,
+            Err(error) if error.kind() == ErrorKind::NotFound => Self::Absent,
+            Err(_) => Self::Unknown,
         }
     }
 }
@@ -125,4 +128,17 @@ pub(crate) fn kill_hung_daemons() -> impl Iterator<Item = &'static str> {
         .into_iter()
         .filter(|daemon| daemon.ping_and_kill_if_hung() == DaemonHealth::Hung)
         .map(|daemon| daemon.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_socket_means_that_the_daemon_is_absent() {
+        let listener = |kind: ErrorKind| Listener::from_connection(&Err(kind.into()));
+        assert!(matches!(listener(ErrorKind::NotFound), Listener::Absent));
+        assert!(matches!(listener(ErrorKind::PermissionDenied), Listener::Unknown));
+        assert!(matches!(listener(ErrorKind::OutOfMemory), Listener::Unknown));
+    }
 }

@@ -432,6 +432,9 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     // Send test packets to find out whether a firewall cuts the container off. Fail only if a chain's policy or
     // catch-all rule drops the packets. If a more specific rule drops them, assume that the administrator wants that.
     let probes = probes::run(std::slice::from_ref(&network), std::slice::from_ref(&attachment), ProbedPorts::None);
+    if let Some(error) = &probes.failure {
+        runtime.note(format!("connections through the firewall were not tested: {error}"));
+    }
     if let Some(cut_off) = probes.cut_off.into_iter().find(|cut_off| cut_off.is_default_drop) {
         return Err(cut_off.error);
     }

@@ -17,7 +17,7 @@ use crate::daemon_socket::{Listener, OnDemandDaemon, on_demand_daemons};
 pub struct Daemon {
     /// The name of the daemon's binary or systemd unit.
     pub name: &'static str,
-    /// `running`, `failed`, `stopped`, or `not needed`.
+    /// `running`, `failed`, `stopped`, `not needed`, or `unknown`.
     pub state: &'static str,
 }
 
@@ -34,6 +34,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Ve
             Listener::Running(_) => "running",
             Listener::Dead => "stopped",
             Listener::Absent => "not needed",
+            Listener::Unknown => "unknown",
         };
         daemons.push(Daemon { name, state });
     }

@@ -131,7 +131,7 @@ fn network_or_advice(runtime: &Runtime, argument: &str, advice: &str) -> Result<
 }
 
 /// Returns the reason and the remedy if the network with this name or id is missing because its file is invalid.
-pub(crate) fn invalid_file_advice(runtime: &Runtime, argument: &str) -> Option<String> {
+pub fn invalid_file_advice(runtime: &Runtime, argument: &str) -> Option<String> {
     let invalid_files = read_networks(runtime).unwrap_or_default().invalid_files;
     let (file, reason) = invalid_files.iter().find(|(file, _)| {
         guess_network_names(file).iter().any(|name| name == argument || is_prefix_of(argument, &network_id(name)))

@@ -30,6 +30,9 @@ web  bridge  10.80.0.0/24
     assert!(host.cnm("graph --svg").starts_with("<svg xmlns="));
     assert_eq!(host.cnm_json("graph web")[0]["containers"][1]["ports"], json!(["8080→80/tcp"]));
     assert!(host.cnm_error("graph wep").contains("there is no network wep"));
+    host.write_file("/run/conf/zz-web.conflist", "");
+    let problem = host.cnm_json("graph web")[0]["problems"][0].to_string();
+    assert!(problem.contains("zz-web.conflist cannot be used"), "{problem}");
     host.run("rm /run/conf/zz-web.conflist");
     let text = host.cnm("graph");
     assert!(

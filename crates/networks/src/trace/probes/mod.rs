@@ -47,6 +47,9 @@ pub struct Probes {
     /// Warnings about the firewall for networks that could not be probed, each with the network's name.
     #[serde(skip)]
     pub(crate) warnings: Vec<(String, Error)>,
+    /// The error that has ended the probes early. `not_probed` has it, too.
+    #[serde(skip)]
+    pub(crate) failure: Option<Error>,
 }
 
 /// The result of one probe.
@@ -83,6 +86,7 @@ pub(crate) fn run(networks: &[NetworkConfig], attachments: &[Attachment], ports:
     });
     if let Err(error) = probed {
         results.not_probed.push(format!("connections through the firewall: {error}"));
+        results.failure = Some(error);
     }
     results
 }
