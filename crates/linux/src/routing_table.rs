@@ -25,6 +25,9 @@ const RTM_F_LOOKUP_TABLE: u32 = 0x1000;
 const RTM_F_CLONED: u32 = 0x200;
 /// The flag of a rule with `not`, which applies to the packets that its selectors do not match.
 const FIB_RULE_INVERT: u32 = 2;
+/// The selectors of a rule that are not parsed: `FRA_TUN_ID`, `FRA_OIFNAME`, `FRA_L3MDEV`, `FRA_UID_RANGE`,
+/// `FRA_IP_PROTO`, `FRA_SPORT_RANGE`, `FRA_DPORT_RANGE`, `FRA_DSCP` and `FRA_FLOWLABEL`.
+const OTHER_SELECTORS: [u16; 9] = [12, 17, 19, 20, 22, 23, 24, 25, 26];
 
 /// A packet that the host sends or forwards.
 #[derive(Debug, Clone, Copy)]
@@ -94,6 +97,8 @@ struct Rule {
     iif: Option<String>,
     mark: u32,
     mark_mask: u32,
+    /// Whether the rule has a selector that is not parsed.
+    has_other_selectors: bool,
     is_inverted: bool,
     /// What the rule does (`FR_ACT_*`): for example, look up `table`, or reject the packet.
     action: u8,
@@ -218,24 +223,26 @@ impl RoutingTable {
     }
 
     /// Returns the policy routing rules that may apply to a packet, in their order.
-    ///
-    /// A normal rule is included if its addresses, fwmark and input interface match the packet. Other selectors, such
-    /// as ports, are not parsed.
-    ///
-    /// An inverted rule (`ip rule add not …`) of the packet's address family is always included. Even if all parsed
-    /// selectors match, an unparsed selector may differ, and the rule would then apply.
-    fn rules_for(&mut self, Packet { to, from, mark }: Packet<'_>) -> Result<Vec<Rule>, KernelError> {
+    fn rules_for(&mut self, packet: Packet<'_>) -> Result<Vec<Rule>, KernelError> {
         let list = |batch: &mut Batch| batch.list(RTM_GETRULE, &[0; HEADER]);
         let mut rules = self.0.dump(Netns::Host, "list routing rules", list, parse_rule)?;
-        rules.retain(|rule| {
-            let link = from.map_or("lo", |source| source.link_name);
-            let matches = rule.dst.contains(&to)
-                && from.map_or(rule.src.prefix_len() == 0, |source| rule.src.contains(&source.address))
-                && (rule.mark ^ mark) & rule.mark_mask == 0
-                && rule.iif.as_ref().is_none_or(|iif| iif == link);
-            Family::of(rule.dst.addr()) == Family::of(to) && (matches || rule.is_inverted)
-        });
+        rules.retain(|rule| rule.may_apply_to(packet));
         Ok(rules)
+    }
+}
+
+impl Rule {
+    /// Whether the rule may apply to a packet. A selector that is not parsed may or may not match.
+    fn may_apply_to(&self, Packet { to, from, mark }: Packet<'_>) -> bool {
+        if Family::of(self.dst.addr()) != Family::of(to) {
+            return false;
+        }
+        let link = from.map_or("lo", |source| source.link_name);
+        let matches = self.dst.contains(&to)
+            && from.map_or(self.src.prefix_len() == 0, |source| self.src.contains(&source.address))
+            && (self.mark ^ mark) & self.mark_mask == 0
+            && self.iif.as_ref().is_none_or(|iif| iif == link);
+        if self.is_inverted { !matches || self.has_other_selectors } else { matches }
     }
 }
 
@@ -329,8 +336,37 @@ fn parse_rule(message: &Message<'_>) -> Option<Rule> {
         iif: attributes.find(FRA_IIFNAME).map(read_text),
         mark: attributes.find(FRA_FWMARK).map_or(0, read_u32),
         mark_mask: attributes.find(FRA_FWMASK).map_or(0, read_u32),
+        has_other_selectors: header[offset::TOS] != 0
+            || OTHER_SELECTORS.into_iter().any(|kind| attributes.find(kind).is_some()),
         is_inverted: read_u32(&header[offset::FLAGS..]) & FIB_RULE_INVERT != 0,
         action: header[offset::ACTION],
         table,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_inverted_rule_does_not_apply_to_a_packet_that_its_selectors_match() {
+        let rule = Rule {
+            priority: 100,
+            src: IpNet::default(),
+            dst: IpNet::default(),
+            iif: None,
+            mark: 7,
+            mark_mask: u32::MAX,
+            has_other_selectors: false,
+            is_inverted: true,
+            action: RTN_PROHIBIT,
+            table: 0,
+        };
+        let unmarked = Packet::to(IpAddr::from([192, 0, 2, 1]));
+        let marked = Packet { mark: 7, ..unmarked };
+
+        assert!(rule.may_apply_to(unmarked));
+        assert!(!rule.may_apply_to(marked));
+        assert!(Rule { has_other_selectors: true, ..rule }.may_apply_to(marked));
+    }
 }

@@ -11,6 +11,7 @@ pub(crate) mod offset {
     pub(crate) const FAMILY: usize = 0;
     pub(crate) const DST_LEN: usize = 1;
     pub(crate) const SRC_LEN: usize = 2;
+    pub(crate) const TOS: usize = 3;
     pub(crate) const TABLE: usize = 4;
     pub(crate) const PROTOCOL: usize = 5;
     pub(crate) const SCOPE: usize = 6;
