@@ -155,7 +155,7 @@ impl TestHost {
     }
 
     /// Runs `cnm` under strace, which makes system calls on `path` fail. `fault` names the calls and their error, like
-    /// `openat:error=EIO:when=1`.
+    /// `?open,openat:error=EIO:when=1`.
     pub(crate) fn run_cnm_with_fault(&self, path: &str, fault: &str, line: &str) -> Finished {
         let variables: Vec<String> = self.variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let strace = format!("strace -o /dev/null -P {path} -e inject={fault}");

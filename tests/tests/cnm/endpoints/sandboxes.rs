@@ -75,7 +75,7 @@ fn the_users_resolv_conf_is_kept_if_it_cannot_be_examined() {
     host.write_file(FILE, "nameserver 192.0.2.53\n");
     host.cnm("create web");
 
-    let connected = host.run_cnm_with_fault(FILE, "statx:error=EIO", "connect web mine");
+    let connected = host.run_cnm_with_fault(FILE, "%%stat:error=EIO", "connect web mine");
 
     assert!(connected.error_text().contains("cannot update the DNS settings"), "{}", connected.error_text());
     assert_eq!(host.read_file(FILE).unwrap(), "nameserver 192.0.2.53\n");

@@ -250,7 +250,7 @@ fn plugins_are_replaced_and_restored_without_hard_links() {
 fn a_failed_stat_loses_no_plugin_of_another_project() {
     let host = host_with_small_plugins();
     let assert_fails = |path: &str, command: &str| {
-        let strace = format!("strace -o /dev/null -P {path} -e inject=statx:error=EIO:when=1");
+        let strace = format!("strace -o /dev/null -P {path} -e inject=%%stat:error=EIO:when=1");
         let error = host.try_run(&format!("{strace} {CNM} {command} --root /")).error_text();
         assert!(error.contains(&format!("cannot read {path}")), "{command}: {error}");
     };

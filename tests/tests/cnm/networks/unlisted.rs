@@ -1,4 +1,4 @@
-//! Networks that cnm cannot use: those of other programs, and those whose file is invalid or unreadable.
+//! Networks that cnm cannot use: other programs' networks, and networks whose file is invalid or unreadable.
 
 use serde_json::json;
 
@@ -32,7 +32,7 @@ fn the_name_subnet_and_bridge_of_nerdctls_network_or_of_an_invalid_file_are_not_
 #[test]
 fn the_name_of_another_programs_network_is_not_free_while_it_has_containers() {
     let host = TestHost::new();
-    let one = host.sandbox("one");
+    let _one = host.sandbox("one");
     host.write_file(FILE, web_network());
     host.cnm("connect web one");
     host.run(&format!("mv {FILE} /run/elsewhere"));
@@ -45,7 +45,6 @@ fn the_name_of_another_programs_network_is_not_free_while_it_has_containers() {
     host.cnm("connect web one");
     host.run("rm /run/conf/zz-web.conflist");
     host.cnm("create --subnet 10.8.0.0/24 web");
-    drop(one);
 }
 
 #[test]
@@ -58,15 +57,15 @@ fn a_failed_read_makes_no_name_subnet_or_bridge_look_free() {
         let host = TestHost::new();
         host.write_file(file, web_network());
 
-        for fault in ["openat:error=EIO", "openat:error=EACCES", "openat:error=EIO:when=1"] {
+        for fault in ["?open,openat:error=EIO", "?open,openat:error=EACCES", "?open,openat:error=EIO:when=1"] {
             for arguments in CONFLICTS {
                 let created = host.run_cnm_with_fault(unreadable, fault, &format!("create {arguments}"));
                 assert!(!created.status.success(), "{unreadable}, {fault}: {arguments}");
             }
         }
-        let error = host.run_cnm_with_fault(unreadable, "openat:error=EIO", "create db").error_text();
+        let error = host.run_cnm_with_fault(unreadable, "?open,openat:error=EIO", "create db").error_text();
         assert!(error.contains(&format!("{unreadable}: Input/output error")), "{error}");
-        let _ = host.run_cnm_with_fault("/run/calls", "openat:error=EIO", "create db").expect_success();
+        let _ = host.run_cnm_with_fault("/run/calls", "?open,openat:error=EIO", "create db").expect_success();
     }
 }
 
@@ -75,7 +74,7 @@ fn root_creates_no_network_without_the_defaults_that_it_may_not_read() {
     let host = TestHost::new();
     host.write_file("/etc/cni/cnm.toml", "default-network-opts.bridge.icc = false\n");
 
-    let error = host.run_cnm_with_fault("/etc/cni/cnm.toml", "openat:error=EACCES", "create web").error_text();
+    let error = host.run_cnm_with_fault("/etc/cni/cnm.toml", "?open,openat:error=EACCES", "create web").error_text();
 
     assert!(error.contains("error: cannot read /etc/cni/cnm.toml"), "{error}");
 }
@@ -87,7 +86,7 @@ fn forced_removal_fails_for_a_network_that_exists_and_stays() {
     host.write_file(FILE, web_network());
     host.cnm("connect web one");
 
-    for fault in ["openat:error=EIO", "statx:error=EIO"] {
+    for fault in ["?open,openat:error=EIO", "%%stat:error=EIO"] {
         let removed = host.run_cnm_with_fault(FILE, fault, "rm --force web");
         assert!(!removed.status.success() && removed.error_text().contains("Input/output error"), "{fault}");
     }
