@@ -15,6 +15,7 @@ use crate::new_network::error::{Cause, NetworkError};
 use crate::new_network::options::{ENABLE_IPV4, ENABLE_IPV6, replace_key_with_option};
 use crate::new_network::{Driver, Families, NewSubnet, dns_plugin, mtu};
 use crate::store::subnets::{self, UsedSubnet, find_overlap};
+use crate::store::unlisted::Unlisted;
 
 /// The maximum length of a new network's name.
 ///
@@ -31,19 +32,55 @@ pub fn check_name_length(name: &str) -> Result<(), Error> {
         .with_details(format!("use at most {MAX_NAME_LENGTH}, because it becomes a part of file names")))
 }
 
-/// Checks that no existing network uses the new network's bridge. A new network with a VLAN or with `mode=unmanaged`
-/// may share a bridge.
+/// The VLAN of a bridge port for which no VLAN is configured.
+const DEFAULT_VLAN: u16 = 1;
+
+/// Checks that no existing network uses the new network's bridge. A new network may share a bridge if it has a VLAN of
+/// its own, or `mode=unmanaged`.
 pub fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(), Error> {
     let conf = new.driver_conf();
     let Some(name) = conf.bridge() else { return Ok(()) };
-    if conf.has_vlan() || conf.is_unmanaged()? {
+    if conf.is_unmanaged()? {
         return Ok(());
     }
-    match networks.iter().find(|other| other.driver_conf().bridge() == Some(name)) {
-        None => Ok(()),
-        Some(other) => Err(Error::config(format!("network {} has the bridge {name} already", other.name))
-            .with_details("choose another name for the bridge, or leave it out")),
+
+    for other in networks.iter().filter(|other| other.bridge_name().as_deref() == Some(name)) {
+        let Some(vlan) = conf.vlan() else {
+            return Err(Error::config(format!("network {} has the bridge {name} already", other.name))
+                .with_details("choose another name for the bridge, or leave it out"));
+        };
+        if vlan == other.driver_conf().vlan().unwrap_or(DEFAULT_VLAN) {
+            return Err(Error::config(format!("network {} has VLAN {vlan} of the bridge {name} already", other.name))
+                .with_details("choose another VLAN or another bridge"));
+        }
     }
+    Ok(())
+}
+
+/// Checks that the new network's name and bridge are not in a file that `networks` lacks: a file of nerdctl, or an
+/// invalid file. Two networks of one name would share their address reservations and firewall rules.
+pub fn check_unlisted_networks(
+    runtime: &Runtime,
+    new: &NetworkConfig,
+    networks: &[NetworkConfig],
+) -> Result<(), Error> {
+    let unlisted = Unlisted::read(runtime, networks)?;
+    // Docker's driver saves a network before it learns the network's name, so the file may be the new network's own.
+    if let Some(file) = unlisted.find_file(&new.name).filter(|file| *file != new.file.as_path()) {
+        return Err(Error::config(format!("network {} exists already, in {}", new.name, file.display()))
+            .with_details("choose another name"));
+    }
+
+    let conf = new.driver_conf();
+    if let Some(bridge) = conf.bridge()
+        && !conf.is_unmanaged()?
+        && let Some(file) = unlisted.invalid_files.iter().find(|file| file.values("bridge").contains(&bridge))
+    {
+        return Err(Error::config(format!("the invalid file {} has the bridge {bridge} already", file.path.display()))
+            .with_details("correct or delete that file"));
+    }
+    let others: Vec<NetworkConfig> = unlisted.networks.into_iter().filter(|other| other.file != new.file).collect();
+    check_bridge(new, &others)
 }
 
 /// Checks that the burst of each bandwidth limit is large enough for one packet of the network's MTU. The kernel drops
@@ -126,7 +163,7 @@ pub fn complete_subnets(
         runtime.note(format!("the subnet {subnet} is not used, because IPv{version} is switched off"));
     }
 
-    let mut used = subnets::of_networks(networks, &runtime.config_dir);
+    let mut used = subnets::of_networks(runtime, networks)?;
     // A network that the host routes must not overlap the host's addresses and routes. Networks like macvlan are
     // exempt, because they usually share the subnet of the host's LAN.
     if driver.is_routed_by_host() {
@@ -221,5 +258,22 @@ mod tests {
         let other = network_after_loopback(r#"{"type": "bridge", "bridge": "other"}"#);
         assert!(check_bridge(&nomad, &[other]).is_ok());
         assert!(check_bridge(&nomad, std::slice::from_ref(&nomad)).is_err());
+    }
+
+    #[test]
+    fn networks_share_a_bridge_only_in_different_vlans() {
+        let network = |keys: &str| network_after_loopback(&format!(r#"{{"type": "bridge", {keys}}}"#));
+        for (existing, new, is_accepted) in [
+            (r#""bridge": "br0", "vlan": 7"#, r#""bridge": "br0", "vlan": 8"#, true),
+            (r#""bridge": "br0", "vlan": 7"#, r#""bridge": "br1", "vlan": 7"#, true),
+            (r#""bridge": "br0", "vlan": 7"#, r#""bridge": "br0", "vlan": 7"#, false),
+            (r#""bridge": "br0", "vlan": 7"#, r#""bridge": "br0", "vlan": 7, "unmanaged": true"#, true),
+            (r#""bridge": "br0""#, r#""bridge": "br0", "vlan": 7"#, true),
+            (r#""bridge": "br0""#, r#""bridge": "br0", "vlan": 1"#, false),
+            (r#""bridge": "br0""#, r#""bridge": "br0", "vlan": 0"#, false),
+            (r#""vlan": 7"#, r#""bridge": "cni0", "vlan": 7"#, false),
+        ] {
+            assert_eq!(check_bridge(&network(new), &[network(existing)]).is_ok(), is_accepted, "{existing}; {new}");
+        }
     }
 }

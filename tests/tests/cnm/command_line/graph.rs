@@ -30,6 +30,9 @@ web  bridge  10.80.0.0/24
     assert!(host.cnm("graph --svg").starts_with("<svg xmlns="));
     assert_eq!(host.cnm_json("graph web")[0]["containers"][1]["ports"], json!(["8080→80/tcp"]));
     assert!(host.cnm_error("graph wep").contains("there is no network wep"));
+    host.write_file("/run/conf/zz-web.conflist", "");
+    let problem = host.cnm_json("graph web")[0]["problems"][0].to_string();
+    assert!(problem.contains("zz-web.conflist cannot be used"), "{problem}");
     host.run("rm /run/conf/zz-web.conflist");
     let text = host.cnm("graph");
     assert!(
@@ -38,4 +41,19 @@ web  bridge  10.80.0.0/24
         ),
         "{text}"
     );
+}
+
+#[test]
+fn only_published_ports_are_listed() {
+    let host = TestHost::new();
+    let _sandboxes = ["one", "two"].map(|name| host.sandbox(name));
+    host.cnm("network create web");
+
+    let printed = host.cnm("connect web one -p [::]:8080:80 -p 8081:80");
+    assert!(printed.contains("8081/tcp") && !printed.contains("8080/tcp"), "{printed}");
+    assert_eq!(host.cnm_json("graph web")[0]["containers"][0]["ports"], json!(["8081→80/tcp"]));
+
+    // The built-in network has no `portmap`.
+    host.cnm(&format!("connect bridge two --cap {}", json!({"portMappings": [{"hostPort": 82, "containerPort": 80}]})));
+    assert_eq!(host.cnm_json("graph bridge")[0]["containers"][0]["ports"], json!([]));
 }
