@@ -16,41 +16,44 @@ use regex_lite::Regex;
 /// The path of the sysctl allowlist. As with the reference plugin, it cannot be configured.
 const ALLOWLIST: &str = "/etc/cni/tuning/allowlist.conf";
 
-/// Reads the allowlist file. `None` means that it does not exist: then all sysctls below `net.` are allowed.
-pub(crate) fn read() -> Result<Option<String>, Error> {
-    match fs::read(ALLOWLIST) {
-        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Error::io("read", ALLOWLIST, error)),
-    }
-}
+/// The regular expressions in the allowlist file.
+pub(crate) struct Allowlist(Vec<Regex>);
 
-/// Checks that all sysctls in `keys` are allowed. `list` is the content of the allowlist file.
-///
-/// # Errors
-/// If a sysctl is not allowed, or a line is not a valid regular expression.
-pub(crate) fn check<'a>(list: &str, keys: impl Iterator<Item = &'a str>) -> Result<(), Error> {
-    let lines: Vec<&str> = list.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    let compile = |line: &&str| {
-        Regex::new(line).map_err(|error| {
-            Error::config(format!("{ALLOWLIST}: {line:?} is not a regular expression: {error}"))
-                .with_details("each line must be a regular expression in the syntax of RE2, without Unicode classes")
-        })
-    };
-    let allowed: Vec<Regex> = lines.iter().map(compile).collect::<Result<_, _>>()?;
-    for key in keys {
-        if !allowed.iter().any(|line| line.is_match(key)) {
-            return Err(Error::config(format!(
-                "Sysctl {key} is not allowed. Only the following sysctls are allowed: [{}]",
-                lines.join(" ")
-            ))
-            .with_details(format!(
-                "{ALLOWLIST} lists the allowed sysctls; add a line for this sysctl, or remove the sysctl from \
-                 the network"
-            )));
+impl Allowlist {
+    /// Reads the allowlist file. `None` means that it does not exist: then all sysctls below `net.` are allowed.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or a line is not a valid regular expression.
+    pub(crate) fn read() -> Result<Option<Self>, Error> {
+        match fs::read(ALLOWLIST) {
+            Ok(bytes) => Self::parse(&String::from_utf8_lossy(&bytes)).map(Some),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(Error::io("read", ALLOWLIST, error)),
         }
     }
-    Ok(())
+
+    fn parse(text: &str) -> Result<Self, Error> {
+        let compile = |line: &str| {
+            Regex::new(line).map_err(|error| {
+                Error::config(format!("{ALLOWLIST}: {line:?} is not a regular expression: {error}"))
+                    .with_details("each line must be a regular expression in the syntax of RE2, without Unicode classes")
+            })
+        };
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+        Ok(Self(lines.map(compile).collect::<Result<_, _>>()?))
+    }
+
+    /// Fails if the sysctl `key` is not allowed.
+    pub(crate) fn check(&self, key: &str) -> Result<(), Error> {
+        if self.0.iter().any(|line| line.is_match(key)) {
+            return Ok(());
+        }
+        let lines: Vec<&str> = self.0.iter().map(Regex::as_str).collect();
+        let msg = format!("Sysctl {key} is not allowed. Only the following sysctls are allowed: [{}]", lines.join(" "));
+        Err(Error::config(msg).with_details(format!(
+            "{ALLOWLIST} lists the allowed sysctls; add a line for this sysctl, or remove the sysctl from the network"
+        )))
+    }
 }
 
 #[cfg(test)]
@@ -58,7 +61,7 @@ mod tests {
     use super::*;
 
     fn check_one(list: &str, key: &str) -> Result<(), String> {
-        check(list, [key].into_iter()).map_err(|error| error.msg)
+        Allowlist::parse(list).and_then(|list| list.check(key)).map_err(|error| error.msg)
     }
 
     #[test]

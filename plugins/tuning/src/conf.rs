@@ -8,7 +8,8 @@ use ipnet::IpNet;
 use model::Attributes;
 use model::configuration::{MacSource, is_deleting, mtu, wanted_mac};
 
-use crate::{allowlist, sysctl};
+use crate::allowlist::Allowlist;
+use crate::sysctl;
 
 /// Default of `dataDir`, where ADD saves the interface's original settings for DEL to restore. The reference plugin
 /// uses the same directory.
@@ -41,17 +42,33 @@ pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
 
     let args = request.args_cni()?;
     let sources: Vec<&Node<'_>> = std::iter::once(&conf).chain(&args).collect();
-    let entries = sysctl_entries(&sources)?;
-    // CHECK only reads the sysctls, so the allowlist does not apply to it.
-    let sets_sysctls = !entries.is_empty() && request.command != Command::Check;
-    // The administrator can limit the permitted sysctls in `/etc/cni/tuning/allowlist.conf`.
-    if sets_sysctls && let Some(list) = allowlist::read()? {
-        allowlist::check(&list, entries.iter().map(|entry| entry.key))?;
-    }
-
+    let entries = select_allowed(request, sysctl_entries(&sources)?)?;
     let sysctls = parse_sysctls(&entries, &request.ifname)?;
     let unreachable = conf.list("unreachable")?.iter().map(Node::as_cidr).collect::<Result<_, _>>()?;
     Ok(Tuner { sysctls, attributes: parse_attributes(request, &sources)?, unreachable, directory })
+}
+
+/// Returns the `entries` that the administrator's allowlist permits.
+///
+/// # Errors
+/// For ADD and STATUS, if a sysctl is not allowed. REPAIR only omits that sysctl, so that it still restores the others.
+fn select_allowed<'a>(request: &Request, entries: Vec<SysctlEntry<'a>>) -> Result<Vec<SysctlEntry<'a>>, Error> {
+    // CHECK only reads the sysctls, and a repair of the host leaves them alone.
+    let sets_sysctls = if request.is_repair { !request.is_host_only() } else { request.command != Command::Check };
+    if entries.is_empty() || !sets_sysctls {
+        return Ok(entries);
+    }
+    let Some(allowlist) = Allowlist::read()? else { return Ok(entries) };
+
+    let mut allowed = Vec::new();
+    for entry in entries {
+        match allowlist.check(entry.key) {
+            Ok(()) => allowed.push(entry),
+            Err(error) if request.is_repair => eprintln!("warning: a repair does not set this sysctl: {}", error.msg),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(allowed)
 }
 
 /// An entry of the object `sysctl`.

@@ -99,8 +99,18 @@ fn check_usable(
     spec: &LinkSpec,
     link: &Link,
 ) -> Result<(), Error> {
-    // `UntilLastEndpoint` means that the link is deleted when this network's last container leaves. That would cut off
-    // any other network on the link, so refuse to share it.
+    refuse_sharing(network, lifetime, spec, link)?;
+
+    // Leave `up`, `promisc`, `nf_call_iptables` and `mac` out of the comparison, because `ensure` can correct them on
+    // an existing link.
+    let fixed_settings = LinkSpec { up: false, promisc: false, nf_call_iptables: false, mac: None, ..spec.clone() };
+    compare_link(link, &fixed_settings, parent_or_master_index(session, spec)?)
+        .map_err(|difference| link_errors::unusable(link, spec, network, &difference))
+}
+
+/// Fails if `link` belongs to another network, and `lifetime` is [`LinkLifetime::UntilLastEndpoint`]. Such a link is
+/// deleted when this network's last container leaves, which would cut off the other network.
+fn refuse_sharing(network: &str, lifetime: LinkLifetime, spec: &LinkSpec, link: &Link) -> Result<(), Error> {
     if lifetime == LinkLifetime::UntilLastEndpoint
         && let Some(other) = other_network(link, network)
     {
@@ -109,12 +119,7 @@ fn check_usable(
              the other network first",
         ));
     }
-
-    // Leave `up`, `promisc`, `nf_call_iptables` and `mac` out of the comparison, because `ensure` can correct them on
-    // an existing link.
-    let fixed_settings = LinkSpec { up: false, promisc: false, nf_call_iptables: false, mac: None, ..spec.clone() };
-    compare_link(link, &fixed_settings, parent_or_master_index(session, spec)?)
-        .map_err(|difference| link_errors::unusable(link, spec, network, &difference))
+    Ok(())
 }
 
 /// Changes the MAC address of a bridge. If the bridge is up, makes the kernel announce the new address, so that the
@@ -220,8 +225,17 @@ pub(super) fn create(session: &mut Session<'_>, network: &str, spec: &LinkSpec) 
 
 /// Repairs an existing shared link: attaches it to its bridge again and, if it is a VXLAN device, restores its MTU.
 /// [`ensure`] restores the other settings. Does nothing if another program has created the link.
-pub(super) fn repair(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
+///
+/// # Errors
+/// If the link belongs to another network that cannot share it.
+pub(super) fn repair(
+    session: &mut Session<'_>,
+    network: &str,
+    lifetime: LinkLifetime,
+    spec: &LinkSpec,
+) -> Result<(), Error> {
     let Some(link) = find(session, spec)?.filter(is_created_by_cnm) else { return Ok(()) };
+    refuse_sharing(network, lifetime, spec, &link)?;
 
     session.restore_master(&link, spec)?;
     // Restore the MTU only if the link is a VXLAN device. A bridge needs no such repair, because the kernel derives a

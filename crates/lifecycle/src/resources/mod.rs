@@ -199,7 +199,7 @@ pub(crate) fn repair_all_shared(
         // First correct the settings of an existing link.
         session.clear_cache();
         match resource {
-            SharedResource::Link(spec) => link::repair(session, spec)?,
+            SharedResource::Link(spec) => link::repair(session, network, lifetime, spec)?,
             SharedResource::Vlans { link, vlans, keep_default } if is_different(check_all_shared(session, single))? => {
                 vlans::set(session, link, vlans, *keep_default)?;
                 session.flush()?;

@@ -6,7 +6,7 @@ use model::{
     SharedResource, Sysctl, VlanRange,
 };
 
-use crate::described::{Described, bridge, eth0};
+use crate::described::{Described, SANDBOX, bridge, eth0};
 use crate::{add_address, add_card, add_default_route, change, change_in, name};
 
 /// Attaches eth0 to a bridge network with these resources. The bridge has one more port, `extra`. CHECK must succeed
@@ -215,4 +215,23 @@ fn del_and_gc_delete_the_hosts_routes_to_endpoints_that_are_gone() {
     assert_eq!(left(&mut memory).1, [false, true, true]);
     lifecycle::Verbs::new(&driver, None).gc(&mut memory, "web", &valid).unwrap();
     assert_eq!(left(&mut memory).1, [false, true, false]);
+}
+
+/// ADD refuses such a link, too.
+#[test]
+fn repair_does_not_take_a_link_away_from_another_network() {
+    let mut driver = Described::bridge();
+    driver.network.lifetime = model::LinkLifetime::UntilLastEndpoint;
+    let tunnel = LinkSpec { master: Some("cni0".into()), ..LinkSpec::new("tunnel", model::LinkKind::Dummy) };
+    driver.network.resources.push(SharedResource::Link(tunnel));
+    let mut memory = FakeKernel::new();
+    let result = driver.add(&mut memory).unwrap();
+    let other_bridge = memory.create(&bridge("cni1")).unwrap().index;
+    change(&mut memory, Change::Master(name("tunnel"), other_bridge));
+    change(&mut memory, Change::Alias(name("tunnel"), model::Owner::network_alias("db")));
+
+    let verbs = lifecycle::Verbs::new(&driver, Some(&driver));
+    let error = verbs.repair(&mut memory, &eth0(), SANDBOX, Some(&result)).unwrap_err();
+    assert!(error.msg.contains("belongs to another network"), "{error}");
+    assert_eq!(memory.link(Netns::Host, &name("tunnel")).unwrap().unwrap().master, other_bridge);
 }

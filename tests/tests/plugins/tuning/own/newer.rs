@@ -101,6 +101,23 @@ fn only_sysctls_of_the_allowlist_are_accepted() {
 }
 
 #[test]
+fn repair_restores_everything_except_the_sysctls_that_the_allowlist_forbids() {
+    let (host, one, attached) = Host::with_container(&network());
+    let sysctls = json!({ "net.core.somaxconn": "600", "net.ipv4.ip_nonlocal_bind": "1" });
+    let conf = tuning().with("sysctl", sysctls).with("mtu", 1400);
+    let result = host.add_chained(&conf, &one, &attached).result();
+    host.write_file("/etc/cni/tuning/allowlist.conf", "somaxconn\n");
+    one.set_sysctl("net/core/somaxconn", "7");
+    one.set_sysctl("net/ipv4/ip_nonlocal_bind", "0");
+    one.run("ip link set eth0 mtu 1300");
+
+    host.call("REPAIR", &conf.prev_result(&result), &one).run().succeeds();
+    assert_eq!(one.sysctl("net/ipv4/ip_nonlocal_bind"), "0");
+    assert_eq!(one.sysctl("net/core/somaxconn"), "600");
+    assert_eq!(one.link("eth0").mtu, 1400);
+}
+
+#[test]
 fn duplicate_sysctls_are_refused() {
     let (host, one, attached) = Host::with_container(&network());
     let conf = tuning().with("sysctl", json!({ "net.core.somaxconn": "1" })).prev_result(&attached).to_string();
