@@ -143,6 +143,14 @@ pub struct TokenBucket {
     pub buffer: u32,
 }
 
+impl TokenBucket {
+    /// Whether cnm or the reference plugin computes these parameters for some [`RateLimit`].
+    fn is_of_rate_limit(&self) -> bool {
+        let burst = self.limit.wrapping_sub((self.rate / QUEUE_RATE_DIVISOR) as u32);
+        RateLimit { rate: self.rate, burst }.compare(self).is_ok()
+    }
+}
+
 /// Which traffic of a sandbox is limited, by the address of the other side: the destination of packets from the
 /// sandbox, and the source of packets to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -197,6 +205,14 @@ pub struct Shaping {
     pub egress: Option<RateLimit>,
     /// The traffic that is limited.
     pub limited: LimitedTraffic,
+}
+
+impl Shaping {
+    /// Whether neither direction has a limit. The container's interface then need not be a veth.
+    #[must_use]
+    pub const fn is_unlimited(&self) -> bool {
+        self.ingress.is_none() && self.egress.is_none()
+    }
 }
 
 /// The address of a packet that a filter compares.
@@ -311,6 +327,22 @@ pub enum RootQdisc {
     },
     /// A qdisc that cnm has not created: its kind and handle, as `tc` prints them.
     Other(String),
+}
+
+impl RootQdisc {
+    /// Whether the plugin `bandwidth` has created this qdisc, judging by its parameters or classes. The handle `1:`
+    /// alone proves nothing, because most programs choose it.
+    #[must_use]
+    pub fn is_from_bandwidth_plugin(&self) -> bool {
+        match self {
+            Self::Tbf(bucket) => bucket.is_of_rate_limit(),
+            Self::Htb { classes, .. } => matches!(
+                classes.as_slice(),
+                [HtbClass { minor: UNLIMITED_CLASS, rate: UNLIMITED_RATE, .. }, HtbClass { minor: LIMITED_CLASS, .. }]
+            ),
+            Self::Default | Self::Other(_) => false,
+        }
+    }
 }
 
 /// The ingress queueing discipline of a link, with its filters.

@@ -38,17 +38,16 @@ same keys in runtimeConfig.bandwidth, but limits and subnets in the configuratio
     fn adjust(&self, owner: &Owner, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
         let Self { ingress, egress, limited } = self;
         let mut result = previous;
-        let mut endpoint = Vec::new();
-        if ingress.is_some() || egress.is_some() {
-            // The limits are set on the host's end of the container's veth pair. `prevResult` may list several host
-            // interfaces without saying which one is the veth. So put all their names into `ports`; the crate
-            // `lifecycle` finds the veth among them.
-            let on_host = result.interfaces.iter().filter(|link| link.sandbox.is_empty());
-            let ports = on_host.map(|link| link.name.clone()).collect();
-            let owner = owner.clone();
-            let limited = limited.clone();
-            endpoint.push(Resource::Shaping(Shaping { owner, ports, ingress: *ingress, egress: *egress, limited }));
-        }
+        // The limits are set on the host's end of the container's veth pair. `prevResult` may list several host
+        // interfaces without saying which one is the veth. So put all their names into `ports`; the crate `lifecycle`
+        // finds the veth among them.
+        let on_host = result.interfaces.iter().filter(|link| link.sandbox.is_empty());
+        let ports = on_host.map(|link| link.name.clone()).collect();
+        // Describe even a container without limits, because an earlier ADD may have set some.
+        let shaping =
+            Shaping { owner: owner.clone(), ports, ingress: *ingress, egress: *egress, limited: limited.clone() };
+        let endpoint = vec![Resource::Shaping(shaping)];
+
         // A qdisc shapes only the packets that a link sends. So the container's outgoing packets, which the host's veth
         // receives, are redirected through an ifb device. The result lists that device.
         if egress.is_some() {

@@ -12,13 +12,14 @@
 //! packets. Despite its name, it serves `Shaping::egress`.
 
 mod compare;
+mod earlier;
 mod ifb;
 
 use cni::{AddResult, Error, Interface};
 use model::errno::{EEXIST, EINVAL, ENODEV, ENOENT};
 use model::{
     Change, Classification, HtbClass, Kernel, KernelError, LIMITED_CLASS, LimitedTraffic, Link, LinkKind, LinkName,
-    Netns, Owner, PacketAddress, QdiscChange, Qdiscs, RateLimit, RootQdisc, Shaping, SubnetFilter, UNLIMITED_CLASS,
+    Netns, Owner, PacketAddress, QdiscChange, RateLimit, Shaping, SubnetFilter, UNLIMITED_CLASS,
     UNLIMITED_RATE,
 };
 
@@ -38,7 +39,13 @@ pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), 
     // Send the session's queued changes first, because the code below uses the kernel directly.
     session.flush()?;
     let kernel = &mut *session.kernel;
+    if shaping.is_unlimited() {
+        let Some(host_veth) = find_host_veth_index(kernel, &shaping.owner)? else { return Ok(()) };
+        return earlier::delete_omitted_limits(kernel, shaping, host_veth);
+    }
+
     let host_veth = find_host_veth(kernel, shaping)?;
+    earlier::delete_omitted_limits(kernel, shaping, host_veth.index)?;
     let ifb = match shaping.egress {
         Some(_) => Some(ifb::create(kernel, &shaping.owner, host_veth.mtu)?),
         None => None,
@@ -46,9 +53,7 @@ pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), 
     let changes = plan_changes(shaping, host_veth.index, ifb.as_ref());
     // If a qdisc already exists, delete the qdiscs of the earlier ADD and try once more.
     if let Some(conflict) = apply_or_find_conflict(kernel, &changes)? {
-        for index in [Some(host_veth.index), ifb.as_ref().map(|ifb| ifb.index)].into_iter().flatten() {
-            delete_earlier_qdiscs(kernel, index, &host_veth.name, &conflict)?;
-        }
+        earlier::delete_conflicting_qdiscs(kernel, shaping, &host_veth, ifb.as_ref(), &conflict)?;
         if let Some(error) = apply_or_find_conflict(kernel, &changes)? {
             return Err(Error::from(error));
         }
@@ -162,32 +167,6 @@ fn find_host_veth(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<Link, Er
         )));
     }
     Ok(host_veth)
-}
-
-/// Deletes the qdiscs that an earlier ADD has created on the link with the index `link`. Fails if the link has another
-/// program's qdisc. `host_veth` and the EEXIST error `conflict` are used only for the error message.
-fn delete_earlier_qdiscs(
-    kernel: &mut dyn Kernel,
-    link: u32,
-    host_veth: &str,
-    conflict: &KernelError,
-) -> Result<(), Error> {
-    let Qdiscs { root, ingress } = kernel.qdiscs(link)?;
-    let foreign = match (root, ingress) {
-        (RootQdisc::Other(kind), _) => Some(format!("the root qdisc {kind}")),
-        (_, Some(ingress)) if ingress.kind != "ingress" || ingress.others != 0 => {
-            Some(format!("the qdisc {} with another program's filters", ingress.kind))
-        }
-        _ => None,
-    };
-    if let Some(foreign) = foreign {
-        return Err(Error::from(conflict.clone()).with_details(format!(
-            "{host_veth} has {foreign}; see: tc qdisc show dev {host_veth}; stop the program that adds the qdisc, or remove \
-             the bandwidth plugin from the network"
-        )));
-    }
-    let changes = [QdiscChange::DeleteTbf, QdiscChange::DeleteHtb, QdiscChange::DeleteIngress];
-    delete_all(kernel, changes.map(|change| Change::Qdisc(LinkName::Index(link), change)).as_slice())
 }
 
 /// Applies `changes`, which delete qdiscs or links on the host. Ignores the errors for objects that do not exist.

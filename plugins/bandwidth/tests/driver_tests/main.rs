@@ -176,6 +176,25 @@ fn each_interface_of_a_container_has_its_own_ifb_device() {
 /// The configuration has no limits: the container runtime gives them with ADD.
 const BY_RUNTIME: Case = Case { name: "by the runtime", keys: r#""capabilities": {"bandwidth": true}"#, ..DUAL };
 
+#[test]
+fn a_repeated_add_leaves_only_its_own_limits() {
+    const UNLIMITED: Case = Case { name: "unlimited", keys: r#""ingressRate": 0"#, ..DUAL };
+    for first in BandwidthSetup::CASES {
+        for second in BandwidthSetup::CASES.iter().chain([&UNLIMITED]) {
+            let mut host = TestHost::new(first);
+            host.add_sandbox(CONTAINER);
+            let mut expected = host.clone().with_case(second);
+            expected.add(CONTAINER, Fault::Never).result.unwrap();
+
+            host.add(CONTAINER, Fault::Never).result.unwrap();
+            let mut host = host.with_case(second);
+            let result = host.add(CONTAINER, Fault::Never).result.unwrap();
+            assert_eq!(host.state(), expected.state(), "{}, then {}", first.name, second.name);
+            host.check(CONTAINER, &result).unwrap();
+        }
+    }
+}
+
 /// The error lists all features that this configuration needs, and no others.
 #[test]
 fn status_names_missing_kernel_features_and_how_to_load_them() {

@@ -19,6 +19,9 @@ use crate::errors::drift;
 /// Traffic to the container is limited at the host's end of the veth pair. A root qdisc limits only what its
 /// link sends, so traffic from the container is redirected from that veth to an ifb device, and limited there.
 pub(in crate::resources) fn check(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<(), Error> {
+    if shaping.is_unlimited() {
+        return Ok(());
+    }
     let host_veth = find_host_veth(kernel, shaping)?;
     let veth_qdiscs = kernel.qdiscs(host_veth.index)?;
     if let Some(limit) = shaping.ingress {

@@ -61,6 +61,41 @@ fn another_add_replaces_the_limits() {
 }
 
 #[test]
+fn another_add_deletes_the_limits_that_it_omits() {
+    let (host, one, attached) = Host::with_container(&network());
+    let port = attached.host_link();
+    let has_qdisc = |kind: &str| host.qdiscs(&port).iter().any(|qdisc| qdisc["kind"] == kind);
+    let both = limits(8_000_000, 16_000_000);
+    for first in [both.clone(), both.with("unshapedSubnets", vec!["10.0.0.0/8"])] {
+        for (ingress, egress) in [(8_000_000, 0), (0, 8_000_000), (0, 0)] {
+            host.add_chained(&first, &one, &attached).succeeds();
+            host.add_chained(&limits(ingress, egress), &one, &attached).succeeds();
+            assert_eq!(has_qdisc("tbf") || has_qdisc("htb"), ingress != 0);
+            assert_eq!((has_qdisc("ingress"), host.has_link(ifb())), (egress != 0, egress != 0));
+        }
+    }
+}
+
+#[test]
+fn other_programs_keep_their_queueing_disciplines_in_a_direction_without_limit() {
+    for (qdisc, kind, conf) in [
+        ("root handle 1: tbf rate 1mbit burst 10kb latency 9ms", "tbf", limits(0, 8_000_000)),
+        ("root handle 1: htb", "htb", limits(0, 8_000_000)),
+        ("ingress", "ingress", limits(8_000_000, 0)),
+        ("clsact", "clsact", limits(8_000_000, 0)),
+    ] {
+        let (host, one, attached) = Host::with_container(&network());
+        let port = attached.host_link();
+        host.run(&format!("tc qdisc add dev {port} {qdisc}"));
+        for conf in [&conf, &conf, &limits(0, 0)] {
+            host.add_chained(conf, &one, &attached).succeeds();
+        }
+        let qdiscs = host.qdiscs(&port);
+        assert!(qdiscs.len() == 1 && qdiscs[0]["kind"] == kind, "{qdisc}: {qdiscs:?}");
+    }
+}
+
+#[test]
 fn parallel_adds_and_dels_leave_nothing() {
     let host = Host::new();
     let sandboxes = host.sandboxes(12);
