@@ -8,6 +8,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use model::errno::is_temporary;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -102,10 +103,14 @@ pub fn list() -> io::Result<Vec<String>> {
     file_names(Path::new(directory()))
 }
 
-/// Whether the file at `path` is a namespace.
+/// Whether the file at `path` is a namespace. After a temporary error, assumes that it is one, because callers
+/// disconnect a container whose namespace is gone.
 #[must_use]
 pub fn is_namespace(path: &Path) -> bool {
-    statfs(path).is_ok_and(|file_system| file_system.filesystem_type() == NSFS_MAGIC)
+    match statfs(path) {
+        Ok(file_system) => file_system.filesystem_type() == NSFS_MAGIC,
+        Err(errno) => is_temporary(&io::Error::from(errno)),
+    }
 }
 
 /// Waits until another program has mounted a namespace at `path`. Returns `false` after the timeout.

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use model::{DefaultRoute, Family, KernelError, Netns, Route, RouteLookup};
-use netlink::{Attributes, Batch, Message, Netlink, flags, read_u16, read_u32};
+use netlink::{Attributes, Batch, Message, Netlink, Refusal, flags, read_u16, read_u32};
 use nix::errno::Errno;
 use nix::libc::{
     RT_TABLE_LOCAL, RT_TABLE_MAIN, RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_MULTIPATH, RTA_OIF, RTA_PREFSRC,
@@ -17,7 +17,7 @@ use nix::libc::{
 };
 
 use crate::rtnetlink::{AF_INET6, family, offset, parse_ip};
-use crate::sockets::Sockets;
+use crate::sockets::{Sockets, refused};
 
 /// Length of `struct rtmsg`.
 pub(crate) const HEADER: usize = 12;
@@ -126,9 +126,17 @@ pub fn is_own_address(address: IpAddr) -> Result<bool, KernelError> {
     let mut socket = Netlink::open(netlink::ROUTE).map_err(failed)?;
     let mut batch = socket.batch();
     request_lookup(&mut batch, address);
-    let reply = socket.ask(&batch, parse_lookup).map_err(failed)?;
-    // The kernel answers with an error if there is no route to the address.
-    Ok(reply.is_ok_and(|route| route.is_some_and(|route| route.local)))
+    match socket.ask(&batch, parse_lookup).map_err(failed)? {
+        Ok(route) => Ok(route.is_some_and(|route| route.local)),
+        Err(refusal) => ignore_missing_route(address, refusal).map(|()| false),
+    }
+}
+
+/// Ignores the kernel's refusal of a route lookup, which means that there is no route to `address`. Fails if the
+/// refusal is temporary.
+fn ignore_missing_route(address: IpAddr, refusal: Refusal) -> Result<(), KernelError> {
+    let error = refused(format!("look up the route to {address}"), refusal);
+    if error.is_temporary() { Err(error) } else { Ok(()) }
 }
 
 /// Checks whether the host or its default gateway uses `address`, in which case a container on the host's LAN must not
@@ -151,8 +159,9 @@ pub fn find_lan_user(address: IpAddr) -> Result<Option<&'static str>, KernelErro
         Some(route) if route.gateway == Some(address) => lan_user = Some("the host's router"),
         _ => {}
     };
-    // Ignore the kernel's error replies: they mean that there is no route to the address.
-    socket.exchange(&batch, read_reply).map_err(failed)?;
+    for reply in socket.exchange(&batch, read_reply).map_err(failed)? {
+        reply.or_else(|refusal| ignore_missing_route(address, refusal))?;
+    }
     Ok(lan_user)
 }
 

@@ -8,10 +8,14 @@ pub const EPERM: i32 = 1;
 pub const ENOENT: i32 = 2;
 /// The route does not exist.
 pub const ESRCH: i32 = 3;
+/// The call was interrupted. Also: the objects kept changing during a dump.
+pub const EINTR: i32 = 4;
 /// Input/output error.
 pub const EIO: i32 = 5;
 /// No such device or address. Also: the MTU of the link is too small for IPv6.
 pub const ENXIO: i32 = 6;
+/// The kernel has no memory for the request.
+pub const ENOMEM: i32 = 12;
 /// Permission denied. Also: IPv6 is disabled on the link.
 pub const EACCES: i32 = 13;
 /// Device or resource busy.
@@ -22,6 +26,10 @@ pub const EEXIST: i32 = 17;
 pub const ENODEV: i32 = 19;
 /// Invalid argument.
 pub const EINVAL: i32 = 22;
+/// The system has too many open files.
+pub const ENFILE: i32 = 23;
+/// The process has too many open files.
+pub const EMFILE: i32 = 24;
 /// The file system is read-only. Inside a container, `/proc/sys` is usually mounted read-only.
 pub const EROFS: i32 = 30;
 /// An attribute of the message is too long.
@@ -44,5 +52,17 @@ pub const EADDRNOTAVAIL: i32 = 99;
 pub const ENETDOWN: i32 = 100;
 /// The gateway cannot be reached (IPv4).
 pub const ENETUNREACH: i32 = 101;
+/// The kernel has no buffer for the request, or has dropped a reply.
+pub const ENOBUFS: i32 = 105;
 /// The gateway cannot be reached (IPv6).
 pub const EHOSTUNREACH: i32 = 113;
+
+/// The errors that say nothing about the object of a request, and that may be gone at the next attempt.
+pub(crate) const TEMPORARY: [i32; 6] = [EINTR, EIO, ENOMEM, ENFILE, EMFILE, ENOBUFS];
+
+/// Whether a system call has failed for a reason that may be gone at the next attempt, such as a lack of memory. Such
+/// an error never means that an object, a permission or a kernel feature is missing.
+#[must_use]
+pub fn is_temporary(error: &std::io::Error) -> bool {
+    error.raw_os_error().is_some_and(|errno| TEMPORARY.contains(&errno))
+}

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use cni::{Code, Error, Request};
 use dns::HostDns;
-use lifecycle::{Problems, Scope};
+use lifecycle::{Failures, Problems, Scope};
 use linux::{Linux, Sandbox, SandboxError};
+use model::errno::is_temporary;
 use model::{Context, Isolation, Kernel, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET, Owner};
 use system::socket::{self, Framing};
 
@@ -114,16 +115,31 @@ fn open_netns(request: &Request, path: &str) -> Result<Sandbox, SandboxError> {
 /// Opens the sandbox for DEL. Returns `None` if it cannot be opened, which usually means that the namespace and its
 /// links are already deleted.
 ///
+/// If `CNI_NETNS` is the host's network namespace and the plugin needs a separate one, DEL must not delete links there.
+/// It cleans up without a sandbox, and then fails with the error that this function adds to `failures`.
+///
 /// # Errors
-/// If `CNI_NETNS` is the host's network namespace and the plugin needs a separate one. DEL must not delete links there.
-pub(crate) fn open_sandbox_for_del(request: &Request, isolation: Isolation) -> Result<Option<Sandbox>, Error> {
-    match request.netns.as_deref().map(|path| open_netns(request, path)) {
-        Some(Ok(sandbox)) => Ok(Some(sandbox)),
-        Some(Err(SandboxError::HostNetns)) if isolation == Isolation::Private => Err(same_netns_error()),
-        Some(Err(
+/// If opening fails temporarily. A DEL without the sandbox would release the addresses of an interface that it has not
+/// found, and would discard the settings that it must restore there.
+pub(crate) fn open_sandbox_for_del(
+    request: &Request,
+    isolation: Isolation,
+    failures: &mut Failures,
+) -> Result<Option<Sandbox>, Error> {
+    let Some(path) = request.netns.as_deref() else { return Ok(None) };
+    match open_netns(request, path) {
+        Ok(sandbox) => Ok(Some(sandbox)),
+        Err(SandboxError::Unreadable(error)) if is_temporary(&error) => {
+            Err(Error::new(Code::TryAgain, format!("failed to open netns {path:?}: {error}"))
+                .with_details("the container is still connected; try again"))
+        }
+        Err(SandboxError::HostNetns) if isolation == Isolation::Private => {
+            failures.add(Err(same_netns_error()));
+            Ok(None)
+        }
+        Err(
             SandboxError::HostNetns | SandboxError::Missing | SandboxError::NotANetns | SandboxError::Unreadable(_),
-        ))
-        | None => Ok(None),
+        ) => Ok(None),
     }
 }
 

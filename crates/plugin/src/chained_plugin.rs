@@ -70,8 +70,7 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
 
     fn del(&self, request: &Request) -> Result<(), Error> {
         let mut failures = Failures::default();
-        // If `CNI_NETNS` wrongly names the host's namespace, clean up without a sandbox, and fail afterwards.
-        let sandbox = failures.or_default(call::open_sandbox_for_del(request, Isolation::Private));
+        let sandbox = call::open_sandbox_for_del(request, Isolation::Private, &mut failures)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
         // An invalid prevResult must not prevent the cleanup.
         let previous = request.prev_result().unwrap_or_default();

@@ -132,9 +132,7 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
 
     fn del(&self, request: &Request) -> Result<(), Error> {
         let mut failures = Failures::default();
-        // `open_sandbox_for_del` fails if `CNI_NETNS` is the host's network namespace instead of a container's. In that
-        // case, continue with `sandbox` set to `None`, and return the error after the clean-up.
-        let sandbox = failures.or_default(call::open_sandbox_for_del(request, D::ISOLATION));
+        let sandbox = call::open_sandbox_for_del(request, D::ISOLATION, &mut failures)?;
         let (mut linux, driver) = open::<D>(request, sandbox)?;
 
         let owner = call::owner(request);

@@ -41,29 +41,29 @@ const TEMPORARY_EXTENSION: &str = "new";
 /// `cleanups` names the kinds of these objects, such as the rules of `portmap`. They are saved in the endpoint's
 /// cleanup file. The main plugin's DEL reads that file and removes the objects.
 pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
-    // Write the cleanup file to `/run` only if this process sees the host's `/run`, because DEL runs on the host and
-    // must find the file.
-    //
-    // cnm's Kubernetes pod has a private `/run`, into which the host's lock file `/run/cnm.lock` is mounted. So if
-    // `/run` and the lock file are on different file systems, `/run` is not the host's.
-    let is_host_run = file_system_of(HOST_LOCK).is_none_or(|lock| Some(lock) == file_system_of("/run"));
     let [preferred, fallback] = DIRECTORIES;
-    if is_host_run && record_in(preferred, owner, cleanups).is_ok() {
+    if has_host_run() && record_in(preferred, owner, cleanups).is_ok() {
         return Ok(());
     }
     record_in(fallback, owner, cleanups).map_err(|error| Error::io("write to", fallback, error))
 }
 
-/// Returns the device number of the file system that holds `path`, or `None` if the path cannot be examined.
-fn file_system_of(path: &str) -> Option<u64> {
-    fs::metadata(path).map(|file| file.dev()).ok()
+/// Whether this process is known to see the host's `/run`, in which DEL looks for cleanup files.
+///
+/// cnm's Kubernetes pod has a private `/run`, into which the host's lock file `/run/cnm.lock` is mounted. So if `/run`
+/// and the lock file are on different file systems, `/run` is not the host's.
+fn has_host_run() -> bool {
+    match fs::metadata(HOST_LOCK) {
+        Ok(lock) => fs::metadata("/run").is_ok_and(|run| run.dev() == lock.dev()),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
 }
 
 /// Adds `cleanups`, the kinds of objects that DEL must delete, to the cleanup file of the endpoint `owner` in
 /// `directory`. Writes nothing if the file already lists them all.
 fn record_in(directory: &str, owner: &Owner, cleanups: &[Cleanup]) -> io::Result<()> {
     let path = run_path(directory).join(owner.tag().to_string());
-    let mut recorded = read(&path).map(|(_, recorded)| recorded).unwrap_or_default();
+    let mut recorded = read(&path)?.map(|(_, recorded)| recorded).unwrap_or_default();
     if cleanups.iter().all(|cleanup| recorded.contains(cleanup)) {
         return Ok(());
     }
@@ -86,9 +86,12 @@ fn record_in(directory: &str, owner: &Owner, cleanups: &[Cleanup]) -> io::Result
 /// # Errors
 /// If some objects cannot be removed. The error names all of them, and the file is kept.
 pub(crate) fn clean_up(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
-    let directories = DIRECTORIES.into_iter().map(run_path).filter(|directory| directory.exists());
-    let mut paths = directories.map(|directory| directory.join(owner.tag().to_string()));
-    paths.try_for_each(|path| execute(kernel, &owner.network, &path))
+    for directory in DIRECTORIES.map(run_path) {
+        if !matches!(directory.try_exists(), Ok(false)) {
+            execute(kernel, &owner.network, &directory.join(owner.tag().to_string()), &[])?;
+        }
+    }
+    Ok(())
 }
 
 /// Removes the objects that REPAIR has recorded for the endpoints of `network`, except for the endpoints in `valid`.
@@ -99,26 +102,40 @@ pub(crate) fn clean_up(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Err
 pub(crate) fn clean_up_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[Attachment]) -> Result<(), Error> {
     let mut failures = Failures::default();
     for directory in DIRECTORIES.map(run_path) {
-        for name in file_names(&directory).unwrap_or_default() {
+        let names = match file_names(&directory) {
+            Err(error) if is_out_of_reach(&error) => continue,
+            names => failures.or_default(names.map_err(|error| Error::io("list", &directory, error))),
+        };
+        for name in names {
             // A file's name begins with the hash of its network's name.
             if !name.starts_with(&OwnerTag::network_hash(network)) {
                 continue;
             }
             // An interrupted write leaves a temporary file `NAME.new`. Treat it as the cleanup file `NAME`, because
             // `execute` deletes both files.
-            let path = directory.join(name).with_extension("");
-            if read(&path).is_none_or(|(attachment, _)| !valid.contains(&attachment)) {
-                failures.add(execute(kernel, network, &path));
-            }
+            failures.add(execute(kernel, network, &directory.join(name).with_extension(""), valid));
         }
     }
     failures.into_result()
 }
 
-/// Removes the objects that a cleanup file lists, and then deletes the file.
-fn execute(kernel: &mut dyn Kernel, network: &str, path: &Path) -> Result<(), Error> {
-    if let Some((Attachment { container_id, ifname }, cleanups)) = read(path) {
-        lifecycle::clean_up(&cleanups, kernel, &Owner::new(network, container_id, ifname))?;
+/// Whether `error` means that this process can never have written a cleanup file in the directory. For example, the
+/// plugins of a rootless runtime cannot read root's directories.
+fn is_out_of_reach(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotADirectory)
+}
+
+/// Removes the objects that a cleanup file lists, and then deletes the file. Does nothing if the file belongs to one of
+/// the `valid` attachments.
+fn execute(kernel: &mut dyn Kernel, network: &str, path: &Path, valid: &[Attachment]) -> Result<(), Error> {
+    match read(path) {
+        Ok(Some((attachment, _))) if valid.contains(&attachment) => return Ok(()),
+        Ok(Some((Attachment { container_id, ifname }, cleanups))) => {
+            lifecycle::clean_up(&cleanups, kernel, &Owner::new(network, container_id, ifname))?;
+        }
+        Ok(None) => {}
+        Err(error) if is_out_of_reach(&error) => return Ok(()),
+        Err(error) => return Err(Error::io("read", path, error)),
     }
 
     for path in [&path.with_extension(TEMPORARY_EXTENSION), path].into_iter().filter(|path| path.exists()) {
@@ -135,11 +152,17 @@ fn execute(kernel: &mut dyn Kernel, network: &str, path: &Path) -> Result<(), Er
 }
 
 /// Reads an endpoint's cleanup file. `None` if it is missing, or empty after a power failure.
-fn read(path: &Path) -> Option<(Attachment, Vec<Cleanup>)> {
-    let text = fs::read_to_string(path).ok()?;
+fn read(path: &Path) -> io::Result<Option<(Attachment, Vec<Cleanup>)>> {
+    let bytes = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        bytes => bytes?,
+    };
+
+    let text = String::from_utf8_lossy(&bytes);
     let mut lines = text.lines();
-    let (container_id, ifname) = lines.next()?.split_once(' ')?;
-    Some((Attachment { container_id: container_id.into(), ifname: ifname.into() }, lines.filter_map(parse).collect()))
+    let Some((container_id, ifname)) = lines.next().and_then(|line| line.split_once(' ')) else { return Ok(None) };
+    let attachment = Attachment { container_id: container_id.into(), ifname: ifname.into() };
+    Ok(Some((attachment, lines.filter_map(parse).collect())))
 }
 
 /// Returns the line that stands for `cleanup` in a cleanup file.
@@ -184,5 +207,16 @@ mod tests {
             assert_eq!(print(&parse(line).unwrap()), line);
         }
         assert_eq!(parse("later"), None);
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_read_is_not_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let owner = Owner::new("web", "c0ffee", "eth0");
+        let path = directory.path().join(owner.tag().to_string());
+        // A link to itself cannot be read, but can be replaced.
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+        record_in(directory.path().to_str().unwrap(), &owner, &[Cleanup::Dns]).unwrap_err();
+        assert!(path.is_symlink());
     }
 }

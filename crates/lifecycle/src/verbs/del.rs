@@ -114,7 +114,7 @@ pub(crate) fn undo<D: Driver>(
             let link_with_alias = if let Some(link) = &link
                 && network.bridge_entries.is_some()
             {
-                kernel.link(Netns::Host, &LinkName::Index(link.index)).unwrap_or_default()
+                failures.or_default(kernel.link(Netns::Host, &LinkName::Index(link.index)))
             } else {
                 None
             };

@@ -40,9 +40,14 @@ pub(crate) fn find_in_other_netns(
             Some(cache) => cache.links_of(netns_id, || list(sockets, netns_id, None, &mut host_id)).map(Cow::from),
             None => list(sockets, netns_id, kind, &mut host_id).map(Cow::from),
         };
-        let Ok(links) = links else {
-            unreadable = true;
-            continue;
+        let links = match links {
+            Ok(links) => links,
+            Err(error) if error.is_temporary() => return Err(error),
+            // A namespace that can never be listed, such as another user's, must not fail every DEL.
+            Err(_) => {
+                unreadable = true;
+                continue;
+            }
         };
 
         // Filter by kind again: the kernel ignores the dump's filter if the module for this kind is not loaded.

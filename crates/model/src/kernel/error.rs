@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::errno::{EACCES, EOPNOTSUPP, EPERM};
+use crate::errno::{EACCES, EOPNOTSUPP, EPERM, TEMPORARY};
 
 /// The error of a request to the kernel, or to a program like iptables.
 ///
@@ -38,6 +38,12 @@ impl KernelError {
             Some(errno) => Self::new(what, errno, ""),
             None => Self::new(what, 0, error.to_string()),
         }
+    }
+
+    /// Whether the error may be gone at the next attempt, see [`is_temporary`](crate::errno::is_temporary).
+    #[must_use]
+    pub fn is_temporary(&self) -> bool {
+        TEMPORARY.contains(&self.errno)
     }
 }
 
