@@ -132,7 +132,7 @@ impl LocalSettings<'_> {
         // The VXLAN device exists as long as the host has a container in the network.
         let device = LinkName::Name(format!("vx{}", self.vxlan.vni));
         parse_tunnel_address(saved).is_some_and(|address| address != self.vxlan.local)
-            && matches!(context.host.link(&device), Ok(None))
+            && !matches!(context.host.link(&device), Ok(Some(_)))
     }
 
     /// Reads the address ranges that are reserved for this host's containers (its host subnets) from the agent's state
@@ -145,7 +145,7 @@ impl LocalSettings<'_> {
     /// If this host needs a reservation but has none yet, or if another host may have taken its ranges over.
     fn read_saved_host_subnets(&self, request: &Request, context: &Context<'_>) -> Result<Option<HostSubnets>, Error> {
         let divided = self.divided();
-        let file = read_state_file(context, &format!("{}.json", self.vxlan.vni));
+        let file = read_state_file(request, context, &format!("{}.json", self.vxlan.vni))?;
         if divided.is_empty() {
             // The configuration states this host's address ranges explicitly, so the plugin can use them without a
             // reservation. Still read the agent's state file, because it has the gateway's MAC address. The other hosts
@@ -177,7 +177,7 @@ impl LocalSettings<'_> {
         // Do not fail if the agent has never run on this host. With `None`, the caller derives the address ranges from
         // the tunnel address. To find out whether the agent has run, look for its state file `id`, in which it stores
         // the host's id.
-        if read_state_file(context, "id").is_none() {
+        if read_state_file(request, context, "id")?.is_none() {
             return Ok(None);
         }
         let subnets = divided.iter().map(|(subnet, _)| subnet.to_string()).collect::<Vec<_>>().join(" and ");
@@ -191,12 +191,12 @@ impl LocalSettings<'_> {
 
 /// Asks the agent which local address the VXLAN device of the network `vni` should get. If the agent does not run,
 /// returns the address from the agent's state file for that network.
-pub(crate) fn tunnel_address(context: &Context<'_>, vni: u32) -> Option<IpAddr> {
+pub(crate) fn tunnel_address(request: &Request, context: &Context<'_>, vni: u32) -> Result<Option<IpAddr>, Error> {
     if let Ok(line) = send(context, &AgentRequest::Tunnel { vni }) {
-        return Node::root(&Json::parse(line.as_bytes()).ok()?).ip("address").ok()?;
+        return Ok(Json::parse(line.as_bytes()).ok().and_then(|json| Node::root(&json).ip("address").ok().flatten()));
     }
-    let (_, content) = read_state_file(context, &format!("{vni}.json"))?;
-    parse_tunnel_address(&content)
+    let file = read_state_file(request, context, &format!("{vni}.json"))?;
+    Ok(file.and_then(|(_, content)| parse_tunnel_address(&content)))
 }
 
 /// Returns this host's tunnel address from `saved`, the content of the agent's state file for a network.
@@ -211,15 +211,22 @@ fn send(context: &Context<'_>, request: &AgentRequest) -> io::Result<String> {
     (context.overlay_agent)(&serde_json::to_string(request)?)
 }
 
-/// Returns the path and the content of one of the agent's state files.
+/// Returns the path and the content of one of the agent's state files, or `None` if the file does not exist.
 ///
 /// A copy in the fallback directory is newer, and takes precedence: the agent writes there when it cannot write to its
 /// normal directory.
-fn read_state_file(context: &Context<'_>, name: &str) -> Option<(PathBuf, String)> {
-    [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY].into_iter().find_map(|directory| {
+fn read_state_file(request: &Request, context: &Context<'_>, name: &str) -> Result<Option<(PathBuf, String)>, Error> {
+    for directory in [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY] {
         let path = Path::new(directory).join(name);
-        (context.read_file)(&path).ok().map(|content| (path, content))
-    })
+        match (context.read_file)(&path) {
+            Ok(content) => return Ok(Some((path, content))),
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
+            // STATUS changes nothing, and also runs without root.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied && request.command == Command::Status => {}
+            Err(error) => return Err(Error::io("read", &path, error)),
+        }
+    }
+    Ok(None)
 }
 
 /// Parses the address ranges that are reserved for this host from `content`, the agent's state file for a network.

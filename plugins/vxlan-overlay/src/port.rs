@@ -1,5 +1,6 @@
 //! Checks that no other VXLAN device or program has the UDP port of an overlay.
 
+use std::io;
 use std::path::Path;
 
 use cni::{Code, Error, Request};
@@ -46,16 +47,19 @@ pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan
     //
     // A false alarm in a runtime's STATUS call would mark the node as not ready. So run the check only for
     // `cnm status`, which asks for all problems.
-    if devices.is_empty() && request.asks_for_all_problems() && is_bound(context, vxlan) {
+    if devices.is_empty() && request.asks_for_all_problems() && is_bound(context, vxlan)? {
         return refuse("another program".into(), &format!("stop that program (see `ss -lunp sport = :{port}`)"));
     }
     Ok(())
 }
 
 /// Returns whether a UDP socket on the host is bound to `vxlan.port`, in the address family of `vxlan.local`.
-fn is_bound(context: &Context<'_>, vxlan: &Vxlan) -> bool {
+fn is_bound(context: &Context<'_>, vxlan: &Vxlan) -> Result<bool, Error> {
     let table = if vxlan.local.is_ipv4() { "/proc/net/udp" } else { "/proc/net/udp6" };
-    let sockets = (context.read_file)(Path::new(table)).unwrap_or_default();
+    let sockets = match (context.read_file)(Path::new(table)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        sockets => sockets.map_err(|error| Error::io("read", table, error))?,
+    };
     let port = format!(":{:04X}", vxlan.port);
-    sockets.lines().filter_map(|line| line.split_whitespace().nth(1)).any(|address| address.ends_with(&port))
+    Ok(sockets.lines().filter_map(|line| line.split_whitespace().nth(1)).any(|address| address.ends_with(&port)))
 }

@@ -83,3 +83,19 @@ fn a_kubernetes_node_is_not_told_to_create_a_cluster() {
     let error = error_without_agent(FakeKernel::without_sandbox(), Command::Add, keys, &[]);
     assert!(error.msg.contains("no device cnmwg") && !error.msg.contains("cnm cluster"), "{error}");
 }
+
+/// Without its state files, the host would derive an address range that may belong to another host.
+#[test]
+fn add_fails_if_the_state_files_of_a_stopped_agent_cannot_be_read() {
+    let conf = r#"{"cniVersion": "1.1.0", "name": "web", "type": "vxlan-overlay", "vni": 94, "underlay": "up0",
+        "ipam": {"type": "host-local", "subnet": "10.94.0.0/16"}}"#;
+    let mut kernel = host_with_uplink();
+    let kernel = RefCell::new(&mut kernel);
+    let context = Context {
+        overlay_agent: &|_| Err(ErrorKind::NotFound.into()),
+        read_file: &|_| Err(ErrorKind::OutOfMemory.into()),
+        ..driver_tests::context(&kernel)
+    };
+    let error = Overlay::parse(&driver_tests::request(Command::Add, "one", conf.into()), &context).unwrap_err();
+    assert!(error.msg.contains("cannot read") && error.msg.contains("94.json"), "{error}");
+}
