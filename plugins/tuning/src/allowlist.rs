@@ -35,8 +35,9 @@ impl Allowlist {
     fn parse(text: &str) -> Result<Self, Error> {
         let compile = |line: &str| {
             Regex::new(line).map_err(|error| {
-                Error::config(format!("{ALLOWLIST}: {line:?} is not a regular expression: {error}"))
-                    .with_details("each line must be a regular expression in the syntax of RE2, without Unicode classes")
+                Error::config(format!("{ALLOWLIST}: {line:?} is not a regular expression: {error}")).with_details(
+                    "each line must be a regular expression in the syntax of RE2, without Unicode classes",
+                )
             })
         };
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());

@@ -19,6 +19,7 @@ use cni::{Code, Command, Error, Request};
 use ipnet::IpNet;
 use model::{Context, LinkName, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, Vxlan};
 
+use crate::errors::kernel_error;
 use crate::subnet::{HostSubnets, Subnets};
 use crate::upgrade;
 
@@ -128,11 +129,11 @@ impl LocalSettings<'_> {
     ///
     /// If the address has changed, the host may have been offline for a while. Another host may have taken over the
     /// address ranges in `saved` during that time, so they are unsafe to use.
-    fn has_moved(&self, context: &Context<'_>, saved: &str) -> bool {
+    fn has_moved(&self, context: &Context<'_>, saved: &str) -> Result<bool, Error> {
         // The VXLAN device exists as long as the host has a container in the network.
         let device = LinkName::Name(format!("vx{}", self.vxlan.vni));
-        parse_tunnel_address(saved).is_some_and(|address| address != self.vxlan.local)
-            && !matches!(context.host.link(&device), Ok(Some(_)))
+        Ok(parse_tunnel_address(saved).is_some_and(|address| address != self.vxlan.local)
+            && context.host.link(&device).map_err(kernel_error)?.is_none())
     }
 
     /// Reads the address ranges that are reserved for this host's containers (its host subnets) from the agent's state
@@ -154,7 +155,7 @@ impl LocalSettings<'_> {
         }
 
         if let Some((path, content)) = file {
-            if !self.has_moved(context, &content)
+            if !self.has_moved(context, &content)?
                 && let Some(saved) =
                     parse_saved_host_subnets(&content).map_err(|error| error.context(path.display().to_string()))?
                 && divided.iter().all(|(subnet, _)| saved.has_range_in(*subnet))

@@ -251,8 +251,11 @@ impl Tunnel {
         let mut peers = Peers::parse(request)?;
 
         let has_agent = peers.control_plane() == Some(ControlPlane::OverlayAgent);
-        let preferred =
-            if has_agent && !underlay_conf.encrypted { preferred_address(request, context, vni, &underlay_conf)? } else { None };
+        let preferred = if has_agent && !underlay_conf.encrypted {
+            preferred_address(request, context, vni, &underlay_conf)?
+        } else {
+            None
+        };
         let underlay = underlay_conf.resolve(request, context, &mut peers, preferred)?;
         let mtu = choose_mtu(request, requested_mtu, &underlay)?;
 
@@ -356,7 +359,12 @@ fn runtime_flag(request: &Request, key: &str) -> Result<bool, Error> {
 /// - If the device does not exist and the configuration sets neither `underlay` nor `local`, returns the address that
 ///   the agent chooses.
 /// - In all other cases, returns `None`. The address then follows from `underlay` or `local`.
-fn preferred_address(request: &Request, context: &Context<'_>, vni: u32, conf: &UnderlayConf) -> Result<Option<IpAddr>, Error> {
+fn preferred_address(
+    request: &Request,
+    context: &Context<'_>,
+    vni: u32,
+    conf: &UnderlayConf,
+) -> Result<Option<IpAddr>, Error> {
     let device = context.host.link(&LinkName::Name(format!("vx{vni}"))).map_err(kernel_error)?;
     Ok(match device.map(|device| device.kind) {
         Some(LinkKind::Vxlan(existing)) => Some(existing.local),

@@ -19,8 +19,7 @@ use cni::{AddResult, Error, Interface};
 use model::errno::{EEXIST, EINVAL, ENODEV, ENOENT};
 use model::{
     Change, Classification, HtbClass, Kernel, KernelError, LIMITED_CLASS, LimitedTraffic, Link, LinkKind, LinkName,
-    Netns, Owner, PacketAddress, QdiscChange, RateLimit, Shaping, SubnetFilter, UNLIMITED_CLASS,
-    UNLIMITED_RATE,
+    Netns, Owner, PacketAddress, QdiscChange, RateLimit, Shaping, SubnetFilter, UNLIMITED_CLASS, UNLIMITED_RATE,
 };
 
 use crate::errors::{Failures, apply_all};
