@@ -15,6 +15,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
+use model::errno::is_temporary;
 use nix::fcntl::{FcntlArg, FdFlag, OFlag, fcntl, open};
 use nix::sys::signal::SigSet;
 use nix::sys::stat::Mode;
@@ -34,10 +35,11 @@ pub const UPGRADE_INTERVAL: Duration = Duration::from_secs(1);
 /// The only environment variables that a daemon inherits. `systemd-run --user` needs them.
 const INHERITED_VARIABLES: [&str; 2] = ["XDG_RUNTIME_DIR", "DBUS_SESSION_BUS_ADDRESS"];
 
-/// Whether systemd runs (`sd_booted(3)`).
+/// Whether systemd runs (`sd_booted(3)`). After a temporary error, assumes that it does, so that a call of `systemctl`
+/// decides.
 #[must_use]
 pub fn has_systemd() -> bool {
-    Path::new("/run/systemd/system").exists()
+    Path::new("/run/systemd/system").try_exists().unwrap_or_else(|error| is_temporary(&error))
 }
 
 /// Whether [`Daemon::start`] has started this process.
@@ -178,40 +180,54 @@ pub struct NewBinary {
 /// Starts a thread that calls `notify` once, when this process's binary has been replaced by a working cnm binary.
 pub fn watch_binary(notify: impl FnOnce(NewBinary) + Send + 'static) {
     let path = own_path().filter(|path| path.is_absolute()).map(Path::to_owned).or_else(|| env::current_exe().ok());
-    let (Some(path), Ok(running)) = (path, fs::metadata("/proc/self/exe")) else { return };
+    let Some(path) = path else { return };
 
     let watch = move || {
-        // If a new binary is unusable, remember its inode, size and ctime here. That avoids testing the same file and
-        // logging the same warning in every iteration.
-        let mut rejected_file = None;
+        // The inode, size and ctime of the new file, and the number of iterations that have found that file.
+        let mut new_file = None;
+        let mut iterations: u64 = 0;
         loop {
             #[expect(clippy::disallowed_methods, reason = "polls, because Linux limits each user's inotify instances")]
             thread::sleep(UPGRADE_INTERVAL);
+            let Ok(running) = fs::metadata("/proc/self/exe") else { continue };
             let Ok(file) = fs::metadata(&path) else { continue };
-            let file_identity = Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()));
-            if (file.dev(), file.ino()) == (running.dev(), running.ino()) || file_identity == rejected_file {
+            if (file.dev(), file.ino()) == (running.dev(), running.ino()) {
                 continue;
             }
-            if !programs::is_own_daemon(&path) {
-                let path = path.display();
-                log::warn(format!(
-                    "{path} was replaced by another project's file; the old binary keeps running, but cannot be \
-                     started again: reinstall cnm (`cnm install`, or its package)"
-                ));
-            } else if let Some(version) = read_version(&path) {
-                return notify(NewBinary { path, version });
-            } else {
-                let path = path.display();
-                log::warn(format!(
-                    "{path} was replaced, but the new binary does not work; the old binary keeps running. Run \
-                     `{path} --version` to see why, and reinstall cnm"
-                ));
+
+            let file_identity = Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()));
+            iterations = if file_identity == new_file { iterations + 1 } else { 1 };
+            new_file = file_identity;
+            // The test of a good binary can fail, too, so repeat it with pauses that double. Warn only once.
+            if iterations.is_power_of_two() {
+                match test_new_binary(&path) {
+                    Ok(version) => return notify(NewBinary { path, version }),
+                    Err(warning) if iterations == 1 => log::warn(warning),
+                    Err(_) => {}
+                }
             }
-            rejected_file = file_identity;
         }
     };
     if let Err(error) = thread::Builder::new().stack_size(256 << 10).spawn(watch) {
         log::warn(format!("cannot watch this daemon's binary, so restart the daemon after an upgrade: {error}"));
+    }
+}
+
+/// Returns the version of the new binary `program`, or else a warning that says why it cannot be executed.
+fn test_new_binary(program: &Path) -> Result<String, String> {
+    let path = program.display();
+    match programs::try_is_own_daemon(program) {
+        Ok(true) => read_version(program).ok_or_else(|| {
+            format!(
+                "{path} was replaced, but the new binary does not work; the old binary keeps running. Run \
+                 `{path} --version` to see why, and reinstall cnm"
+            )
+        }),
+        Ok(false) => Err(format!(
+            "{path} was replaced by another project's file; the old binary keeps running, but cannot be started \
+             again: reinstall cnm (`cnm install`, or its package)"
+        )),
+        Err(error) => Err(format!("{path} was replaced, but cannot be read: {error}; trying again")),
     }
 }
 

@@ -4,12 +4,16 @@
 //!   if it finds forwarding still off.
 //! - Waiting for Docker's API, which responds only after Docker has restarted its containers.
 
-use std::fs;
+use std::{fs, io};
+
+use model::KernelError;
 
 use crate::daemon::has_systemd;
-use crate::programs::systemctl;
+use crate::log;
+use crate::programs::{self, systemctl};
 
-/// Whether IPv6 forwarding is off, and must stay off until systemd has started Docker.
+/// Whether IPv6 forwarding is off, and must stay off until systemd has started Docker. Also true if that is
+/// unknown, because cnm never turns forwarding off again.
 ///
 /// Docker 28 sets the policy of `FORWARD` to drop only if it enables forwarding itself. If cnm enabled forwarding
 /// first, the policy would stay accept, and the host would forward packets that Docker normally blocks.
@@ -18,17 +22,33 @@ use crate::programs::systemctl;
 /// cnm's network driver while it starts.
 #[must_use]
 pub fn must_delay_ipv6_forwarding() -> bool {
-    let is_off = fs::read_to_string("/proc/sys/net/ipv6/conf/all/forwarding").is_ok_and(|value| value.trim() == "0");
-    is_off && is_docker_starting()
+    match fs::read_to_string("/proc/sys/net/ipv6/conf/all/forwarding") {
+        Ok(value) if value.trim() != "0" => return false,
+        // The kernel has no IPv6.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return false,
+        _ => {}
+    }
+
+    match ask_whether_docker_starts() {
+        Ok(is_starting) => is_starting,
+        Err(_) if programs::find("dockerd", "docker.io").is_err() => false,
+        Err(error) => {
+            log::warn(format!("cannot find out whether Docker is starting, so IPv6 forwarding stays off: {error}"));
+            true
+        }
+    }
 }
 
-/// Whether systemd is starting `docker.service`.
-///
-/// This asks systemd instead of Docker, because a request to `docker.sock` could start Docker (socket activation).
+/// Whether systemd is known to be starting `docker.service`.
 #[must_use]
 pub fn is_docker_starting() -> bool {
-    has_systemd()
-        && systemctl(&["show", "--property=ActiveState,Job", "docker.service"]).is_ok_and(|output| is_starting(&output))
+    ask_whether_docker_starts() == Ok(true)
+}
+
+/// Asks systemd whether it is starting `docker.service`. A request to `docker.sock` could start Docker (socket
+/// activation).
+fn ask_whether_docker_starts() -> Result<bool, KernelError> {
+    Ok(has_systemd() && is_starting(&systemctl(&["show", "--property=ActiveState,Job", "docker.service"])?))
 }
 
 /// Whether the output of `systemctl show` describes a unit that is starting.

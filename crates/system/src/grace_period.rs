@@ -56,7 +56,7 @@ pub fn send_in_child(socket: BorrowedFd<'_>, message: &[u8]) -> Option<OwnedFd> 
     unsafe {
         let child = libc::fork();
         if child != 0 {
-            return pidfd(u32::try_from(child).ok()?);
+            return pidfd(u32::try_from(child).ok()?).ok();
         }
 
         // `prepare_child` makes the kernel kill the child when the parent exits. Otherwise the child could send the

@@ -248,7 +248,7 @@ impl<'a> Pipes<'a> {
             stdin: child.stdin.take(),
             stdout: child.stdout.take(),
             stderr: child.stderr.take(),
-            pidfd: pidfd(child.id()),
+            pidfd: pidfd(child.id()).ok(),
             stdout_bytes: Vec::new(),
             stderr_bytes: Vec::new(),
             output_limit: call.limits.output,
@@ -378,9 +378,11 @@ pub fn inherited_descriptor(number: RawFd) -> io::Result<OwnedFd> {
 }
 
 /// Takes ownership of all inherited file descriptors above 2. Call this before anything else opens a file.
-#[must_use]
-pub fn take_inherited_descriptors() -> Vec<OwnedFd> {
-    let names = crate::file::file_names(Path::new("/proc/self/fd")).unwrap_or_default();
+///
+/// # Errors
+/// If the descriptors cannot be listed. The call can then be repeated.
+pub fn take_inherited_descriptors() -> io::Result<Vec<OwnedFd>> {
+    let names = crate::file::file_names(Path::new("/proc/self/fd"))?;
     let numbers = names.iter().filter_map(|name| name.parse::<RawFd>().ok()).filter(|number| *number > 2);
     // SAFETY: these fcntl(2) calls take no pointers. Rust opens every descriptor with FD_CLOEXEC. So a descriptor
     // without that flag is inherited, and no other value owns it.
@@ -390,17 +392,17 @@ pub fn take_inherited_descriptors() -> Vec<OwnedFd> {
             OwnedFd::from_raw_fd(number)
         })
     };
-    numbers.filter_map(take).collect()
+    Ok(numbers.filter_map(take).collect())
 }
 
-/// Opens a pidfd for the process `id`: a descriptor that becomes readable when the process ends. Returns `None` on any
-/// error, for example if the process does not exist or the kernel is older than 5.3.
-pub(crate) fn pidfd(id: u32) -> Option<OwnedFd> {
+/// Opens a pidfd for the process `id`: a descriptor that becomes readable when the process ends. Fails, for example,
+/// if the process does not exist or the kernel is older than 5.3.
+pub(crate) fn pidfd(id: u32) -> io::Result<OwnedFd> {
     // SAFETY: the call takes two integers; a result that is not negative is a new descriptor that nothing
     // else owns. The kernel sets close-on-exec on it.
     unsafe {
-        let descriptor = libc::syscall(libc::SYS_pidfd_open, id, 0);
-        i32::try_from(descriptor).ok().filter(|&descriptor| descriptor >= 0).map(|fd| OwnedFd::from_raw_fd(fd))
+        let descriptor = Errno::result(libc::syscall(libc::SYS_pidfd_open, id, 0))?;
+        Ok(OwnedFd::from_raw_fd(RawFd::try_from(descriptor).map_err(io::Error::other)?))
     }
 }
 

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use model::KernelError;
+use model::errno::is_temporary;
 
 use crate::process::{self, Call, Limits};
 use crate::trace::Trace;
@@ -22,12 +23,20 @@ const USUAL_DIRECTORIES: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:
     /usr/local/libexec/podman:/usr/local/lib/podman:/usr/libexec/podman:/usr/lib/podman";
 
 /// Searches the directories in `PATH`, then [`USUAL_DIRECTORIES`].
+///
+/// If the program is not found, but a file could not be examined because of a temporary error, returns that file.
+/// Running it then works or fails visibly, whereas callers take a missing program for a package that is not installed.
 fn search(path: &OsStr, name: &str) -> Option<PathBuf> {
-    std::env::split_paths(path)
-        .chain(std::env::split_paths(USUAL_DIRECTORIES))
-        .filter(|directory| directory.is_absolute())
-        .map(|directory| directory.join(name))
-        .find(|file| file.metadata().is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0))
+    let directories = std::env::split_paths(path).chain(std::env::split_paths(USUAL_DIRECTORIES));
+    let mut unexamined = None;
+    for file in directories.filter(|directory| directory.is_absolute()).map(|directory| directory.join(name)) {
+        match file.metadata() {
+            Ok(metadata) if metadata.is_file() && metadata.permissions().mode() & 0o111 != 0 => return Some(file),
+            Err(error) if is_temporary(&error) => unexamined = Some(file),
+            _ => {}
+        }
+    }
+    unexamined
 }
 
 /// Finds a program in `PATH` or in the usual system directories.
@@ -77,12 +86,17 @@ pub fn is_own_binary(path: &Path) -> io::Result<bool> {
 /// Whether a file is the binary of a cnm daemon. In all releases, these binaries contain the string `/run/cnm`.
 #[must_use]
 pub fn is_own_daemon(path: &Path) -> bool {
+    try_is_own_daemon(path).unwrap_or(false)
+}
+
+/// Like [`is_own_daemon`], but fails if the file cannot be read.
+pub(crate) fn try_is_own_daemon(path: &Path) -> io::Result<bool> {
     // Future daemon binaries must also contain `/run/cnm`: after an upgrade, a running daemon restarts from the new
     // binary only if this function accepts that binary.
     //
     // The literal below puts the string into the binary. `black_box` keeps the compiler from storing the string in
     // pieces, which a search of the file would not find.
-    contains(path, std::hint::black_box("/run/cnm")).unwrap_or(false)
+    contains(path, std::hint::black_box("/run/cnm"))
 }
 
 fn contains(path: &Path, text: &str) -> io::Result<bool> {

@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use model::errno::is_temporary;
 use nix::errno::Errno;
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -33,16 +34,43 @@ pub fn list() -> io::Result<impl Iterator<Item = RunningProcess>> {
 
 /// Finds the processes in this network namespace whose first arguments after the program's name are `arguments`.
 pub fn find_by_arguments(arguments: &[&str]) -> io::Result<Vec<RunningProcess>> {
-    Ok(list()?.filter(|process| process.has_arguments(arguments) && process.shares_namespace("net")).collect())
+    let mut processes = Vec::new();
+    for name in file_names(Path::new("/proc"))? {
+        if let Ok(id) = name.parse()
+            && let Some(process) = RunningProcess::try_open(id, arguments)?
+            && let Some(netns) = unless_out_of_reach(fs::read_link(process.path("ns/net")))?
+            && netns == fs::read_link("/proc/thread-self/ns/net")?
+        {
+            processes.push(process);
+        }
+    }
+    Ok(processes)
+}
+
+/// Converts the outcome of examining a process to `None` if the process has ended, or is hidden from this process. Only
+/// a temporary error stays an error.
+fn unless_out_of_reach<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
+        Err(error) if is_temporary(&error) => Err(error),
+        outcome => Ok(outcome.ok()),
+    }
 }
 
 impl RunningProcess {
-    /// Opens the process `id`. Returns `None` if it does not exist, or its arguments do not begin with `arguments`.
+    /// Like [`Self::try_open`], but also returns `None` after an error.
     #[must_use]
     pub fn open(id: u32, arguments: &[&str]) -> Option<Self> {
+        Self::try_open(id, arguments).ok().flatten()
+    }
+
+    /// Opens the process `id`. Returns `None` if it does not exist, or its arguments do not begin with `arguments`.
+    pub fn try_open(id: u32, arguments: &[&str]) -> io::Result<Option<Self>> {
         // Open the pidfd first, and check the arguments afterwards. In the opposite order, an unrelated process could
         // reuse the PID between the two steps, and would then get the signals.
-        Some(Self { id, pidfd: pidfd(id)? }).filter(|process| arguments.is_empty() || process.has_arguments(arguments))
+        let Some(pidfd) = unless_out_of_reach(pidfd(id))? else { return Ok(None) };
+        let process = Self { id, pidfd };
+        let is_wanted = arguments.is_empty() || process.has_arguments(arguments)?;
+        Ok(is_wanted.then_some(process))
     }
 
     /// Returns the process id.
@@ -57,16 +85,22 @@ impl RunningProcess {
         format!("/proc/{}/{name}", self.id).into()
     }
 
-    /// Returns the process's arguments, without `argv[0]`.
+    /// Returns the process's arguments, without `argv[0]`. The list is empty if they cannot be read.
     #[must_use]
     pub fn arguments(&self) -> Vec<OsString> {
-        let line = fs::read(self.path("cmdline")).unwrap_or_default();
-        let words = line.strip_suffix(b"\0").unwrap_or(&line).split(|byte| *byte == 0);
-        words.skip(1).map(|word| OsStr::from_bytes(word).to_owned()).collect()
+        self.read_arguments().unwrap_or_default()
     }
 
-    fn has_arguments(&self, first: &[&str]) -> bool {
-        self.arguments().get(..first.len()).is_some_and(|arguments| arguments == first)
+    /// Reads the process's arguments, without `argv[0]`.
+    pub(crate) fn read_arguments(&self) -> io::Result<Vec<OsString>> {
+        let line = fs::read(self.path("cmdline"))?;
+        let words = line.strip_suffix(b"\0").unwrap_or(&line).split(|byte| *byte == 0);
+        Ok(words.skip(1).map(|word| OsStr::from_bytes(word).to_owned()).collect())
+    }
+
+    fn has_arguments(&self, first: &[&str]) -> io::Result<bool> {
+        let arguments = unless_out_of_reach(self.read_arguments())?.unwrap_or_default();
+        Ok(arguments.get(..first.len()).is_some_and(|arguments| arguments == first))
     }
 
     /// Whether the process is in the same namespace as the calling thread. `kind` is a name in `/proc/PID/ns`.

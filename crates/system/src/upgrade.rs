@@ -44,7 +44,7 @@ impl Relaunch {
     pub fn of(process: &RunningProcess, program: &Path) -> io::Result<Self> {
         #[expect(clippy::disallowed_methods, reason = "the new daemon writes to the old daemon's stdout and stderr")]
         let mut command = Command::new(program);
-        command.args(process.arguments()).env_clear();
+        command.args(process.read_arguments()?).env_clear();
         for variable in fs::read(process.path("environ"))?.split(|byte| *byte == 0) {
             if let Some(equals) = variable.iter().position(|byte| *byte == b'=') {
                 command.env(OsStr::from_bytes(&variable[..equals]), OsStr::from_bytes(&variable[equals + 1..]));
