@@ -12,23 +12,24 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsFd;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use dns::{Directory, OK, UNKNOWN_REQUEST};
+use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use system::daemon::watch_binary;
 use system::log;
 use system::socket::{Replace, listen};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio::task::{spawn_local, yield_now};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::inherited_sockets::InheritedSockets;
 use crate::sandboxes::Sandboxes;
-use crate::upgrade;
+use crate::{retry, upgrade};
 
 /// How long the resolver waits for a CNI plugin to send its request on the control socket.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,6 +44,10 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// The resolver normally notices a deleted namespace when its mount disappears. This check covers the namespaces whose
 /// mounts the resolver cannot see, as with rootless podman.
 const PROCESSES_INTERVAL: Duration = Duration::from_secs(10);
+/// The first pause between two attempts of something that has failed. The pause doubles after each attempt.
+const MIN_RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The longest pause between two attempts of something that has failed.
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 /// Answers DNS queries and the CNI plugins' requests until no container is left. If an upgrade replaces the resolver's
 /// binary, this process executes the new binary.
@@ -52,7 +57,7 @@ const PROCESSES_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) async fn serve(directory: Directory, lock: &File, inherited: InheritedSockets) -> io::Result<()> {
     let socket = directory.socket();
     let log = directory.log();
-    let listener = listen(&socket, Replace::Always)?;
+    let listener = retry("create the control socket", || listen(&socket, Replace::Always))?;
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
     let sandboxes = Rc::new(RefCell::new(Sandboxes::new(directory, inherited)));
@@ -70,9 +75,24 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
     // Get a message on `upgrades` when the resolver's binary is replaced on disk.
     watch_binary(move |binary| drop(notify.send(binary)));
 
-    while !sandboxes.borrow().are_unused() {
+    let mut retry_at = Instant::now();
+    let mut retry_pause = MIN_RETRY_PAUSE;
+    while !sandboxes.borrow_mut().are_unused() {
+        let needs_retry = sandboxes.borrow().needs_retry();
+        if !needs_retry {
+            retry_at = Instant::now();
+            retry_pause = MIN_RETRY_PAUSE;
+        }
+
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
+            () = sleep_until(retry_at), if needs_retry => {
+                // `update_all` logs its failures.
+                sandboxes.borrow_mut().update_all();
+                retry_at = Instant::now() + retry_pause;
+                retry_pause = MAX_RETRY_PAUSE.min(retry_pause * 2);
+                continue;
+            }
             Some(binary) = upgrades.recv() => {
                 let sandboxes = sandboxes.borrow();
                 // COMPAT(0.1.0): that release's resolver cannot reuse inherited sockets. So on a downgrade to 0.1.0,
@@ -80,7 +100,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
                 upgrade::downgrade_if_0_1_0(&binary, sandboxes.paths())?;
                 // Pass the sockets and the lock to the new binary. `execute` returns only if it fails.
                 let descriptors: Vec<_> = sandboxes.descriptors().chain([lock.as_fd()]).collect();
-                return Err(binary.execute(&descriptors));
+                return retry("execute the new binary", || Err(binary.execute(&descriptors)));
             }
         };
         let Ok((stream, _)) = accepted else {
@@ -130,29 +150,38 @@ async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) 
 }
 
 /// Closes a sandbox's sockets when its network namespace is unmounted. A runtime may delete the namespace without DEL.
-async fn close_unmounted(sandboxes: Rc<RefCell<Sandboxes>>) -> io::Result<()> {
-    let changed = watch_mounts(File::open("/proc/self/mountinfo")?);
-    loop {
-        changed.notified().await;
-        sandboxes.borrow_mut().close_deleted();
-        sleep(MOUNTS_INTERVAL).await;
+async fn close_unmounted(sandboxes: Rc<RefCell<Sandboxes>>) {
+    let mut pause = MIN_RETRY_PAUSE;
+    while let Err(error) = watch_mounts(|| sandboxes.borrow_mut().close_deleted()).await {
+        log::warn(format!("cannot watch the mount table for deleted containers: {error}; trying again"));
+        sleep(pause).await;
+        pause = MAX_RETRY_PAUSE.min(pause * 2);
     }
 }
 
-/// Returns a `Notify` that fires whenever something is mounted or unmounted. `mounts` is the open file
-/// `/proc/self/mountinfo`.
+/// Calls `on_change` at once, and then whenever something is mounted or unmounted. Returns only after an error.
 ///
-/// A separate thread polls the file, because tokio cannot wait for its events without unsafe code.
-fn watch_mounts(mounts: File) -> Arc<Notify> {
-    let changed = Arc::new(Notify::new());
-    let notified = Arc::clone(&changed);
-    std::thread::spawn(move || {
-        // The kernel reports each mount change once, as `POLLPRI`.
-        while poll(&mut [PollFd::new(mounts.as_fd(), PollFlags::POLLPRI)], PollTimeout::NONE).is_ok() {
-            notified.notify_one();
+/// A separate thread polls the mount table, because tokio cannot wait for its events without unsafe code.
+async fn watch_mounts(on_change: impl Fn()) -> io::Result<()> {
+    let mounts = File::open("/proc/self/mountinfo")?;
+    let (sender, mut changes) = mpsc::channel(1);
+    let poller = thread::Builder::new().spawn(move || -> io::Result<()> {
+        loop {
+            // The kernel reports each mount change once, as `POLLPRI`.
+            match poll(&mut [PollFd::new(mounts.as_fd(), PollFlags::POLLPRI)], PollTimeout::NONE) {
+                // Ignore a full channel: the change in it stands for this change, too.
+                Ok(_) | Err(Errno::EINTR) => _ = sender.try_send(()),
+                Err(errno) => return Err(errno.into()),
+            }
         }
-    });
-    changed
+    })?;
+
+    on_change();
+    while changes.recv().await.is_some() {
+        on_change();
+        sleep(MOUNTS_INTERVAL).await;
+    }
+    poller.join().unwrap_or_else(|_| Err(io::Error::other("the thread has panicked")))
 }
 
 /// Periodically closes the DNS sockets in deleted network namespaces. This covers the namespaces that `close_unmounted`

@@ -15,6 +15,8 @@ use std::net::IpAddr;
 use std::os::fd::BorrowedFd;
 use std::rc::Rc;
 
+use model::KernelError;
+use model::errno::is_temporary;
 use netfilter::{GatewayClients, GatewayRedirection};
 use system::log;
 
@@ -67,15 +69,15 @@ impl Gateways {
     /// Listens on the gateway addresses of the networks in `names`, and closes the sockets on all other gateways.
     /// `inherited` has the open sockets of the resolver that ran before an upgrade.
     ///
-    /// This function never fails: errors are logged or ignored. Most containers do not depend on these sockets, because
-    /// they query the resolver inside their own network namespace.
-    pub(crate) fn update(&mut self, names: &[String], inherited: &mut InheritedSockets) {
+    /// # Errors
+    /// If the update must be repeated. While a network's gateways are unknown, nothing is changed.
+    pub(crate) fn update(&mut self, names: &[String], inherited: &mut InheritedSockets) -> Result<(), KernelError> {
         let mut networks_by_gateway = NetworksByGateway::new();
         // For each gateway, collect the addresses of this host's containers in the gateway's networks. Queries from
         // these addresses are redirected to this resolver even if another DNS server listens on the gateway's port 53.
         let mut clients = GatewayClients::new();
         for name in names {
-            let Some(network) = self.networks.get(name) else { continue };
+            let Some(network) = self.networks.get(name)? else { continue };
             for &gateway in &network.gateways {
                 networks_by_gateway.entry(gateway).or_default().push(name.clone());
                 let containers = network.local_addresses().filter(|address| address.is_ipv4() == gateway.is_ipv4());
@@ -84,8 +86,8 @@ impl Gateways {
         }
 
         // Open the sockets before installing the rules that redirect queries to them, so that no query is lost.
-        self.update_listeners(&networks_by_gateway, inherited);
-        let Some(redirection) = &mut self.redirection else { return };
+        self.update_listeners(&networks_by_gateway, inherited)?;
+        let Some(redirection) = &mut self.redirection else { return Ok(()) };
         // Redirect queries only at the gateways whose sockets could be opened.
         clients.retain(|gateway, _| self.listeners.contains_key(gateway));
         match redirection.set(clients) {
@@ -96,36 +98,45 @@ impl Gateways {
                     // answer the queries that still wait in the inherited sockets.
                     upgrade::drain_port_53(gateway, inherited, || self.handler(names));
                 }
+                Ok(())
             }
-            Err(error) if self.has_redirected => log::warn(format!(
-                "cannot update the firewall rules that redirect containers' DNS queries to the resolver: {error}; \
-                 run `cnm repair`"
-            )),
+            Err(error) if self.has_redirected || error.is_temporary() => Err(error),
             Err(error) => {
                 log::info(format!(
                     "cannot redirect DNS queries, so listening on port {DNS_PORT} of the gateways: {error}"
                 ));
                 self.redirection = None;
                 self.listeners.clear();
-                self.update_listeners(&networks_by_gateway, inherited);
+                self.update_listeners(&networks_by_gateway, inherited)
             }
         }
     }
 
     /// Opens the sockets of the gateways in `networks_by_gateway`, and closes all others. If a port is in use, the next
     /// update tries again.
-    fn update_listeners(&mut self, networks_by_gateway: &NetworksByGateway, inherited: &mut InheritedSockets) {
+    fn update_listeners(
+        &mut self,
+        networks_by_gateway: &NetworksByGateway,
+        inherited: &mut InheritedSockets,
+    ) -> Result<(), KernelError> {
         let port = if self.redirection.is_some() { REDIRECTED_PORT } else { DNS_PORT };
         self.listeners.retain(|gateway, _| networks_by_gateway.contains_key(gateway));
         for (&gateway, names) in networks_by_gateway {
             if let Some(listener) = self.listeners.get(&gateway) {
                 listener.set_networks(names.clone());
-            } else if let Ok(sockets) = Sockets::bind((gateway, port).into(), inherited)
-                && let Ok(listener) = sockets.listen(self.handler(names))
-            {
-                self.listeners.insert(gateway, listener);
+                continue;
+            }
+
+            let sockets = Sockets::bind((gateway, port).into(), inherited);
+            match sockets.and_then(|sockets| sockets.listen(self.handler(names))) {
+                Ok(listener) => drop(self.listeners.insert(gateway, listener)),
+                Err(error) if is_temporary(&error) => {
+                    return Err(KernelError::io(format!("listen on {gateway}"), &error));
+                }
+                Err(_) => {}
             }
         }
+        Ok(())
     }
 
     fn handler(&self, names: &[String]) -> Rc<Handler> {

@@ -114,7 +114,9 @@ impl Handler {
     ///
     /// At a gateway address, the resolver answers only the host itself and the containers in that gateway's networks.
     fn networks_of(&self, peer: SocketAddr) -> Option<Vec<Rc<NetworkIndex>>> {
-        let mut networks = self.networks.get_all(&self.network_names.borrow());
+        // While one network is unknown, use none. Every query then gets SERVFAIL: the name may be in that network, so
+        // it must neither be denied nor be forwarded.
+        let mut networks = self.networks.get_all(&self.network_names.borrow()).unwrap_or_default();
         if self.location == SocketLocation::Sandbox {
             return Some(networks);
         }
@@ -193,7 +195,7 @@ impl Handler {
 
         let mut servers = self.upstream.host_servers();
         // Skip servers at the host's own non-loopback addresses, because they could lead back to this resolver.
-        servers.retain(|server| server.ip().is_loopback() || linux::is_own_address(server.ip()) != Ok(true));
+        servers.retain(|server| server.ip().is_loopback() || linux::is_own_address(server.ip()) == Ok(false));
         let query = Rc::new(query);
         let attempts = servers.into_iter().enumerate().map(|(rank, server)| Attempt {
             rank,
@@ -275,5 +277,43 @@ impl Forwarding {
             Some(response) => response,
             None => self.query.response(Rcode::SERVFAIL, &[]),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use cnm_tests::Host;
+    use dns::Directory;
+
+    use super::*;
+    use crate::testing::while_unreadable;
+
+    /// A query for the address of `db`.
+    const QUERY: &[u8] = b"id\x01\0\0\x01\0\0\0\0\0\0\x02db\0\0\x01\0\x01";
+
+    #[test]
+    fn as_root_a_query_is_not_forwarded_while_one_of_the_containers_networks_is_unknown() {
+        const INTERNAL_FILE: &str = "/run/cnm-dns/networks/vault%int";
+        let host = Host::new();
+        host.write_file("/run/cnm-dns/networks/web", "10.1.0.1\n");
+        host.write_file(INTERNAL_FILE, "10.2.0.1\nc0ffee 10.2.0.2  db,tag\n");
+        host.write_file("/run/resolv.conf", "nameserver 192.0.2.53\n");
+        host.enter(|| {
+            let networks = Rc::new(Networks::new(Directory::unlocked()));
+            let upstream = Rc::new(Upstream::new("/run/resolv.conf".into()));
+            let names = vec!["vault".to_owned(), "web".to_owned()];
+            let handler = Handler::new(SocketLocation::Sandbox, names, &networks, &upstream);
+            let peer = SocketAddr::from(([127, 0, 0, 1], 4000));
+            let rcode = || match handler.reply(QUERY, Transport::Udp, peer, &Weak::new()) {
+                Reply::Response(response) => Some(Rcode::of(&response)),
+                Reply::Forward(_) | Reply::Nothing => None,
+            };
+
+            while_unreadable(Path::new(INTERNAL_FILE), || assert_eq!(rcode(), Some(Rcode::SERVFAIL)));
+            networks.expire();
+            assert_eq!(rcode(), Some(Rcode::NOERROR));
+        });
     }
 }

@@ -40,10 +40,12 @@ mod networks;
 mod privileges;
 mod redirection;
 mod sandboxes;
+#[cfg(test)]
+mod testing;
 mod upgrade;
 mod upstream;
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -51,7 +53,7 @@ use std::time::Duration;
 use dns::Directory;
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 use system::log;
-use system::wait::wait_until;
+use system::wait::{try_wait_until, wait_until};
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
 
@@ -64,6 +66,10 @@ const END_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two attempts to take the lock that keeps a second resolver from running. A starting resolver has
 /// to poll for this lock, because flock(2) has no timeout.
 const LOCK_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a failed step of the resolver's start is repeated.
+const START_RETRY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause between two attempts of such a step.
+const START_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs the resolver until no container needs it.
 #[must_use]
@@ -94,9 +100,33 @@ fn println_or_ignore(line: &str) {
     let _ = io::Write::write_all(&mut io::stdout(), format!("{line}\n").as_bytes());
 }
 
+/// Runs a step of the resolver's start, and repeats it for a moment if it fails. During an upgrade, an exit would close
+/// the sockets of all containers. `what` describes the step for the log.
+fn retry<T>(what: &str, mut step: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let mut outcome = step();
+    if let Err(error) = &outcome {
+        log::warn(format!("cannot {what}: {error}; trying again"));
+        wait_until(START_RETRY_TIMEOUT, START_RETRY_INTERVAL, || {
+            outcome = step();
+            outcome.is_ok()
+        });
+    }
+    outcome
+}
+
+/// Takes the lock that keeps a second resolver from running. Returns `false` if another resolver holds the lock, and
+/// does not exit in time.
+fn take_lock(file: &File) -> io::Result<bool> {
+    try_wait_until(END_TIMEOUT, LOCK_INTERVAL, || match file.try_lock() {
+        Ok(()) => Ok(true),
+        Err(TryLockError::WouldBlock) => Ok(false),
+        Err(TryLockError::Error(error)) => Err(error),
+    })
+}
+
 fn run() -> io::Result<()> {
     // During an upgrade, the running resolver executes the new binary, which inherits its sockets and its lock.
-    let mut descriptors = system::process::take_inherited_descriptors();
+    let mut descriptors = retry("list the inherited sockets", system::process::take_inherited_descriptors)?;
     // Raise `RLIMIT_NOFILE`: the resolver needs four sockets for each container, and the usual limit is 1,024. In a
     // user namespace, even root cannot raise the hard limit. In that case, raise only the soft limit, up to the hard
     // limit.
@@ -105,18 +135,17 @@ fn run() -> io::Result<()> {
         .or_else(|_| setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit))?;
 
     let directory = Directory::unlocked();
-    directory.create()?;
+    retry("create the resolver's directory", || directory.create())?;
     // COMPAT(0.1.0): if a resolver of 0.1.0 is running, copy its sockets and stop it. Unlike later versions, it cannot
     // pass on its sockets by executing the new binary.
     descriptors.extend(upgrade::replace_0_1_0(&directory)?);
     let mut inherited = InheritedSockets::new(descriptors);
     let lock_file = match inherited.lock.take() {
         Some(file) => file,
-        None => File::open(directory.path())?,
+        None => retry("open the resolver's directory", || File::open(directory.path()))?,
     };
-    // Only one resolver may run, so lock the resolver's directory. If another resolver holds that lock and does not
-    // exit in time, leave the work to that resolver.
-    if !wait_until(END_TIMEOUT, LOCK_INTERVAL, || lock_file.try_lock().is_ok()) {
+    if !retry("lock the resolver's directory", || take_lock(&lock_file))? {
+        // Leave the work to the other resolver.
         return Ok(());
     }
 
@@ -127,6 +156,6 @@ fn run() -> io::Result<()> {
              Check whether seccomp or a security module denies capset or prctl"
         ));
     }
-    let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
+    let runtime = retry("create the event loop", || Builder::new_current_thread().enable_io().enable_time().build())?;
     LocalSet::new().block_on(&runtime, control::serve(directory, &lock_file, inherited))
 }

@@ -6,7 +6,8 @@
 //! - For an overlay, `overlay-agent` writes one more file for each remote host, with that host's containers.
 //!
 //! When a query arrives, the resolver checks the files with stat(2). After each check, it relies on the cache for up to
-//! 100 ms, unless a plugin reports a change.
+//! 100 ms, unless a plugin reports a change. If a file cannot be read, its cached content stays in use, and the next
+//! check tries again.
 //!
 //! The resolver does not use inotify, because each user may have only a few inotify instances, and because it would
 //! still need the stat(2) checks after an overflow of the inotify queue.
@@ -14,14 +15,16 @@
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;
-use std::fs::{self, Metadata};
+use std::fs::{self, DirEntry, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
-use dns::{Directory, NetworkFile};
+use dns::{Directory, NetworkFile, read_file};
+use model::KernelError;
+use model::errno::ENOENT;
 use system::log;
 
 use crate::network::NetworkIndex;
@@ -52,8 +55,8 @@ pub(crate) struct FileVersion {
 
 impl FileVersion {
     /// Returns the version of the file at a path. `None` if it does not exist.
-    pub(crate) fn of(path: &Path) -> Option<Self> {
-        fs::metadata(path).ok().as_ref().map(Self::new)
+    pub(crate) fn of(path: &Path) -> Result<Option<Self>, KernelError> {
+        Ok(unless_missing(path, fs::metadata(path))?.as_ref().map(Self::new))
     }
 
     /// Whether the file is old enough that any further change gets a different modification time.
@@ -65,6 +68,15 @@ impl FileVersion {
         let modified = metadata.modified().ok();
         let is_recent = modified.and_then(|time| time.elapsed().ok()).is_some_and(|age| age < MTIME_GRANULARITY);
         Self { inode: metadata.ino(), size: metadata.len(), modified, is_recent }
+    }
+}
+
+/// Returns the `outcome` of reading `path`, or `None` if that path does not exist.
+fn unless_missing<T>(path: &Path, outcome: io::Result<T>) -> Result<Option<T>, KernelError> {
+    match outcome {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(KernelError::io(format!("read {}", path.display()), &error)),
     }
 }
 
@@ -88,6 +100,8 @@ struct WatchedNetwork {
     /// Until this time, the cached network is used without checking its files. `Networks::expire` sets it to `None`
     /// when a plugin reports a change on the resolver's control socket.
     fresh_until: Option<Instant>,
+    /// Why the last check of the network's files has failed.
+    error: Option<KernelError>,
 }
 
 /// The networks of this host.
@@ -105,50 +119,69 @@ impl Networks {
 
     /// Expires the cache, so that each network's files are checked at its next use. Forgets the removed networks.
     pub(crate) fn expire(&self) {
-        let names: HashSet<String> = self.directory.list_networks().unwrap_or_default().into_iter().collect();
+        let names: Result<HashSet<String>, _> = self.directory.list_networks().map(HashSet::from_iter);
         self.watched.borrow_mut().retain(|name, watched| {
             watched.fresh_until = None;
-            names.contains(name)
+            match &names {
+                Ok(names) => names.contains(name),
+                // Keep the network: `get` also notices if it was removed.
+                Err(_) => true,
+            }
         });
     }
 
-    /// Returns a network's DNS data, or `None` if the network has no containers on this host or its file is unreadable.
+    /// Whether the last check of some network's files has failed, so that its data may be outdated.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.watched.borrow().values().any(|watched| watched.error.is_some())
+    }
+
+    /// Returns a network's DNS data, or `None` if the network has no containers on this host.
     ///
     /// `name` identifies the network's file. It is the network's name, or a hash of it if the name is very long.
-    pub(crate) fn get(&self, name: &str) -> Option<Rc<NetworkIndex>> {
+    ///
+    /// # Errors
+    /// If the network's file cannot be read, and this process has never read it.
+    pub(crate) fn get(&self, name: &str) -> Result<Option<Rc<NetworkIndex>>, KernelError> {
         let mut by_name = self.watched.borrow_mut();
         let start = Instant::now();
         if let Some(watched) = by_name.get(name).filter(|watched| watched.fresh_until.is_some_and(|end| start < end)) {
-            return Some(Rc::clone(&watched.network));
+            return watched.index().map(Some);
         }
 
-        let was_loaded = by_name.contains_key(name);
         let mut watched = by_name.remove(name).unwrap_or_else(|| WatchedNetwork::new(name));
-        if let Err(error) = watched.refresh_local(&self.directory, name) {
-            // Do not log `NotFound`: the file is deleted with the network's last container.
-            //
-            // Log other errors only once, not at every query. The first failure drops the network from the cache, so
-            // `was_loaded` is false for the following ones.
-            if was_loaded && error.kind() != io::ErrorKind::NotFound {
-                log::warn(format!("cannot read the container DNS names of network {name}: {error}"));
-            }
-            return None;
+        let local_outcome = watched.refresh_local(&self.directory, name);
+        if local_outcome.as_ref().is_err_and(|error| error.errno == ENOENT) {
+            return Ok(None);
         }
-        watched.refresh_hosts(&self.directory.hosts_of(name));
-        let pause = (start.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
-        watched.fresh_until = Some(Instant::now() + pause);
+        let hosts_outcome = watched.refresh_hosts(&self.directory.hosts_of(name));
+        let error = local_outcome.and(hosts_outcome).err();
 
-        let network = Rc::clone(&watched.network);
+        // Log only the first of several failures in a row, and repeat only that check without a pause.
+        if let Some(error) = &error
+            && watched.error.is_none()
+        {
+            log::warn(format!("cannot update the container DNS names of network {name}: {error}; trying again"));
+            watched.fresh_until = None;
+        } else {
+            let pause = (start.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
+            watched.fresh_until = Some(Instant::now() + pause);
+        }
+        watched.error = error;
+
+        let network = watched.index();
         by_name.insert(name.to_owned(), watched);
-        Some(network)
+        network.map(Some)
     }
 
     /// Calls [`Networks::get`] for each name, and returns the networks in the order in which a query searches them. As
     /// in Docker, they are sorted by name, with internal networks last.
-    pub(crate) fn get_all(&self, names: &[String]) -> Vec<Rc<NetworkIndex>> {
-        let mut networks: Vec<Rc<NetworkIndex>> = names.iter().filter_map(|name| self.get(name)).collect();
+    pub(crate) fn get_all(&self, names: &[String]) -> Result<Vec<Rc<NetworkIndex>>, KernelError> {
+        let mut networks: Vec<Rc<NetworkIndex>> = Vec::with_capacity(names.len());
+        for name in names {
+            networks.extend(self.get(name)?);
+        }
         networks.sort_by(|one, other| (one.internal, &one.name).cmp(&(other.internal, &other.name)));
-        networks
+        Ok(networks)
     }
 }
 
@@ -156,18 +189,28 @@ impl WatchedNetwork {
     fn new(name: &str) -> Self {
         let network = Rc::new(NetworkIndex::new(name));
         let local = IndexedFile::default();
-        Self { network, local, hosts_version: None, hosts: HashMap::new(), fresh_until: None }
+        Self { network, local, hosts_version: None, hosts: HashMap::new(), fresh_until: None, error: None }
     }
 
-    /// Reloads the network's settings and local containers if their file has changed. Fails with `NotFound` if that
+    /// Returns the network as it was last read. Fails if its local file has never been read.
+    fn index(&self) -> Result<Rc<NetworkIndex>, KernelError> {
+        match &self.error {
+            Some(error) if self.local.version.is_none() => Err(error.clone()),
+            _ => Ok(Rc::clone(&self.network)),
+        }
+    }
+
+    /// Reloads the network's settings and local containers if their file has changed. Fails with `ENOENT` if that
     /// file does not exist.
-    fn refresh_local(&mut self, directory: &Directory, name: &str) -> io::Result<()> {
+    fn refresh_local(&mut self, directory: &Directory, name: &str) -> Result<(), KernelError> {
         // A network's file is named `NAME`, or `NAME%int` if the network is internal.
         let [regular_path, internal_path] = directory.network_paths(name);
-        let regular_version = FileVersion::of(&regular_path);
+        let regular_version = FileVersion::of(&regular_path)?;
         let internal = regular_version.is_none();
         let path = if internal { internal_path } else { regular_path };
-        let version = regular_version.or_else(|| FileVersion::of(&path)).ok_or(io::ErrorKind::NotFound)?;
+        let missing = || KernelError::new(format!("read {}", path.display()), ENOENT, "");
+        let version = if internal { FileVersion::of(&path)? } else { regular_version };
+        let version = version.ok_or_else(missing)?;
 
         // If the file was written a moment ago, a second write may have left its modification time unchanged. So if a
         // plugin has reported a change, reread such a file even if its metadata is the same. A plugin's report sets
@@ -177,12 +220,14 @@ impl WatchedNetwork {
             return Ok(());
         }
 
-        let text = fs::read_to_string(path)?;
+        // Stop forwarding the queries of a network that has become internal, even if a read below fails.
+        Rc::make_mut(&mut self.network).internal |= internal;
+        let text = read_file(&path)?.ok_or_else(missing)?;
         let (first_line, lines) = text.split_once('\n').unwrap_or((&text, ""));
         let settings = NetworkFile::parse(first_line);
         // COMPAT(0.1.0): releases up to 0.1.0 did not save the network's DNS domain. Infer a missing domain from the
         // containers' names.
-        let domain = directory.read_domain(name).or_else(|| NetworkFile::parse(&text).domain_of_earlier_release());
+        let domain = directory.read_domain(name)?.or_else(|| NetworkFile::parse(&text).domain_of_earlier_release());
 
         let network = Rc::make_mut(&mut self.network);
         network.gateways = settings.gateways;
@@ -196,23 +241,28 @@ impl WatchedNetwork {
 
     /// Reloads the changed files that list remote containers. `overlay-agent` replaces these files by rename(2), which
     /// updates the directory's modification time. So an unchanged directory means that no file has changed.
-    fn refresh_hosts(&mut self, directory: &Path) {
-        let version = FileVersion::of(directory);
-        if version == self.hosts_version {
-            return;
+    ///
+    /// # Errors
+    /// If the directory or a file cannot be read. The other files are reloaded nevertheless.
+    fn refresh_hosts(&mut self, directory: &Path) -> Result<(), KernelError> {
+        let version = FileVersion::of(directory)?;
+        if version == self.hosts_version && self.error.is_none() {
+            return Ok(());
         }
         self.hosts_version = version;
+        let entries = fs::read_dir(directory).and_then(|entries| entries.collect::<io::Result<Vec<DirEntry>>>());
+        let entries = unless_missing(directory, entries)?.unwrap_or_default();
 
         let network = Rc::make_mut(&mut self.network);
-        let capacity = self.hosts.len();
+        let mut outcome = Ok(());
         // `unlisted` starts with all known files. Each file that is still listed moves back to `self.hosts`.
-        let mut unlisted = std::mem::replace(&mut self.hosts, HashMap::with_capacity(capacity));
-        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let mut unlisted = std::mem::replace(&mut self.hosts, HashMap::with_capacity(entries.len()));
+        for entry in entries {
             let name = entry.file_name();
             // Find the file's cached state. It is already in `self.hosts` if readdir(3) returns the name a second time,
             // which can happen when the file is replaced during the listing.
             let mut file = unlisted.remove(&name).or_else(|| self.hosts.remove(&name)).unwrap_or_default();
-            file.refresh(entry.metadata().ok().as_ref().map(FileVersion::new), || entry.path(), network);
+            outcome = outcome.and(file.refresh(&entry.path(), entry.metadata(), network));
             self.hosts.insert(name, file);
         }
 
@@ -220,101 +270,33 @@ impl WatchedNetwork {
         // gone.
         for (name, mut file) in unlisted {
             let path = directory.join(&name);
-            file.refresh(FileVersion::of(&path), || path, network);
+            outcome = outcome.and(file.refresh(&path, fs::metadata(&path), network));
             if file.version.is_some() {
                 self.hosts.insert(name, file);
             }
         }
+        outcome
     }
 }
 
 impl IndexedFile {
-    /// Rereads the file if its metadata has changed, and updates the network's index. A deleted file counts as empty.
-    fn refresh(&mut self, version: Option<FileVersion>, path: impl FnOnce() -> PathBuf, network: &mut NetworkIndex) {
+    /// Rereads the file at `path` if its `metadata` has changed, and updates the network's index. A deleted file counts
+    /// as empty.
+    fn refresh(
+        &mut self,
+        path: &Path,
+        metadata: io::Result<Metadata>,
+        network: &mut NetworkIndex,
+    ) -> Result<(), KernelError> {
+        let version = unless_missing(path, metadata)?.as_ref().map(FileVersion::new);
         if version != self.version {
-            let lines = fs::read_to_string(path()).unwrap_or_default();
+            let lines = read_file(path)?.unwrap_or_default();
             network.replace_containers(&self.lines, &lines);
             *self = Self { version, lines };
         }
+        Ok(())
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::net::IpAddr;
-
-    use cnm_tests::{Host, eventually};
-    use dns::RemoteEntry;
-
-    use super::*;
-
-    /// Runs a test with the network `web`, which has no containers.
-    fn with_network(test: impl FnOnce(&Directory, &Networks) + Send) {
-        Host::new().enter(|| {
-            let directory = Directory::unlocked();
-            directory.create().unwrap();
-            fs::write(&directory.network_paths("web")[0], "10.1.0.1\n").unwrap();
-            test(&directory, &Networks::new(Directory::unlocked()));
-        });
-    }
-
-    fn db(host: u8, number: u8) -> RemoteEntry {
-        let (host, addresses) = ([192, 0, 2, host].into(), vec![[10, 1, 2, number].into()]);
-        RemoteEntry { host, round_trip: Duration::ZERO, id: "one".into(), addresses, names: vec!["db".into()] }
-    }
-
-    #[track_caller]
-    fn assert_db_has(networks: &Networks, numbers: &[u8]) {
-        let expected: Vec<IpAddr> = numbers.iter().map(|number| [10, 1, 2, *number].into()).collect();
-        eventually(&format!("db has {expected:?}"), || {
-            let network = networks.get("web").unwrap();
-            let ips: Vec<IpAddr> = network.resolve("db").into_iter().flatten().map(|address| address.ip).collect();
-            if ips == expected { Ok(()) } else { Err(format!("{ips:?}")) }
-        });
-    }
-
-    #[test]
-    fn as_root_names_of_other_hosts_are_right_after_each_of_many_changes() {
-        with_network(|directory, networks| {
-            for number in 10..40 {
-                directory.set_remote("web", &[db(2, number)], |_| false).unwrap();
-                assert_db_has(networks, &[number]);
-            }
-        });
-    }
-
-    #[test]
-    fn as_root_deleted_files_and_directories_take_their_names_with_them() {
-        with_network(|directory, networks| {
-            directory.set_remote("web", &[db(2, 7), db(3, 7)], |_| false).unwrap();
-            assert_db_has(networks, &[7, 7]);
-            directory.set_remote("web", &[db(3, 7)], |_| false).unwrap();
-            assert_db_has(networks, &[7]);
-            directory.remove_remote_except([]).unwrap();
-            assert_db_has(networks, &[]);
-            directory.set_remote("web", &[db(2, 8)], |_| false).unwrap();
-            assert_db_has(networks, &[8]);
-
-            fs::remove_file(&directory.network_paths("web")[0]).unwrap();
-            networks.expire();
-            assert!(networks.watched.borrow().is_empty() && networks.get("web").is_none());
-        });
-    }
-
-    #[test]
-    fn as_root_a_change_does_not_read_the_files_of_other_hosts() {
-        with_network(|directory, networks| {
-            directory.set_remote("web", &[db(2, 7)], |_| false).unwrap();
-            let file = fs::File::options().write(true).open(directory.hosts_of("web").join("192.0.2.2")).unwrap();
-            file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
-            assert_db_has(networks, &[7]);
-
-            // Other content with the same version shows whether the file is read again.
-            std::os::unix::fs::FileExt::write_at(&file, b"9", "@192.0.2.2/one 10.1.2.".len() as u64).unwrap();
-            file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
-            directory.change_remote("web", &[], &[db(3, 8)]).unwrap();
-            fs::write(&directory.network_paths("web")[0], "10.1.0.1\nc0ffee 10.1.2.1  db,tag\n").unwrap();
-            assert_db_has(networks, &[1, 7, 8]);
-        });
-    }
-}
+mod tests;

@@ -16,12 +16,13 @@
 //! sandbox, cnm's resolver is reached at the alternative address 169.254.53.53.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::ops::RangeInclusive;
+use std::path::Path;
 
 use linux::{Linux, Sandbox};
+use model::errno::is_temporary;
 use model::{Change, Kernel, KernelError, LinkName, Netns, Route};
 use netfilter::{DnsMethod, DnsRedirection, DnsTargets};
 use nix::libc::{EEXIST, RT_SCOPE_HOST};
@@ -184,10 +185,11 @@ impl Redirection {
 
         let needed_addresses = match &redirected {
             Ok(targets) => targets.values().copied().collect(),
-            // The rules could not be installed this time, but they have worked in this sandbox before: otherwise the
-            // socket at `main_address` would not have stayed open. So the error is probably temporary. Return it, and
-            // do not fall back to listening on port 53.
-            Err(error) if existing_sockets.contains(&main_address) => return Err(io::Error::other(error.to_string())),
+            // Do not fall back to port 53 if another attempt may succeed. That includes a sandbox in which the rules
+            // have worked before, as the open socket at `main_address` shows.
+            Err(error) if existing_sockets.contains(&main_address) || error.is_temporary() => {
+                return Err(io::Error::other(error.to_string()));
+            }
             // Open no socket. The redirection rules have failed, and listening on 127.0.0.11:53 is no alternative,
             // because another DNS server, such as Docker's, uses that address.
             Err(_) if self.has_foreign_resolver => BTreeSet::new(),
@@ -205,25 +207,33 @@ impl Redirection {
     }
 
     /// Opens the resolver's sockets with `bind`, and installs the rules that redirect DNS queries to them. If
-    /// `DnsMethod::Stateless` fails, falls back to `DnsMethod::Nat`.
+    /// `DnsMethod::Stateless` cannot work, falls back to `DnsMethod::Nat`.
     fn set_rules(
         &self,
         rules: &mut DnsRedirection,
         method: DnsMethod,
         bind: &mut impl FnMut(SocketAddr) -> io::Result<()>,
     ) -> Result<DnsTargets, KernelError> {
+        let bind_error = |error: io::Error| KernelError::io("open a DNS socket", &error);
         if method == DnsMethod::Stateless
             && let Some(targets) = self.targets(DnsMethod::Stateless)
-            && targets.values().all(|socket| bind(*socket).is_ok())
-            && rules.set(DnsMethod::Stateless, &targets).is_ok()
         {
-            return Ok(targets);
+            let bound = targets.values().try_for_each(|socket| bind(*socket)).map_err(bind_error);
+            match bound.and_then(|()| rules.set(DnsMethod::Stateless, &targets)) {
+                Ok(()) => return Ok(targets),
+                Err(error) if error.is_temporary() => return Err(error),
+                Err(_) => {}
+            }
         }
 
         let targets = self.targets(DnsMethod::Nat).unwrap_or_default();
         for socket in targets.values() {
-            // Ignore errors: `::1` cannot be bound in a sandbox without IPv6, which sends no IPv6 queries either.
-            let _ = bind(*socket);
+            // Ignore lasting errors: `::1` cannot be bound in a sandbox without IPv6, which sends no IPv6 queries.
+            if let Err(error) = bind(*socket)
+                && is_temporary(&error)
+            {
+                return Err(bind_error(error));
+            }
         }
         rules.set(DnsMethod::Nat, &targets)?;
         Ok(targets)
@@ -276,7 +286,8 @@ pub(crate) fn delete_rules(path: &str, is_selected: fn(DnsMethod) -> bool) -> Re
 /// Closes the netfilter socket in another thread. After rules were deleted, close(2) blocks for 10 to 20 ms, which
 /// would delay all queries.
 fn close_in_background(rules: DnsRedirection) {
-    std::thread::spawn(move || drop(rules));
+    // If no thread can be started, the socket is closed here.
+    let _ = std::thread::Builder::new().spawn(move || drop(rules));
 }
 
 /// Returns the route to [`ALTERNATIVE_ADDRESS`] through `lo`. A container in an internal network has no default route,
@@ -318,21 +329,26 @@ fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, Stri
 /// - `inherited` has a socket on 127.0.0.11:53. This is the resolver's own socket from before an upgrade.
 /// - cnm's rules already redirect the queries for 127.0.0.11. cnm's resolver then serves that address, so the socket is
 ///   assumed to belong to a DNS client.
-pub(crate) fn detect_foreign_resolver(inherited: &InheritedSockets) -> bool {
+pub(crate) fn detect_foreign_resolver(inherited: &InheritedSockets) -> Result<bool, KernelError> {
     // Search `/proc/net/udp` for an unconnected socket on 127.0.0.11. The second and third columns are the local and
     // the remote `ADDRESS:PORT`, in hexadecimal. An unconnected socket has only zeros in the remote column.
     let address = format!("{:08X}:", u32::from_ne_bytes(RESOLVER_ADDRESS.octets()));
     let is_foreign_port = |port: &str| u16::from_str_radix(port, 16).is_ok_and(|port| !LISTEN_PORTS.contains(&port));
-    let sockets = fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default();
+    let sockets = dns::read_file(Path::new("/proc/thread-self/net/udp"))?.unwrap_or_default();
     let has_socket = sockets.lines().any(|line| {
         let mut columns = line.split_whitespace().skip(1);
         columns.next().and_then(|local| local.strip_prefix(&address)).is_some_and(is_foreign_port)
             && columns.next() == Some("00000000:0000")
     });
 
-    has_socket
-        && !inherited.has_socket_at((RESOLVER_ADDRESS, DNS_PORT).into())
-        && !DnsRedirection::open()
-            .and_then(|mut rules| rules.exists(&[RESOLVER_ADDRESS.into()].into()))
-            .unwrap_or_default()
+    if !has_socket || inherited.has_socket_at((RESOLVER_ADDRESS, DNS_PORT).into()) {
+        return Ok(false);
+    }
+
+    match DnsRedirection::open().and_then(|mut rules| rules.exists(&[RESOLVER_ADDRESS.into()].into())) {
+        Ok(is_redirected) => Ok(!is_redirected),
+        Err(error) if error.is_temporary() => Err(error),
+        // A kernel without nf_tables has no rules.
+        Err(_) => Ok(true),
+    }
 }

@@ -15,23 +15,27 @@
 //! A namespace is identified by its inode and its cookie (`SO_NETNS_COOKIE`). The kernel reuses inodes, but not
 //! cookies.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fs;
-use std::net::SocketAddr;
-use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::net::UnixDatagram;
+mod netns_path;
+mod served;
+
+use std::collections::{BTreeSet, HashMap};
+use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use dns::{Directory, SandboxFile};
+use dns::{Directory, ResolvConf, SandboxFile};
+use model::KernelError;
+use system::log;
 
 use crate::gateways::Gateways;
 use crate::handler::{Handler, SocketLocation};
 use crate::inherited_sockets::InheritedSockets;
 use crate::listener::Listener;
 use crate::networks::{FileVersion, Networks};
-use crate::redirection::{Installed, RESOLVER_ADDRESS, Redirection, detect_foreign_resolver, in_sandbox};
+use crate::redirection::{RESOLVER_ADDRESS, Redirection, detect_foreign_resolver, in_sandbox};
 use crate::upstream::Upstream;
+use netns_path::find_netns_path;
+use served::ServedSandbox;
 
 /// How many consecutive calls of `close_abandoned` must find no process in a sandbox before its sockets are closed. A
 /// runtime may need some time between creating the network namespace and starting the container.
@@ -55,38 +59,61 @@ pub(crate) struct Sandboxes {
     /// The stat(2) metadata of `/run/cnm-dns/networks` and `/run/cnm-dns/sandboxes` at the last [`Self::catch_up`]. The
     /// next call compares it to find out whether these directories have changed.
     caught_up: Option<[FileVersion; 2]>,
+    /// Whether something has failed that [`Self::update_all`] must try again.
+    needs_retry: bool,
+    /// The tags of the attachments that [`Self::update_all`] must update even if their sandbox is served.
+    outdated: BTreeSet<String>,
+    /// The errors that are in the log already, so that a retry does not repeat them there.
+    logged: BTreeSet<String>,
 }
 
-/// A sandbox in which queries are answered.
-struct ServedSandbox {
-    file: SandboxFile,
-    /// Whether the network namespace's path exists in the resolver's mount namespace. It can be missing with rootless
-    /// podman, which runs each plugin call in a separate mount namespace.
-    is_visible: bool,
-    /// How many consecutive calls of [`Sandboxes::close_abandoned`] have found no process in the sandbox.
-    scans_without_process: u32,
-    /// The handler that all sockets of the sandbox share.
-    handler: Rc<Handler>,
-    /// The resolver's listening sockets in this sandbox, by address.
-    ///
-    /// Empty if the resolver has no way to receive queries: the kernel cannot redirect them, and another DNS server
-    /// occupies 127.0.0.11.
-    listeners: BTreeMap<SocketAddr, Listener>,
-    /// Which destination addresses are redirected to the listeners.
-    redirection: Redirection,
-    /// Whether nftables rules redirect DNS queries to the resolver's sockets. If not, the sockets bind port 53
-    /// directly.
-    is_redirected: bool,
+/// Why the resolver has not updated a sandbox.
+enum Failure {
+    /// The network namespace with this path is deleted, so another attempt would fail, too.
+    DeletedNetns(String),
+    /// An error that may be gone at the next attempt.
+    Other(String),
+}
+
+impl From<String> for Failure {
+    fn from(error: String) -> Self {
+        Self::Other(error)
+    }
+}
+
+impl From<KernelError> for Failure {
+    fn from(error: KernelError) -> Self {
+        Self::Other(error.to_string())
+    }
+}
+
+impl From<Failure> for String {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::DeletedNetns(path) => format!("the network namespace {path} does not exist any more"),
+            Failure::Other(error) => error,
+        }
+    }
 }
 
 impl Sandboxes {
     pub(crate) fn new(directory: Directory, inherited: InheritedSockets) -> Self {
         let networks = Rc::new(Networks::new(Directory::unlocked()));
-        let upstream = Rc::default();
+        let upstream = Rc::new(Upstream::new(ResolvConf::PATH.into()));
         let gateways = Gateways::new(&networks, &upstream);
-        let attachments = HashMap::new();
-        let served = HashMap::new();
-        Self { directory, networks, upstream, attachments, served, gateways, inherited, caught_up: None }
+        Self {
+            directory,
+            networks,
+            upstream,
+            attachments: HashMap::new(),
+            served: HashMap::new(),
+            gateways,
+            inherited,
+            caught_up: None,
+            needs_retry: false,
+            outdated: BTreeSet::new(),
+            logged: BTreeSet::new(),
+        }
     }
 
     /// Returns the descriptors of all listening DNS sockets.
@@ -95,11 +122,30 @@ impl Sandboxes {
         in_sandboxes.flat_map(Listener::descriptors).chain(self.gateways.descriptors())
     }
 
-    /// Whether the last container is gone, so that the resolver can exit.
-    pub(crate) fn are_unused(&self) -> bool {
+    /// Whether the last container is known to be gone, so that the resolver can exit.
+    pub(crate) fn are_unused(&mut self) -> bool {
         self.attachments.is_empty()
             && self.gateways.is_empty()
-            && self.directory.list_networks().is_ok_and(|all| all.is_empty())
+            && match self.directory.list_networks() {
+                Ok(networks) => networks.is_empty(),
+                Err(error) => {
+                    self.retry_later(&error.to_string());
+                    false
+                }
+            }
+    }
+
+    /// Whether an update has failed, so that [`Self::update_all`] must be called even without a request.
+    pub(crate) const fn needs_retry(&self) -> bool {
+        self.needs_retry
+    }
+
+    /// Logs a failure, and requests another call of [`Self::update_all`].
+    fn retry_later(&mut self, error: &str) {
+        self.needs_retry = true;
+        if self.logged.insert(error.to_owned()) {
+            log::warn(format!("cannot update container DNS: {error}; trying again"));
+        }
     }
 
     /// Calls [`Self::update_all`] and returns its error messages, but only if the directory `networks` or `sandboxes`
@@ -107,7 +153,7 @@ impl Sandboxes {
     /// this function once per network.
     pub(crate) fn catch_up(&mut self) -> Vec<String> {
         // Do not trust a very recent modification time, because a further change could get the same time.
-        let settled = |path: PathBuf| FileVersion::of(&path).filter(|version| version.is_settled());
+        let settled = |path: PathBuf| FileVersion::of(&path).ok().flatten().filter(|version| version.is_settled());
         let versions = settled(self.directory.networks()).zip(settled(self.directory.sandboxes())).map(Into::into);
         if versions.is_some() && versions == self.caught_up {
             return Vec::new();
@@ -118,21 +164,40 @@ impl Sandboxes {
 
     /// Opens the sockets of new attachments, and closes the sockets of removed attachments. Returns the error messages.
     pub(crate) fn update_all(&mut self) -> Vec<String> {
+        let mut errors = self.update_all_once();
+        // Repeat a failed update before the next query is answered, and before the inherited sockets are closed. No
+        // container then notices a single failure.
+        if self.needs_retry {
+            errors = self.update_all_once();
+        }
+        if !self.needs_retry {
+            self.logged.clear();
+        }
+        // Close the sockets from the previous resolver process that were not reused.
+        self.inherited = InheritedSockets::default();
+        errors
+    }
+
+    fn update_all_once(&mut self) -> Vec<String> {
+        self.needs_retry = false;
         self.networks.expire();
         self.close_deleted();
         let listed: BTreeSet<String> = match self.directory.list_sandboxes() {
             Ok(listed) => listed.into_iter().collect(),
-            Err(error) => return vec![error.to_string()],
+            Err(error) => {
+                self.retry_later(&error.to_string());
+                return vec![error.to_string()];
+            }
         };
+
         // Skip the sandboxes that are already served: entering thousands of them would be slow.
         let is_served =
             |tag: &String| self.attachments.get(tag).is_some_and(|file| self.served.contains_key(&file.inode));
         let removed = self.attachments.keys().filter(|tag| !listed.contains(*tag));
-        let tags: BTreeSet<String> = removed.chain(listed.iter().filter(|tag| !is_served(tag))).cloned().collect();
+        let unserved = listed.iter().filter(|tag| !is_served(tag));
+        let tags: BTreeSet<String> = removed.chain(unserved).chain(&self.outdated).cloned().collect();
         let errors = tags.iter().filter_map(|tag| self.update_attachment(tag, None).err()).collect();
         self.update_gateways();
-        // Close the sockets from the previous resolver process that were not reused.
-        self.inherited = InheritedSockets::default();
         errors
     }
 
@@ -146,26 +211,48 @@ impl Sandboxes {
         updated
     }
 
+    /// Calls [`Self::apply_sandbox_file`], and plans another attempt if that may help.
+    fn update_attachment(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<(), String> {
+        self.outdated.remove(tag);
+        let outcome = self.apply_sandbox_file(tag, plugin_pid);
+        if let Err(Failure::Other(error)) = &outcome {
+            self.outdated.insert(tag.to_owned());
+            self.retry_later(error);
+        }
+        outcome.map_err(String::from)
+    }
+
     /// Rereads the sandbox file named `tag`, and opens or closes the sockets in that attachment's sandbox.
     ///
     /// `plugin_pid` is the process id of the plugin that has requested the update of this attachment. It is `None` when
     /// the resolver updates all attachments.
-    fn update_attachment(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<(), String> {
-        let file = self.directory.read_sandbox(tag).map_err(|error| error.to_string())?;
-        let previous_file = self.attachments.remove(tag);
+    fn apply_sandbox_file(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<(), Failure> {
+        let file = self.directory.read_sandbox(tag)?;
         // Close the old sockets only if the attachment was removed or has moved to another namespace. If the namespace
         // is the same, keep them: a dropped `Listener` frees its port only later, so new sockets could not bind it yet.
-        if let Some(previous_file) = previous_file
-            && file.as_ref().is_none_or(|file| !file.has_same_netns(&previous_file))
+        let has_same_netns = match (&file, self.attachments.get(tag)) {
+            (Some(file), Some(previous_file)) => file.has_same_netns(previous_file)?,
+            _ => false,
+        };
+        if !has_same_netns
+            && let Some(previous_file) = self.attachments.remove(tag)
+            && let Err(failure) = self.update_sandbox(&previous_file, plugin_pid)
         {
-            self.update_sandbox(&previous_file, plugin_pid)?;
+            // The next attempt reaches the previous sandbox only through its remaining attachments.
+            let remaining = self.attachments.iter().filter(|(_, other)| other.inode == previous_file.inode);
+            self.outdated.extend(remaining.map(|(tag, _)| tag.clone()));
+            return Err(failure);
         }
+
         let Some(file) = file else { return Ok(()) };
         self.attachments.insert(tag.to_owned(), file.clone());
         self.update_sandbox(&file, plugin_pid)?;
         // `remove_earlier_attachments` deletes sandbox files, which is only safe under the lock `/run/cnm-dns.lock`.
         // That lock is held if a plugin has requested this update: the plugin keeps it until the resolver answers.
-        if plugin_pid.is_some() { self.remove_earlier_attachments(&file) } else { Ok(()) }
+        if plugin_pid.is_some() {
+            self.remove_earlier_attachments(&file)?;
+        }
+        Ok(())
     }
 
     /// Removes the stale attachments of a deleted network namespace whose inode the kernel has reused. `file` describes
@@ -173,15 +260,27 @@ impl Sandboxes {
     ///
     /// This deletes the attachments' sandbox files, which requires the lock `/run/cnm-dns.lock`. So call this only
     /// during a request from a plugin, which holds that lock.
-    fn remove_earlier_attachments(&mut self, file: &SandboxFile) -> Result<(), String> {
-        let is_earlier = |_: &String, other: &mut SandboxFile| other.inode == file.inode && !other.has_same_netns(file);
+    fn remove_earlier_attachments(&mut self, file: &SandboxFile) -> Result<(), KernelError> {
+        let is_earlier =
+            |_: &String, other: &mut SandboxFile| other.inode == file.inode && other.has_same_netns(file) == Ok(false);
         let mut earlier = self.attachments.extract_if(is_earlier);
-        earlier.try_for_each(|(tag, _)| self.directory.remove_sandbox(&tag)).map_err(|error| error.to_string())
+        earlier.try_for_each(|(tag, _)| self.directory.remove_sandbox(&tag))
+    }
+
+    /// Returns the attachments of the sandbox that `file` describes.
+    fn attachments_of(&self, file: &SandboxFile) -> Result<Vec<&SandboxFile>, KernelError> {
+        let mut attachments = Vec::new();
+        for attachment in self.attachments.values() {
+            if attachment.has_same_netns(file)? {
+                attachments.push(attachment);
+            }
+        }
+        Ok(attachments)
     }
 
     /// Updates the sandbox that `file` describes. If any attachment still connects the sandbox to a network, sets up
     /// the sandbox's sockets and redirection rules. Otherwise closes the sockets and deletes the rules.
-    fn update_sandbox(&mut self, file: &SandboxFile, plugin_pid: Option<i32>) -> Result<(), String> {
+    fn update_sandbox(&mut self, file: &SandboxFile, plugin_pid: Option<i32>) -> Result<(), Failure> {
         // Fail if `file` describes a deleted namespace whose inode the kernel has reused.
         //
         // Suppose that the resolver has sockets in a namespace with the same inode as `file`. That namespace exists,
@@ -189,19 +288,18 @@ impl Sandboxes {
         // namespaces cannot have the same inode at the same time, so the namespace in `file` is gone.
         let sandbox = self.served.get(&file.inode);
         if sandbox.is_some_and(|sandbox| !sandbox.listeners.is_empty() && sandbox.file.has_other_cookie(file.cookie)) {
-            return Err(format!("the network namespace {} does not exist any more", file.path));
+            return Err(Failure::DeletedNetns(file.path.clone()));
         }
 
-        let has_same_netns = |other: &&SandboxFile| other.has_same_netns(file);
         let mut networks: Vec<String> =
-            self.attachments.values().filter(has_same_netns).map(|attachment| attachment.network.clone()).collect();
+            self.attachments_of(file)?.iter().map(|attachment| attachment.network.clone()).collect();
         networks.sort();
         networks.dedup();
         if networks.is_empty() {
             // The sandbox has left its last network. Delete its DNS redirection rules if the namespace still exists.
             if let Some(closed) = self.served.remove(&file.inode)
                 && closed.is_redirected
-                && let Some(path) = find_netns_path(file, plugin_pid)
+                && let Some(path) = find_netns_path(file, plugin_pid)?
             {
                 drop(closed.listeners);
                 closed.redirection.remove(&path)?;
@@ -209,11 +307,11 @@ impl Sandboxes {
             return Ok(());
         }
 
-        let path = find_netns_path(file, plugin_pid)
-            .ok_or_else(|| format!("the network namespace {} does not exist any more", file.path))?;
+        let path = find_netns_path(file, plugin_pid)?.ok_or_else(|| Failure::DeletedNetns(file.path.clone()))?;
+        let indexes = self.networks.get_all(&networks)?;
         let redirection = Redirection {
             has_foreign_resolver: self.has_foreign_resolver(file, &path)?,
-            gateways: self.networks.get_all(&networks).iter().flat_map(|network| network.gateways.clone()).collect(),
+            gateways: indexes.iter().flat_map(|network| network.gateways.clone()).collect(),
         };
         // If the resolver already has sockets in the sandbox, keep them.
         //
@@ -244,8 +342,8 @@ impl Sandboxes {
     /// Docker may start its DNS server only after the plugins have run, too late to be detected. So the sandbox file
     /// has the flag `has_own_resolver`, which means that the runtime brings its own DNS server. With that flag, the
     /// result is true even if nothing listens yet.
-    fn has_foreign_resolver(&self, file: &SandboxFile, path: &str) -> Result<bool, String> {
-        if self.attachments.values().any(|other| other.has_own_resolver && other.has_same_netns(file)) {
+    fn has_foreign_resolver(&self, file: &SandboxFile, path: &str) -> Result<bool, Failure> {
+        if self.attachments_of(file)?.iter().any(|attachment| attachment.has_own_resolver) {
             return Ok(true);
         }
         // Once cnm's resolver answers at 127.0.0.11, it does not give up that address. So do not look for another
@@ -253,11 +351,19 @@ impl Sandboxes {
         if self.served.get(&file.inode).is_some_and(|sandbox| !sandbox.redirection.has_foreign_resolver) {
             return Ok(false);
         }
-        in_sandbox(path, || detect_foreign_resolver(&self.inherited))
+        Ok(in_sandbox(path, || detect_foreign_resolver(&self.inherited))??)
     }
 
+    /// Updates the sockets and rules of the gateways. A failure does not fail the plugin's request, because most
+    /// containers query the sockets in their own sandbox.
     fn update_gateways(&mut self) {
-        self.gateways.update(&self.directory.list_networks().unwrap_or_default(), &mut self.inherited);
+        let outcome =
+            self.directory.list_networks().and_then(|names| self.gateways.update(&names, &mut self.inherited));
+        if let Err(error) = outcome {
+            self.retry_later(&error.to_string());
+        }
+        // A network's cached data may lack a new gateway or container.
+        self.needs_retry |= self.networks.has_failed();
     }
 
     /// Checks that DNS queries in the sandbox of the attachment `tag` can reach a DNS server. Also runs
@@ -268,8 +374,7 @@ impl Sandboxes {
         let sandbox = self.served.get(&file.inode);
         let sandbox =
             sandbox.ok_or_else(|| format!("cnm-resolver has no socket in {}; run `cnm repair`", file.path))?;
-        let path = find_netns_path(file, plugin_pid)
-            .ok_or_else(|| format!("the network namespace {} does not exist any more", file.path))?;
+        let path = find_netns_path(file, plugin_pid)?.ok_or_else(|| Failure::DeletedNetns(file.path.clone()))?;
         // If another DNS server was using 127.0.0.11, cnm's resolver does not answer at that address. So check that the
         // other server has not exited.
         if sandbox.redirection.has_foreign_resolver && !self.has_foreign_resolver(file, &path)? {
@@ -290,7 +395,7 @@ impl Sandboxes {
 
     /// Returns the paths of the network namespaces that the resolver serves.
     pub(crate) fn paths(&self) -> impl Iterator<Item = String> {
-        self.served.values().filter_map(|sandbox| find_netns_path(&sandbox.file, None))
+        self.served.values().filter_map(|sandbox| find_netns_path(&sandbox.file, None).ok().flatten())
     }
 
     /// Closes the sockets in each network namespace whose file, such as `/run/netns/NAME`, has been removed. The
@@ -299,7 +404,13 @@ impl Sandboxes {
     /// With rootless podman, a namespace's file may never have been visible to the resolver. Such a namespace is left
     /// to [`Self::close_abandoned`].
     pub(crate) fn close_deleted(&mut self) {
-        self.served.retain(|_, sandbox| !sandbox.is_visible || sandbox.file.is_at(&sandbox.file.path));
+        self.served.retain(|_, sandbox| {
+            !sandbox.is_visible
+                || sandbox.file.is_at(&sandbox.file.path).unwrap_or_else(|error| {
+                    log_unknown_netns(&error.to_string());
+                    true
+                })
+        });
     }
 
     /// Closes the sockets in deleted network namespaces. The resolver calls this periodically.
@@ -311,64 +422,19 @@ impl Sandboxes {
         self.close_deleted();
         let unseen = self.served.values_mut().filter(|sandbox| !sandbox.is_visible);
         for sandbox in unseen {
-            sandbox.scans_without_process =
-                if find_netns_path(&sandbox.file, None).is_some() { 0 } else { sandbox.scans_without_process + 1 };
+            match find_netns_path(&sandbox.file, None) {
+                Ok(Some(_)) => sandbox.scans_without_process = 0,
+                Ok(None) => sandbox.scans_without_process += 1,
+                Err(error) => log_unknown_netns(&error),
+            }
         }
         self.served.retain(|_, sandbox| sandbox.scans_without_process < MAX_ABANDONED_SCANS);
     }
 }
 
-impl ServedSandbox {
-    fn new(
-        file: &SandboxFile,
-        path: &str,
-        redirection: Redirection,
-        handler: Rc<Handler>,
-        inherited: &mut InheritedSockets,
-    ) -> Result<Self, String> {
-        // `None`: this process has no earlier rules or sockets in the sandbox.
-        let installed = redirection.install(path, None, inherited)?;
-        let mut sandbox = Self {
-            file: file.clone(),
-            is_visible: file.is_at(&file.path),
-            scans_without_process: 0,
-            handler,
-            listeners: BTreeMap::new(),
-            redirection,
-            is_redirected: false,
-        };
-        sandbox.listen(installed)?;
-        Ok(sandbox)
-    }
-
-    /// Starts serving the newly opened sockets, and closes the sockets that are not needed any more.
-    fn listen(&mut self, Installed { needed_addresses, new_sockets, is_redirected }: Installed) -> Result<(), String> {
-        self.is_redirected = is_redirected;
-        self.listeners.retain(|address, _| needed_addresses.contains(address));
-        for (address, sockets) in new_sockets {
-            let listener = sockets.listen(Rc::clone(&self.handler));
-            let listener =
-                listener.map_err(|error| format!("cannot use the DNS sockets in {}: {error}", self.file.path))?;
-            self.listeners.insert(address, listener);
-        }
-        Ok(())
-    }
+fn log_unknown_netns(error: &str) {
+    log::warn(format!("cannot find out whether a container still exists, so its DNS sockets stay open: {error}"));
 }
 
-/// Returns a path that opens the network namespace that `file` describes. Tries, in this order:
-///
-/// - `file.path`, the namespace path that the plugin has stored
-/// - the same path in the mount namespace of the process `plugin_pid`
-/// - `/proc/PID/ns/net` of all processes
-fn find_netns_path(file: &SandboxFile, plugin_pid: Option<i32>) -> Option<String> {
-    let in_plugin_mounts = plugin_pid.map(|process| format!("/proc/{process}/root{}", file.path));
-    let saved_path = std::iter::once(file.path.clone()).chain(in_plugin_mounts).find(|path| file.is_at(path));
-    let path = saved_path.or_else(|| {
-        let processes = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
-        processes.map(|process| format!("/proc/{process}/ns/net")).find(|path| file.is_at(path))
-    })?;
-
-    // Compare the cookie: a newer namespace can reuse the inode, and even the path.
-    let cookie = in_sandbox(&path, || linux::netns_cookie(UnixDatagram::unbound().ok()?.as_fd()));
-    (!file.has_other_cookie(cookie.unwrap_or_default())).then_some(path)
-}
+#[cfg(test)]
+mod tests;

@@ -9,14 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::path::Path;
+use std::path::PathBuf;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use dns::ResolvConf;
+use model::KernelError;
 use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockType, SockaddrStorage};
+use system::log;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout_at};
@@ -50,11 +52,22 @@ pub(crate) enum Origin {
 #[derive(Debug, Default)]
 pub(crate) struct HealthByServer(RefCell<BTreeMap<SocketAddr, Rc<Health>>>);
 
+/// The cached content of the host's `resolv.conf`.
+#[derive(Debug, Default)]
+struct ResolvConfCache {
+    path: PathBuf,
+    /// The file's metadata at the last read, to detect changes.
+    version: Option<FileVersion>,
+    /// `None` if the file has never been read.
+    content: Option<ResolvConf>,
+    /// Whether the last attempt to read the file has failed.
+    has_failed: bool,
+}
+
 /// The state that all forwarded queries share.
 #[derive(Debug, Default)]
 pub(crate) struct Upstream {
-    /// The cached servers from `/etc/resolv.conf`, with the file's metadata to detect changes.
-    resolv_conf: RefCell<(Option<FileVersion>, Vec<SocketAddr>)>,
+    resolv_conf: RefCell<ResolvConfCache>,
     /// The health of the upstream servers that are queried from the host's network namespace.
     pub(crate) health: HealthByServer,
     /// The source port and the transaction id of each forwarded query in flight, to detect forwarding loops.
@@ -74,16 +87,45 @@ impl HealthByServer {
     }
 }
 
-impl Upstream {
-    /// Returns the servers in `/etc/resolv.conf`, or 127.0.0.1 if there are none, as resolv.conf(5) specifies.
-    pub(crate) fn host_servers(&self) -> Vec<SocketAddr> {
-        let version = FileVersion::of(Path::new(ResolvConf::PATH));
-        let (known_version, servers) = &mut *self.resolv_conf.borrow_mut();
-        if *known_version != version || servers.is_empty() {
-            *known_version = version;
-            *servers = ResolvConf::read().nameservers.iter().filter_map(|text| parse_server(text)).collect();
+impl ResolvConfCache {
+    /// Rereads the file if it has changed. If that fails, the old content stays, and the next call tries again.
+    fn refresh(&mut self) {
+        let outcome = self.read_if_changed();
+        if let Err(error) = &outcome
+            && !self.has_failed
+        {
+            log::warn(format!("cannot update the host's upstream DNS servers: {error}; trying again"));
         }
-        if servers.is_empty() { vec![(Ipv4Addr::LOCALHOST, DNS_PORT).into()] } else { servers.clone() }
+        self.has_failed = outcome.is_err();
+    }
+
+    fn read_if_changed(&mut self) -> Result<(), KernelError> {
+        let version = FileVersion::of(&self.path)?;
+        if version != self.version || self.content.is_none() {
+            self.content = Some(ResolvConf::read_at(&self.path)?);
+            self.version = version;
+        }
+        Ok(())
+    }
+}
+
+impl Upstream {
+    /// Reads the host's upstream servers from the file `resolv_conf`.
+    pub(crate) fn new(resolv_conf: PathBuf) -> Self {
+        let mut cache = ResolvConfCache { path: resolv_conf, ..ResolvConfCache::default() };
+        cache.refresh();
+        Self { resolv_conf: RefCell::new(cache), ..Self::default() }
+    }
+
+    /// Returns the servers in `/etc/resolv.conf`, or 127.0.0.1 if there are none, as resolv.conf(5) specifies. The list
+    /// is empty if the file could never be read.
+    pub(crate) fn host_servers(&self) -> Vec<SocketAddr> {
+        let mut cache = self.resolv_conf.borrow_mut();
+        cache.refresh();
+        let Some(content) = &cache.content else { return Vec::new() };
+
+        let servers: Vec<SocketAddr> = content.nameservers.iter().filter_map(|text| parse_server(text)).collect();
+        if servers.is_empty() { vec![(Ipv4Addr::LOCALHOST, DNS_PORT).into()] } else { servers }
     }
 
     /// Detects a forwarding loop: whether `query`, which has arrived from `peer`, is one of the resolver's own
@@ -200,6 +242,8 @@ fn parse_server(text: &str) -> Option<SocketAddr> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
@@ -207,5 +251,27 @@ mod tests {
         let servers = ["192.0.2.53", "fd00::53", "fe80::1%lo", "x"].into_iter().filter_map(parse_server);
         let servers: Vec<String> = servers.map(|server| server.to_string()).collect();
         assert_eq!(servers, ["192.0.2.53:53", "[fd00::53]:53", "[fe80::1%1]:53"]);
+    }
+
+    #[test]
+    fn the_hosts_servers_stay_while_resolv_conf_cannot_be_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("resolv.conf");
+        // Even root cannot read a directory as a file.
+        fs::create_dir(&path).unwrap();
+        let upstream = Upstream::new(path.clone());
+        let servers = || upstream.host_servers().iter().map(ToString::to_string).collect::<Vec<_>>();
+        assert!(servers().is_empty());
+
+        fs::remove_dir(&path).unwrap();
+        fs::write(&path, "nameserver 192.0.2.53\n").unwrap();
+        assert_eq!(servers(), ["192.0.2.53:53"]);
+
+        fs::remove_file(&path).unwrap();
+        fs::create_dir(&path).unwrap();
+        assert_eq!(servers(), ["192.0.2.53:53"]);
+
+        fs::remove_dir(&path).unwrap();
+        assert_eq!(servers(), ["127.0.0.1:53"]);
     }
 }

@@ -145,8 +145,8 @@ impl Directory {
     }
 
     /// Whether the attachment identified by `tag` has a [`SandboxFile`], even an invalid one.
-    pub(crate) fn has_sandbox(&self, tag: &str) -> bool {
-        self.sandboxes().join(tag).exists()
+    pub(crate) fn has_sandbox(&self, tag: &str) -> Result<bool, KernelError> {
+        exists(&self.sandboxes().join(tag))
     }
 
     /// Reads the file that says which network namespace an attachment is in. `tag` identifies the attachment. Returns
@@ -169,9 +169,8 @@ impl Directory {
     ///
     /// COMPAT(0.1.0): cnm 0.1.0 and earlier did not save the domain. For a network that such a release has set up, the
     /// result is `None` until the first ADD after the upgrade saves the domain.
-    #[must_use]
-    pub fn read_domain(&self, name: &str) -> Option<String> {
-        Some(read(&self.domains().join(name)).ok()??.trim_end().to_owned())
+    pub fn read_domain(&self, name: &str) -> Result<Option<String>, KernelError> {
+        Ok(read(&self.domains().join(name))?.map(|text| text.trim_end().to_owned()))
     }
 
     /// Saves the DNS domain of a network. Call this before [`Directory::write`]: the resolver reads the domain only
@@ -179,7 +178,7 @@ impl Directory {
     pub(crate) fn write_domain(&self, network: &str, domain: Option<&str>) -> Result<(), KernelError> {
         let name = file_name(network);
         let domain = domain.unwrap_or_default();
-        if self.read_domain(&name).as_deref() == Some(domain) {
+        if self.read_domain(&name).is_ok_and(|saved| saved.as_deref() == Some(domain)) {
             return Ok(());
         }
         replace(&self.domains().join(name), &self.temporary(), &format!("{domain}\n"))
@@ -240,11 +239,13 @@ impl Directory {
     }
 
     /// Returns the DNS entries for a network's containers on all other hosts, one entry per line.
-    #[must_use]
-    pub fn remote_lines(&self, network: &str) -> String {
-        let hosts = self.remote_hosts(network).unwrap_or_default();
-        // Skip a file that was deleted after the directory was listed.
-        hosts.iter().filter_map(|host| read(&self.host_path(network, *host)).ok().flatten()).collect()
+    pub fn remote_lines(&self, network: &str) -> Result<String, KernelError> {
+        let mut lines = String::new();
+        for host in self.remote_hosts(network)? {
+            // Skip a file that was deleted after the directory was listed.
+            lines.extend(read(&self.host_path(network, host))?);
+        }
+        Ok(lines)
     }
 
     /// Returns the path of the file that lists a network's containers on one remote host.
@@ -291,8 +292,19 @@ fn replace(path: &Path, temporary: &Path, text: &str) -> Result<(), KernelError>
         .map_err(|error| KernelError::io(format!("write {}", path.display()), &error))
 }
 
+/// Whether a file or directory exists. Another user's files do not count: the plugins of a rootless runtime cannot
+/// examine root's files, and must not use them.
+pub(crate) fn exists(path: &Path) -> Result<bool, KernelError> {
+    match path.try_exists() {
+        Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotADirectory) => {
+            Ok(false)
+        }
+        outcome => outcome.map_err(|error| KernelError::io(format!("examine {}", path.display()), &error)),
+    }
+}
+
 /// Reads a text file. Returns `None` if it does not exist.
-pub(crate) fn read(path: &Path) -> Result<Option<String>, KernelError> {
+pub fn read(path: &Path) -> Result<Option<String>, KernelError> {
     match fs::read(path) {
         // Invalid UTF-8 is not an error: it only damages single lines, which the parsers ignore.
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),

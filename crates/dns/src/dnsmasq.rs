@@ -14,26 +14,39 @@ use std::path::{Path, PathBuf};
 use model::KernelError;
 use system::running::{RunningProcess, Signal};
 
+use crate::directory::{exists, read};
+
+/// The longest file name in bytes (`NAME_MAX`).
+const MAX_FILE_NAME: usize = 255;
+
 /// Returns the directory in which podman's `dnsname` keeps a network's files, or `None` if that plugin does not serve
 /// the network.
-fn find_directory(network: &str) -> Option<PathBuf> {
+fn find_directory(network: &str) -> Result<Option<PathBuf>, KernelError> {
+    if network.len() > MAX_FILE_NAME {
+        return Ok(None);
+    }
     let rootless = env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
-    let roots = rootless.into_iter().chain([PathBuf::from("/run")]);
-    roots
-        .map(|root| root.join("containers/cni/dnsname").join(network))
-        .find(|directory| directory.join("pidfile").exists())
+    for root in rootless.into_iter().chain([PathBuf::from("/run")]) {
+        let directory = root.join("containers/cni/dnsname").join(network);
+        if exists(&directory.join("pidfile"))? {
+            return Ok(Some(directory));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the lines of dnsmasq's hosts file for a network. Each line has a container's address and names.
-pub(crate) fn read_hosts_lines(network: &str) -> Vec<String> {
-    let text = find_directory(network).and_then(|directory| fs::read_to_string(directory.join("addnhosts")).ok());
-    text.unwrap_or_default().lines().map(str::to_owned).collect()
+pub(crate) fn read_hosts_lines(network: &str) -> Result<Vec<String>, KernelError> {
+    let Some(directory) = find_directory(network)? else { return Ok(Vec::new()) };
+    Ok(read(&directory.join("addnhosts"))?.unwrap_or_default().lines().map(str::to_owned).collect())
 }
 
 /// Whether a running `dnsmasq` has the names of the container with these addresses.
-pub(crate) fn serves(network: &str, addresses: &[IpAddr]) -> bool {
-    find_directory(network).is_some_and(|directory| matches!(find_process(&directory), Ok(Some(_))))
-        && read_hosts_lines(network).iter().any(|line| has_address(line, addresses))
+pub(crate) fn serves(network: &str, addresses: &[IpAddr]) -> Result<bool, KernelError> {
+    let Some(directory) = find_directory(network)? else { return Ok(false) };
+    let failed = |error| KernelError::io(format!("look for the dnsmasq of {}", directory.display()), &error);
+    Ok(find_process(&directory).map_err(failed)?.is_some()
+        && read_hosts_lines(network)?.iter().any(|line| has_address(line, addresses)))
 }
 
 fn has_address(line: &str, addresses: &[IpAddr]) -> bool {
@@ -42,7 +55,7 @@ fn has_address(line: &str, addresses: &[IpAddr]) -> bool {
 
 /// Ends the `dnsmasq` of a network, and removes its files.
 pub(crate) fn stop(network: &str) -> Result<(), KernelError> {
-    let Some(directory) = find_directory(network) else { return Ok(()) };
+    let Some(directory) = find_directory(network)? else { return Ok(()) };
     let failed = |error| KernelError::io(format!("stop the dnsmasq of {}", directory.display()), &error);
     if let Some(process) = find_process(&directory).map_err(failed)? {
         process.end(Signal::SIGKILL).map_err(failed)?;
@@ -52,8 +65,8 @@ pub(crate) fn stop(network: &str) -> Result<(), KernelError> {
 
 /// Removes a container's names from dnsmasq's hosts file. Stops dnsmasq if no container is left.
 pub(crate) fn remove(network: &str, addresses: &[IpAddr]) -> Result<(), KernelError> {
-    let Some(directory) = find_directory(network) else { return Ok(()) };
-    let mut lines = read_hosts_lines(network);
+    let Some(directory) = find_directory(network)? else { return Ok(()) };
+    let mut lines = read_hosts_lines(network)?;
     lines.retain(|line| !has_address(line, addresses));
     if lines.is_empty() {
         return stop(network);
@@ -70,8 +83,8 @@ pub(crate) fn remove(network: &str, addresses: &[IpAddr]) -> Result<(), KernelEr
 
 /// Returns the dnsmasq process in the PID file, or `None` if it has exited or another process has reused the PID.
 fn find_process(directory: &Path) -> io::Result<Option<RunningProcess>> {
-    let id = fs::read_to_string(directory.join("pidfile"))?.trim().parse();
+    let Ok(id) = fs::read_to_string(directory.join("pidfile"))?.trim().parse() else { return Ok(None) };
     // Recognise dnsmasq by the arguments with which podman's plugin starts it.
     let configuration = format!("--conf-file={}", directory.join("dnsmasq.conf").display());
-    Ok(id.ok().and_then(|id| RunningProcess::open(id, &["-u", "root", &configuration])))
+    RunningProcess::try_open(id, &["-u", "root", &configuration])
 }

@@ -32,7 +32,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use model::{DnsEntry, DnsServer, KernelError, Owner, OwnerTag};
 use netfilter::GatewayRedirection;
 
-pub use directory::Directory;
+pub use directory::{Directory, read as read_file};
 use directory::{StoredNetwork, file_name};
 pub use network_file::{Container, NetworkFile, RemoteEntry};
 pub use request::{OK, PING, PROGRAM, UNKNOWN_REQUEST};
@@ -82,7 +82,7 @@ impl DnsServer for HostDns {
         let mut file = directory.read(name)?.map(|network| network.file).unwrap_or_default();
         // podman's own `dnsname` plugin may have started a dnsmasq for this network. That dnsmasq is stopped below, so
         // copy its containers' DNS names into cnm's file first.
-        dnsmasq::read_hosts_lines(name).iter().for_each(|line| file.import_hosts_line(line));
+        dnsmasq::read_hosts_lines(name)?.iter().for_each(|line| file.import_hosts_line(line));
         file.set(entry);
         directory.write_domain(name, entry.domain.as_deref())?;
         directory.write(name, &StoredNetwork { file, internal: entry.internal })?;
@@ -97,7 +97,7 @@ impl DnsServer for HostDns {
                 // If both paths lead to the same namespace, keep the saved path, because the new one may be less
                 // durable. `cnm repair` may pass `/proc/PID/ns/net`, which disappears when that process exits, even if
                 // the container keeps running.
-                Some(saved) if saved.cookie.is_some() && saved.has_same_netns(&sandbox) => saved,
+                Some(saved) if saved.cookie.is_some() && saved.has_same_netns(&sandbox)? => saved,
                 _ => sandbox,
             };
             // A runtime sets `gateway_only` if it runs its own DNS server at 127.0.0.11 in the container, as Docker
@@ -111,7 +111,7 @@ impl DnsServer for HostDns {
         let DnsEntry { owner, names, .. } = entry;
         // The container may have been connected by podman's own `dnsname` plugin, which uses dnsmasq. As long as that
         // dnsmasq serves the container's names, cnm's DNS files need not list them.
-        if dnsmasq::serves(&owner.network, &entry.addresses) {
+        if dnsmasq::serves(&owner.network, &entry.addresses)? {
             return Ok(None);
         }
         let directory = Directory::unlocked();
@@ -149,7 +149,7 @@ impl DnsServer for HostDns {
         let tag = owner.tag().to_string();
         dnsmasq::remove(&owner.network, addresses)?;
         let find_sandboxes =
-            |directory: &Directory| Ok(if directory.has_sandbox(&tag) { vec![tag] } else { Vec::new() });
+            |directory: &Directory| Ok(if directory.has_sandbox(&tag)? { vec![tag] } else { Vec::new() });
         remove_entries(&owner.network, |file| file.remove(owner, addresses), find_sandboxes)
     }
 
@@ -229,7 +229,7 @@ fn remove_entries(
     remove: impl FnOnce(&mut NetworkFile),
     find_sandboxes: impl FnOnce(&Directory) -> Result<Vec<String>, KernelError>,
 ) -> Result<(), KernelError> {
-    if !Directory::unlocked().networks().exists() {
+    if !directory::exists(&Directory::unlocked().networks())? {
         return Ok(());
     }
     let directory = Directory::lock()?;

@@ -144,7 +144,7 @@ mod tests {
     }
 
     fn lines(directory: &Directory) -> Vec<String> {
-        let mut lines: Vec<String> = directory.remote_lines("web").lines().map(str::to_owned).collect();
+        let mut lines: Vec<String> = directory.remote_lines("web").unwrap().lines().map(str::to_owned).collect();
         lines.sort();
         lines
     }

@@ -1,6 +1,10 @@
 //! Reads the host's `/etc/resolv.conf`, see resolv.conf(5).
 
-use std::fs;
+use std::path::Path;
+
+use model::KernelError;
+
+use crate::directory;
 
 /// The settings of the host's stub resolver.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -20,7 +24,12 @@ impl ResolvConf {
     /// Reads `/etc/resolv.conf`. Returns empty settings if the file cannot be read.
     #[must_use]
     pub fn read() -> Self {
-        Self::parse(&String::from_utf8_lossy(&fs::read(Self::PATH).unwrap_or_default()))
+        Self::read_at(Path::new(Self::PATH)).unwrap_or_default()
+    }
+
+    /// Reads the `resolv.conf` at `path`. Returns empty settings if the file does not exist.
+    pub fn read_at(path: &Path) -> Result<Self, KernelError> {
+        Ok(Self::parse(&directory::read(path)?.unwrap_or_default()))
     }
 
     /// Parses the content of a `resolv.conf`.

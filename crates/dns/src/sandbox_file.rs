@@ -11,6 +11,9 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 
+use model::KernelError;
+use model::errno::is_temporary;
+
 /// The prefix of the optional line with the network namespace's cookie.
 const COOKIE: &str = "\ncookie ";
 /// The optional last line, which marks a sandbox in which the runtime has its own resolver.
@@ -59,13 +62,12 @@ impl SandboxFile {
     ///
     /// If either cookie is unknown, the paths decide instead. They must be the same path, or both must still lead to a
     /// namespace with this inode.
-    #[must_use]
-    pub fn has_same_netns(&self, other: &Self) -> bool {
-        self.inode == other.inode
+    pub fn has_same_netns(&self, other: &Self) -> Result<bool, KernelError> {
+        Ok(self.inode == other.inode
             && match (self.cookie, other.cookie) {
                 (Some(cookie), Some(other)) => cookie == other,
-                _ => self.path == other.path || (self.is_at(&self.path) && self.is_at(&other.path)),
-            }
+                _ => self.path == other.path || (self.is_at(&self.path)? && self.is_at(&other.path)?),
+            })
     }
 
     /// Whether `cookie` and the saved cookie are both known and differ, which proves that the namespaces differ.
@@ -75,9 +77,14 @@ impl SandboxFile {
     }
 
     /// Whether `path` leads to this file's network namespace, judging by the inode.
-    #[must_use]
-    pub fn is_at(&self, path: &str) -> bool {
-        fs::metadata(path).is_ok_and(|data| data.ino() == self.inode)
+    pub fn is_at(&self, path: &str) -> Result<bool, KernelError> {
+        match fs::metadata(path) {
+            Ok(metadata) => Ok(metadata.ino() == self.inode),
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(false),
+            // The process in the path is exiting (ESRCH, EACCES), or belongs to another user.
+            Err(error) if path.starts_with("/proc/") && !is_temporary(&error) => Ok(false),
+            Err(error) => Err(KernelError::io(format!("examine {path}"), &error)),
+        }
     }
 }
 
@@ -96,9 +103,9 @@ mod tests {
     #[test]
     fn a_file_has_the_sandbox_and_its_network() {
         let file = SandboxFile::new("/dev/null", Some(9), "web".into()).unwrap();
-        assert!(file.is_at("/dev/null"));
+        assert_eq!(file.is_at("/dev/null"), Ok(true));
         assert_eq!(SandboxFile::parse(&file.to_string()), Some(file.clone()));
-        assert!(!file.is_at("/dev/zero") && !file.is_at("/nonexistent"));
+        assert_eq!((file.is_at("/dev/zero"), file.is_at("/nonexistent")), (Ok(false), Ok(false)));
         let of_docker = SandboxFile { has_own_resolver: true, ..file };
         assert_eq!(SandboxFile::parse(&of_docker.to_string()), Some(of_docker));
         let path = "/run/netns/my sandbox";
@@ -113,9 +120,9 @@ mod tests {
             ..SandboxFile::new("/dev/null", cookie, "web".into()).unwrap()
         };
         let running = file("/dev/null", Some(2));
-        assert!(
-            running.has_same_netns(&file("/deleted", Some(2))) && !running.has_same_netns(&file("/dev/null", Some(1)))
-        );
-        assert!(running.has_same_netns(&file("/dev/./null", None)) && !running.has_same_netns(&file("/deleted", None)));
+        assert_eq!(running.has_same_netns(&file("/deleted", Some(2))), Ok(true));
+        assert_eq!(running.has_same_netns(&file("/dev/null", Some(1))), Ok(false));
+        assert_eq!(running.has_same_netns(&file("/dev/./null", None)), Ok(true));
+        assert_eq!(running.has_same_netns(&file("/deleted", None)), Ok(false));
     }
 }

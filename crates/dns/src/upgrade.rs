@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use model::KernelError;
 use system::running::{RunningProcess, Signal, find_by_arguments};
 
-use crate::directory::{AARDVARK_PID_FILE, Directory, list, read, remove, remove_with};
+use crate::directory::{AARDVARK_PID_FILE, Directory, exists, list, read, remove, remove_with};
 use crate::network_file::{NetworkFile, host_of};
 use crate::request::{UNKNOWN_REQUEST, ask};
 
@@ -59,7 +59,7 @@ fn find_aardvark_processes(directory: &Directory) -> Result<Vec<RunningProcess>,
 
 /// Whether aardvark-dns is running.
 pub(crate) fn is_aardvark_running(directory: &Directory) -> Result<bool, KernelError> {
-    Ok(aardvark_lock_file(directory).exists() && !find_aardvark_processes(directory)?.is_empty())
+    Ok(exists(&aardvark_lock_file(directory))? && !find_aardvark_processes(directory)?.is_empty())
 }
 
 /// Lets aardvark-dns, the DNS server of cnm 0.1.0-beta, resolve the names of containers on other hosts.
@@ -70,7 +70,7 @@ pub(crate) fn is_aardvark_running(directory: &Directory) -> Result<bool, KernelE
 /// Once aardvark-dns has stopped, this function removes all remote names from the network file, including the names
 /// that the `overlay-agent` of 0.1.0-beta wrote there.
 pub(crate) fn copy_remote_for_aardvark(directory: &Directory, network: &str) -> Result<(), KernelError> {
-    let lines = if is_aardvark_running(directory)? { directory.remote_lines(network) } else { String::new() };
+    let lines = if is_aardvark_running(directory)? { directory.remote_lines(network)? } else { String::new() };
     let lines: Vec<String> = lines.lines().map(str::to_owned).collect();
     if directory.read(network)?.is_none_or(|network| network.file.remote == lines) {
         return Ok(());
@@ -85,7 +85,7 @@ pub(crate) fn copy_remote_for_aardvark(directory: &Directory, network: &str) -> 
 
 /// Makes aardvark-dns read its files again.
 pub(crate) fn reload_aardvark(directory: &Directory) -> Result<(), KernelError> {
-    if !aardvark_lock_file(directory).exists() {
+    if !exists(&aardvark_lock_file(directory))? {
         return Ok(());
     }
     let failed = |error| KernelError::io("send SIGHUP to aardvark-dns", &error);
@@ -95,7 +95,7 @@ pub(crate) fn reload_aardvark(directory: &Directory) -> Result<(), KernelError> 
 /// Ends aardvark-dns and removes its files.
 pub(crate) fn stop_aardvark(directory: &Directory) -> Result<(), KernelError> {
     let lock = aardvark_lock_file(directory);
-    if !lock.exists() {
+    if !exists(&lock)? {
         return Ok(());
     }
     let failed = |error| KernelError::io("stop aardvark-dns", &error);
@@ -165,7 +165,7 @@ mod tests {
             let text = "@192.0.2.2/one 10.1.2.2  a,b\n@fd00:2::3/two  fd00::2 c\n";
             fs::write(old.join("web"), text).unwrap();
             directory.migrate_remote_names().unwrap();
-            assert_eq!((directory.remote_lines("web").as_str(), old.exists()), (text, false));
+            assert_eq!((directory.remote_lines("web").unwrap().as_str(), old.exists()), (text, false));
         });
     }
 }

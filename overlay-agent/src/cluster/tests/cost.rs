@@ -103,7 +103,7 @@ async fn measure() {
     let names_time = run(&mut lab, CHANGES).await / u32::from(CHANGES);
     let busy = used(&lab);
     assert_eq!(lab.difference(), None);
-    let known_names = dns::Directory::unlocked().remote_lines("network7").lines().count();
+    let known_names = dns::Directory::unlocked().remote_lines("network7").unwrap().lines().count();
     assert_eq!(known_names, lab.agent(0).remote()[&7].endpoints.len());
 
     let count = u32::from(CHANGES) * u32::from(HOSTS);

@@ -70,6 +70,23 @@ fn a_killed_server_is_reported_by_check_and_started_by_the_next_add() {
 }
 
 #[test]
+fn the_resolver_reads_an_unreadable_file_again_without_a_request() {
+    const SANDBOXES: &str = "/run/cnm-dns/sandboxes";
+    let (host, web) = (Host::new(), Network::new("web", 1));
+    let one = web.attach(&host, "one", &[]);
+    let file = format!("{SANDBOXES}/{}", host.list_directory(SANDBOXES)[0]);
+    kill_servers(&host);
+    host.run(&format!("mv {file} /run/aside"));
+    host.run(&format!("ln -s {file} {file}"));
+    let two = web.attach(&host, "two", &[]);
+    let log = host.read_file("/run/cnm-dns/resolver.log").expect("the log");
+    assert!(log.contains(&file) && log.contains("trying again"), "{log}");
+
+    host.run(&format!("mv -T /run/aside {file}"));
+    one.sandbox.assert_resolves(RESOLVER, "two", &two.addresses());
+}
+
+#[test]
 fn check_reports_a_deleted_rule_and_missing_names() {
     let (host, web) = (Host::new(), Network::new("web", 1));
     let one = web.attach(&host, "one", &["db"]);

@@ -138,3 +138,19 @@ fn del_removes_the_names_of_podmans_own_plugin() {
     host.call("DEL", &web.dns.clone().prev_result(&attached), &old).run().succeeds_silently();
     assert_eq!((count_dnsmasq(&host), host.list_directory(PODMAN)), (0, Vec::new()));
 }
+
+#[test]
+fn podmans_own_server_stays_while_its_names_cannot_be_read() {
+    let names = format!("{PODMAN}/addnhosts");
+    let (host, web) = (Host::new(), Network::new("web", 1));
+    let (_old, _) = connect_by_podman(&host, &web);
+    let (sandbox, attached) = host.attach(&web.bridge, "new");
+    host.run(&format!("rm {names}"));
+    host.run(&format!("mkdir {names}"));
+
+    for command in ["ADD", "DEL"] {
+        let call = host.call(command, &web.dns.clone().prev_result(&attached), &sandbox);
+        call.run().fails().assert_contains(&[names.as_str()]);
+        assert_eq!(count_dnsmasq(&host), 1, "{command}");
+    }
+}

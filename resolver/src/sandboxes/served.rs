@@ -1,0 +1,75 @@
+//! The resolver's sockets in one sandbox (a container's network namespace).
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use dns::SandboxFile;
+
+use crate::handler::Handler;
+use crate::inherited_sockets::InheritedSockets;
+use crate::listener::Listener;
+use crate::redirection::{Installed, Redirection};
+
+/// A sandbox in which queries are answered.
+pub(super) struct ServedSandbox {
+    pub(super) file: SandboxFile,
+    /// Whether the network namespace's path exists in the resolver's mount namespace. It can be missing with rootless
+    /// podman, which runs each plugin call in a separate mount namespace.
+    pub(super) is_visible: bool,
+    /// How many consecutive calls of `Sandboxes::close_abandoned` have found no process in the sandbox.
+    pub(super) scans_without_process: u32,
+    /// The handler that all sockets of the sandbox share.
+    pub(super) handler: Rc<Handler>,
+    /// The resolver's listening sockets in this sandbox, by address.
+    ///
+    /// Empty if the resolver has no way to receive queries: the kernel cannot redirect them, and another DNS server
+    /// occupies 127.0.0.11.
+    pub(super) listeners: BTreeMap<SocketAddr, Listener>,
+    /// Which destination addresses are redirected to the listeners.
+    pub(super) redirection: Redirection,
+    /// Whether nftables rules redirect DNS queries to the resolver's sockets. If not, the sockets bind port 53
+    /// directly.
+    pub(super) is_redirected: bool,
+}
+
+impl ServedSandbox {
+    pub(super) fn new(
+        file: &SandboxFile,
+        path: &str,
+        redirection: Redirection,
+        handler: Rc<Handler>,
+        inherited: &mut InheritedSockets,
+    ) -> Result<Self, String> {
+        // `None`: this process has no earlier rules or sockets in the sandbox.
+        let installed = redirection.install(path, None, inherited)?;
+        let mut sandbox = Self {
+            file: file.clone(),
+            // After an error, the search for the sandbox's processes decides when to close the sockets.
+            is_visible: file.is_at(&file.path) == Ok(true),
+            scans_without_process: 0,
+            handler,
+            listeners: BTreeMap::new(),
+            redirection,
+            is_redirected: false,
+        };
+        sandbox.listen(installed)?;
+        Ok(sandbox)
+    }
+
+    /// Starts serving the newly opened sockets, and closes the sockets that are not needed any more.
+    pub(super) fn listen(
+        &mut self,
+        Installed { needed_addresses, new_sockets, is_redirected }: Installed,
+    ) -> Result<(), String> {
+        self.is_redirected = is_redirected;
+        self.listeners.retain(|address, _| needed_addresses.contains(address));
+        for (address, sockets) in new_sockets {
+            let listener = sockets.listen(Rc::clone(&self.handler));
+            let listener =
+                listener.map_err(|error| format!("cannot use the DNS sockets in {}: {error}", self.file.path))?;
+            self.listeners.insert(address, listener);
+        }
+        Ok(())
+    }
+}
