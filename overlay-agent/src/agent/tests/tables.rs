@@ -162,18 +162,20 @@ fn the_firewall_refuses_the_last_other_host_when_it_leaves_in_the_first_minute_o
     });
 }
 
-/// The other hosts still pass on the dead host's state, so the new agent takes that host for alive at first.
+/// Host 1 still passes on the dead host's record, so the new agent takes that host for alive at first. Its containers
+/// never arrive, because host 1 is not in the network.
 #[test]
 fn a_new_agent_forgets_a_dead_host_of_which_it_learns_by_gossip() {
-    for pause in [3, 6, 12, 30] {
-        with_containers(3, async |simulation| {
-            simulation.switch_off(2).await;
-            sleep(SECOND * pause).await;
-            simulation.start(0).await;
-            sleep(SECOND * 5).await;
-            assert_eq!(simulation.difference(), None, "after {pause} s");
-        });
-    }
+    with_containers(3, async |simulation| {
+        disconnect(simulation, 1, 0);
+        sleep(SECOND).await;
+        simulation.switch_off(2).await;
+        simulation.settle(SECOND * 3).await;
+
+        simulation.start(0).await;
+        sleep(SECOND * 8).await;
+        assert_eq!(simulation.difference(), None);
+    });
 }
 
 #[test]
