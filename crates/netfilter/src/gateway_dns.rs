@@ -87,8 +87,11 @@ impl GatewayRedirection {
     pub fn set(&mut self, wanted: GatewayClients) -> Result<(), KernelError> {
         if wanted.is_empty() {
             // If the previous call had no gateways either, it has deleted the table already.
-            let is_deleted = self.installed.replace(wanted).is_some_and(|installed| installed.is_empty());
-            return if is_deleted { Ok(()) } else { Self::delete() };
+            if self.installed.take().is_none_or(|installed| !installed.is_empty()) {
+                Self::delete()?;
+            }
+            self.installed = Some(wanted);
+            return Ok(());
         }
 
         let chains = chains(self.port);
@@ -152,7 +155,7 @@ impl GatewayRedirection {
     /// Ends the redirection by deleting `table inet cnm-gateway-dns`, if that table exists.
     pub fn delete() -> Result<(), KernelError> {
         // A kernel without nf_tables has no table.
-        let Ok((mut nft, view)) = Nft::open(&[Request::Table(TABLE)]) else { return Ok(()) };
+        let Some((mut nft, view)) = Nft::open_if_available(&[Request::Table(TABLE)])? else { return Ok(()) };
         if view.replies.iter().any(|reply| reply.exists()) {
             nft.commit(&delete_table())?;
             close_in_background(nft);

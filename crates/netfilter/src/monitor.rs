@@ -58,7 +58,8 @@ pub struct FirewallMonitor {
     /// The worst damage so far in the current transaction. It is reported when the transaction's last notification
     /// arrives.
     damage: Option<FirewallDamage>,
-    forward_chains: ForwardChains,
+    /// `None` while the chains cannot be listed. Every chain then counts as a forward chain.
+    forward_chains: Option<ForwardChains>,
 }
 
 /// The table and name of each base chain that filters forwarded packets. The monitor keeps this list, because the
@@ -79,6 +80,10 @@ impl FirewallMonitor {
     /// Reads the notifications that have arrived. Does not block.
     pub fn read(&mut self) -> io::Result<Vec<FirewallChange>> {
         let Self { socket, damage, forward_chains } = self;
+        if forward_chains.is_none() {
+            *forward_chains = list_forward_chains();
+        }
+
         let mut changes = Vec::new();
         loop {
             // The callback returns `true` to continue with the datagram's next message. `Ok(false)` means that no
@@ -92,10 +97,11 @@ impl FirewallMonitor {
                         if let Event::FilterChanged(chain) = &notification.event
                             && chain.has_hook(Hook::FORWARD)
                             && !chain.table.starts_with(tracer::TABLE_PREFIX)
+                            && let Some(forward_chains) = forward_chains.as_mut()
                         {
                             forward_chains.insert((chain.table.clone(), chain.name.clone()));
                         }
-                        *damage = damage_of(&notification, &message, forward_chains).max(*damage);
+                        *damage = damage_of(&notification, &message, forward_chains.as_ref()).max(*damage);
                     }
                     None => {}
                 }
@@ -123,11 +129,11 @@ impl AsFd for FirewallMonitor {
     }
 }
 
-/// Lists every base chain that filters forwarded packets. The list is empty if the kernel has no nf_tables.
-fn list_forward_chains() -> ForwardChains {
-    let chains = Nft::open(&[]).and_then(|(mut nft, _)| nft.chains(None)).unwrap_or_default();
+/// Lists every base chain that filters forwarded packets. Returns `None` if nf_tables does not answer.
+fn list_forward_chains() -> Option<ForwardChains> {
+    let chains = Nft::open(&[]).and_then(|(mut nft, _)| nft.chains(None)).ok()?;
     let forwarding = chains.iter().filter(|chain| chain.has_hook(Hook::FORWARD));
-    forwarding.map(|chain| (chain.table.clone(), chain.name.clone())).collect()
+    Some(forwarding.map(|chain| (chain.table.clone(), chain.name.clone())).collect())
 }
 
 /// Rates the change that one notification reports. Returns `None` if the change is harmless. `message` is the
@@ -135,7 +141,7 @@ fn list_forward_chains() -> ForwardChains {
 fn damage_of(
     notification: &Notification,
     message: &Message<'_>,
-    forward_chains: &ForwardChains,
+    forward_chains: Option<&ForwardChains>,
 ) -> Option<FirewallDamage> {
     let Notification { table, event } = notification;
     let is_cnm_table = [INET.name, gateway_dns::TABLE.name].contains(&table.as_str());
@@ -162,7 +168,7 @@ fn damage_of(
         //   is one.
         // - If the chain is cnm's own, somebody may have loaded a saved ruleset that contains stale rules.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule)
-            if forward_chains.contains(&(table.clone(), rule.chain.clone())) =>
+            if forward_chains.is_none_or(|chains| chains.contains(&(table.clone(), rule.chain.clone()))) =>
         {
             Some(FirewallDamage::Possible)
         }

@@ -20,8 +20,9 @@ use model::{Backend, Family, Intent, KernelError, Owner, RuleConflict};
 use nix::libc::EPROTONOSUPPORT;
 
 use crate::conntrack::IsOwnAddress;
+use crate::errors::is_transient;
 use crate::foreign::firewalld::ZoneMembers;
-use crate::foreign::forward_accept::{ForwardAccept, has_accept_rules};
+use crate::foreign::forward_accept::ForwardAccept;
 use crate::foreign::iptables_accept;
 use crate::foreign::marker_chains::has_other_accept_setting;
 use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
@@ -133,6 +134,7 @@ impl HostFirewall {
     /// Returns the socket for nf_tables. Fails if this kernel has no nf_tables.
     pub(crate) fn required_nft(&mut self) -> Result<&mut Nft, KernelError> {
         let Self { nft, layout_replies, has_modules, .. } = self;
+        nft.take_if(|opened| opened.as_ref().is_err_and(is_transient));
         let open = || {
             let requests = [&upgrade::REQUESTS[..], &modules::REQUESTS].concat();
             let (mut nft, view) = Nft::open(&requests)?;
@@ -181,6 +183,7 @@ impl HostFirewall {
             let message = "kernel 5.8 or newer is needed; use the iptables backend";
             return Err(KernelError::other("use nftables", message));
         }
+        self.has_modules.take_if(|checked| checked.as_ref().is_err_and(is_transient));
         if self.has_modules.is_none() {
             self.has_modules = Some(modules::check_available(self.required_nft()?));
         }
@@ -189,7 +192,12 @@ impl HostFirewall {
 
     /// Installs the rules for a plugin's requests (`intents`). Creates the required chains and set elements in cnm's
     /// nftables tables. Also adds rules to other programs' firewalls, to let the containers' packets through.
-    pub(crate) fn install_nftables(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
+    pub(crate) fn install_nftables(
+        &mut self,
+        owner: &Owner,
+        intents: &[Intent],
+        settings: Option<&FirewallSettings>,
+    ) -> Result<(), KernelError> {
         let mut required = RequiredObjects::for_intents(owner, intents);
         // On a kernel without nf_tables, omit the optional rule that drops router advertisements instead of failing.
         if self.nft()?.is_none() {
@@ -201,7 +209,7 @@ impl HostFirewall {
 
         // The file `cnm-firewall.json` configures the accept rules that cnm adds to other programs' firewalls. If the
         // file is invalid, skip these rules, but install all others. The caller `install` reports the invalid file.
-        if has_accept_rules(intents) && FirewallSettings::read().is_err() {
+        if settings.is_none() {
             required.remove_accepts();
         }
 
@@ -284,17 +292,24 @@ impl HostFirewall {
 
     /// Adds the nftables rules that a subnet gets even if iptables does its masquerading. These rules drop invalid
     /// packets and clamp the TCP MSS. Does nothing if the kernel does not support them.
-    pub(crate) fn install_filter_beside_iptables(&mut self, owner: &Owner, intents: &[Intent]) {
+    pub(crate) fn install_filter_beside_iptables(
+        &mut self,
+        owner: &Owner,
+        intents: &[Intent],
+    ) -> Result<(), KernelError> {
         let required = RequiredObjects::filter_beside_iptables(owner, intents);
         let is_supported = kernel_version().is_none_or(|version| version >= OLDEST_KERNEL);
-        let Ok(nft) = self.required_nft() else { return };
         if !is_supported {
-            return;
+            return Ok(());
         }
 
-        // Ignore the error: the iptables backend must also work on kernels that lack nftables modules.
-        let findings = ruleset::install(nft, &required).unwrap_or_default();
-        self.remember_findings(findings);
+        match self.required_nft().and_then(|nft| ruleset::install(nft, &required)) {
+            Ok(findings) => self.remember_findings(findings),
+            Err(error) if is_transient(&error) => return Err(error),
+            // The iptables backend must also work on kernels that lack nftables modules.
+            Err(_) => {}
+        }
+        Ok(())
     }
 
     /// Remembers whether `ruleset::install` has found signs of stale chains, so that cnm searches for such chains

@@ -31,7 +31,7 @@ use model::{
     RuleOwnerId,
 };
 
-use crate::errors::Errors;
+use crate::errors::{Errors, is_transient};
 use crate::foreign::forward_accept::has_accept_rules;
 use crate::foreign::{backends, zones};
 use crate::iptables::masquerade::{self, Masqueraded};
@@ -41,7 +41,10 @@ use crate::nftables::{reference, ruleset, vxlan_senders};
 
 impl Firewall for HostFirewall {
     fn preferred(&mut self) -> Backend {
-        if self.usable(Backend::Nftables).is_ok() { Backend::Nftables } else { Backend::Iptables }
+        match self.usable(Backend::Nftables) {
+            Err(error) if !is_transient(&error) => Backend::Iptables,
+            Ok(()) | Err(_) => Backend::Nftables,
+        }
     }
 
     fn usable(&mut self, backend: Backend) -> Result<(), KernelError> {
@@ -82,12 +85,11 @@ impl Firewall for HostFirewall {
         // fills this list, and `add_to_zones` calls firewalld later. Discard the entries of the previous `install`.
         self.planned_members.clear();
         let intents = &self.resolve_auto_backends(intents);
-        let result = self.install_intents(owner, intents);
-        if has_accept_rules(intents) {
-            // Fail if `cnm-firewall.json` is invalid. This check comes after `install_intents` on purpose: even with an
-            // invalid file, `cnm repair` must be able to restore the rules that isolate networks from each other.
-            FirewallSettings::read()?;
-        }
+        let settings = if has_accept_rules(intents) { FirewallSettings::read() } else { Ok(Default::default()) };
+        let result = self.install_intents(owner, intents, settings.as_ref().ok());
+        // Fail if `cnm-firewall.json` is invalid. This check comes after `install_intents` on purpose: even with an
+        // invalid file, `cnm repair` must be able to restore the rules that isolate networks from each other.
+        let settings = settings?;
 
         // Delete chains that are left from an earlier configuration of the network and contradict the new rules.
         //
@@ -107,7 +109,7 @@ impl Firewall for HostFirewall {
         if may_contradict {
             let has_deleted_chains = self.delete_contradicting(owner, intents)?;
             if has_deleted_chains && is_conflict {
-                return self.install_intents(owner, intents);
+                return self.install_intents(owner, intents, Some(&settings));
             }
         }
         result
@@ -265,20 +267,27 @@ impl HostFirewall {
     }
 
     /// Creates the missing nftables or iptables rules for a plugin's requests (`intents`).
-    fn install_intents(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
-        self.install_nftables(owner, intents)?;
+    ///
+    /// `settings` is `None` if `cnm-firewall.json` cannot be read. The accept rules that depend on it are then skipped.
+    fn install_intents(
+        &mut self,
+        owner: &Owner,
+        intents: &[Intent],
+        settings: Option<&FirewallSettings>,
+    ) -> Result<(), KernelError> {
+        self.install_nftables(owner, intents, settings)?;
         if has_vxlan(intents) {
             vxlan_senders::install(self.required_nft()?, &owner.network, intents)?;
         }
         self.install_ports(owner, intents)?;
-        self.install_forwarding(owner, intents)?;
+        self.install_forwarding(owner, intents, settings)?;
         let masqueraded = collect_masqueraded(intents, |backend| backend == Backend::Iptables);
         if masqueraded.addresses.is_empty() {
             return Ok(());
         }
         // The iptables backend does only the masquerading. The accompanying rules, which drop invalid packets and clamp
         // the TCP MSS, are in nftables with either backend.
-        self.install_filter_beside_iptables(owner, intents);
+        self.install_filter_beside_iptables(owner, intents)?;
         masquerade::install(self.nft()?, owner, &masqueraded)
     }
 

@@ -20,6 +20,7 @@
 
 use std::collections::HashSet;
 
+use firewall_settings::FirewallSettings;
 use model::{Backend, Firewall, Forwarding, ForwardingBackend, Intent, KernelError, LockMode, Owner, OwnerTag};
 use system::lock::lock_host;
 
@@ -67,8 +68,19 @@ impl HostFirewall {
         intents
     }
 
-    fn has_firewalld(&mut self) -> bool {
-        *self.has_firewalld.get_or_insert_with(firewalld::is_running)
+    /// Whether firewalld is running. If the system bus does not answer, that is an error only on a host that has
+    /// firewalld's nftables table: other hosts must work without a bus.
+    fn has_firewalld(&mut self) -> Result<bool, KernelError> {
+        if let Some(is_running) = self.has_firewalld {
+            return Ok(is_running);
+        }
+        match firewalld::is_running() {
+            Ok(is_running) => Ok(*self.has_firewalld.insert(is_running)),
+            Err(error) => {
+                let has_table = self.nft()?.map_or(Ok(false), zones::has_firewalld_table)?;
+                if has_table { Err(error) } else { Ok(false) }
+            }
+        }
     }
 
     fn forwarding_backend(&mut self, backend: ForwardingBackend) -> ForwardingBackend {
@@ -83,7 +95,7 @@ impl HostFirewall {
         match self.forwarding_backend(backend) {
             ForwardingBackend::Auto | ForwardingBackend::Nftables => self.usable(Backend::Nftables),
             ForwardingBackend::Iptables => self.usable(Backend::Iptables),
-            ForwardingBackend::Firewalld if self.has_firewalld() => Ok(()),
+            ForwardingBackend::Firewalld if self.has_firewalld()? => Ok(()),
             ForwardingBackend::Firewalld => {
                 let message = "it is not running (it is not registered on the system D-Bus); start it \
                                (systemctl start firewalld), or choose another backend";
@@ -105,7 +117,7 @@ impl HostFirewall {
         // Pass an empty network name, container id and interface name: the accept rules do not depend on them.
         let accepts = RequiredObjects::for_intents(&Owner::new("", "", ""), &intents).accepts();
         forwardings_by_iptables(&intents).next().is_some()
-            || accepts.iter().any(|accept| has_legacy_table(accept.family(), "filter"))
+            || accepts.iter().any(|accept| has_legacy_table(accept.family(), "filter") != Ok(false))
     }
 
     /// Updates all of a network's accept rules in other programs' firewalls, so that they match the key
@@ -141,9 +153,14 @@ impl HostFirewall {
 
     /// Installs the `firewall` plugin's accept rules if the plugin uses the backend iptables. For the backends nftables
     /// and firewalld, this function does nothing, because `install_nftables` installs their rules.
-    pub(crate) fn install_forwarding(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
+    pub(crate) fn install_forwarding(
+        &mut self,
+        owner: &Owner,
+        intents: &[Intent],
+        settings: Option<&FirewallSettings>,
+    ) -> Result<(), KernelError> {
         for forwarding in forwardings_by_iptables(intents) {
-            cni_forward::install(self.nft()?, owner, forwarding)?;
+            cni_forward::install(self.nft()?, owner, forwarding, settings)?;
             if let Some(nft) = self.nft()? {
                 // firewalld or another program's nftables table can still drop a packet that iptables accepts, so the
                 // container needs accept rules there, too. First record these rules for DEL and GC, by creating a
@@ -197,7 +214,7 @@ impl HostFirewall {
     fn is_forwarded_by_reference(&mut self, intents: &[Intent]) -> Result<bool, KernelError> {
         for forwarding in forwardings(intents) {
             let addresses = single_addresses(&[forwarding]);
-            if self.has_firewalld() && firewalld::compare(&forwarding.zone, &addresses)?.is_empty() {
+            if self.has_firewalld()? && firewalld::compare(&forwarding.zone, &addresses)?.is_empty() {
                 continue;
             }
             // Search iptables even if firewalld runs: with `backend: iptables`, the reference plugin ignores firewalld.
@@ -300,8 +317,20 @@ impl HostFirewall {
             }
         }
         // The reference plugin adds each container's addresses to the firewalld zone, so remove these, too.
-        if !known.is_empty() && self.has_firewalld() {
-            errors.add(zones::remove_reference_addresses(self.nft()?, &known[0].zone, &single_addresses(known)));
+        if let Some(forwarding) = known.first() {
+            match self.has_firewalld() {
+                Ok(true) => {
+                    errors.add(zones::remove_reference_addresses(
+                        self.nft()?,
+                        &forwarding.zone,
+                        &single_addresses(known),
+                    ));
+                }
+                // cnm has no record of these addresses, so only a repeated DEL can remove them. A container with shared
+                // rules was connected by cnm's plugins, and its DEL need not wait for the system bus.
+                Err(error) if !forwarding.shared => errors.add(Err(error)),
+                Ok(false) | Err(_) => {}
+            }
         }
         errors.into_result()
     }

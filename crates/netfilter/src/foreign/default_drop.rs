@@ -8,12 +8,12 @@ use ipnet::IpNet;
 use model::{Family, KernelError};
 
 use crate::firewall::host::HostFirewall;
-use crate::foreign::forward_accept::FORWARD;
+use crate::foreign::forward_accept::{FORWARD, UFW6_CHAIN};
 use crate::foreign::iptables_inbound::{IptablesForward, is_ufw_active};
 use crate::foreign::marker_chains::parse_comment;
 use crate::foreign::other_tables::{ForwardChain, RULES_WITHOUT_INBOUND};
 use crate::iptables::programs::{Program, Variant};
-use crate::iptables::tables::{FILTER, Iptables, find_iptables_variants};
+use crate::iptables::tables::{FILTER, Iptables, find_iptables_variants, has_chain};
 use crate::wire::Nft;
 
 /// Another program's forward chain whose policy or catch-all rule drops packets. cnm may add accept rules to it.
@@ -52,6 +52,11 @@ impl HostFirewall {
             })?;
         }
         Ok(chains)
+    }
+
+    /// Whether ufw has a chain for the forwarded packets of IPv6. It has none if ufw or the kernel lacks IPv6.
+    pub fn has_ufw_for_ipv6(&mut self) -> Result<bool, KernelError> {
+        has_chain(self.nft()?, FILTER, UFW6_CHAIN)
     }
 }
 

@@ -37,14 +37,24 @@ fn call(object: [&str; 3], method: &str, arguments: &[&str]) -> Result<String, K
 }
 
 /// Whether firewalld is running. Avoids starting `busctl` on a host without firewalld or without a system bus.
-pub(crate) fn is_running() -> bool {
-    let exists = |file: &str| Path::new(file).exists();
+pub(crate) fn is_running() -> Result<bool, KernelError> {
+    Ok(can_be_called()? && call(BUS, "NameHasOwner", &[FIREWALLD])? == "b true")
+}
+
+/// Whether this process sees an installation of firewalld and a system bus.
+pub(crate) fn can_be_called() -> Result<bool, KernelError> {
+    if std::env::var_os("DBUS_SYSTEM_BUS_ADDRESS").is_some() {
+        return Ok(true);
+    }
+    let [packaged_policy, local_policy] = POLICIES.map(Path::new);
     // The host's firewalld does not filter packets in a rootless runtime's network namespace, so it should count as not
     // running there. `run_path` achieves this: under such a runtime, it maps `SOCKET` into a private directory, which
     // does not have the host's D-Bus socket.
-    let can_run = POLICIES.into_iter().any(exists) && system::user_namespace::run_path(SOCKET).exists();
-    (can_run || std::env::var_os("DBUS_SYSTEM_BUS_ADDRESS").is_some())
-        && call(BUS, "NameHasOwner", &[FIREWALLD]).is_ok_and(|reply| reply == "b true")
+    Ok((exists(packaged_policy)? || exists(local_policy)?) && exists(&system::user_namespace::run_path(SOCKET))?)
+}
+
+fn exists(file: &Path) -> Result<bool, KernelError> {
+    file.try_exists().map_err(|error| KernelError::io(format!("look for {}", file.display()), &error))
 }
 
 /// A source subnet or an interface that is bound to a firewalld zone.
@@ -96,6 +106,11 @@ pub(crate) struct ZoneMembers {
 /// Whether firewalld has refused a call with one of these error codes.
 fn has_code(error: &KernelError, codes: &[&str]) -> bool {
     codes.iter().any(|code| error.message.contains(code))
+}
+
+/// Whether a call has ended without a reply, so that firewalld may still carry it out.
+pub(crate) fn is_timeout(error: &KernelError) -> bool {
+    error.message.contains("timed out")
 }
 
 /// Adds a subnet or interface to a zone. Succeeds if it is already in this zone, or if the administrator has put it

@@ -232,7 +232,7 @@ pub(crate) fn create_in_legacy(
     by_family(accepts).try_for_each(|(family, family_accepts)| {
         let program = Program { variant: Variant::Legacy, family };
         let is_new_in_default_variant = state == SubnetState::New && Program::default(family) == program;
-        if !is_new_in_default_variant && !has_legacy_table(family, FILTER) {
+        if !is_new_in_default_variant && !has_legacy_table(family, FILTER)? {
             return Ok(());
         }
         let family_accepts = with_settings(nft, &Vec::from_iter(family_accepts.into_iter().cloned()))?;

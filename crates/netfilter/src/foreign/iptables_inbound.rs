@@ -195,7 +195,7 @@ impl IptablesForward {
             //
             // COMPAT(0.3.0): that release opened published ports even if ufw was active. Keep those ports open until
             // `cnm upgrade` has run. That command decides whether to set `acceptPublishedPorts` on this host.
-            None if has_ufw => !existing.is_empty() && is_settings_upgrade_pending(),
+            None if has_ufw => !existing.is_empty() && is_settings_upgrade_pending()?,
             None => true,
         })
     }

@@ -56,4 +56,5 @@ pub(crate) mod iptables_accept;
 pub(crate) mod iptables_inbound;
 pub(crate) mod marker_chains;
 pub(crate) mod other_tables;
+mod zone_cleanup;
 pub(crate) mod zones;

@@ -16,13 +16,15 @@
 //!
 //! 1. The transaction that deletes the network's rules replaces the element with a *leaving* element, which records the
 //!    pending removal.
-//! 2. cnm removes the member from the zone, and then deletes the leaving element.
+//! 2. cnm removes the member from the zone, and then deletes the leaving element. If firewalld cannot be reached, the
+//!    element stays until a repair carries out this step.
 //!
 //! A slow firewalld can take many seconds to respond. So cnm never calls it while holding the host lock (the host-wide
 //! lock for shared links and rules), because other plugin calls would have to wait. Each member has its own lock
 //! instead.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 
 use model::{ForwardingBackend, Intent, KernelError, OwnerTag, ingress_addresses};
 use system::lock::lock_zone_member;
@@ -96,11 +98,23 @@ fn required_members(accepts: &[ForwardAccept]) -> Vec<Member> {
 }
 
 /// Whether bridged packets pass the IP firewall: `bridge-nf-call-iptables` or `bridge-nf-call-ip6tables` is on.
-fn filters_bridged_packets() -> bool {
-    ["iptables", "ip6tables"].iter().any(|name| {
-        let value = std::fs::read(format!("/proc/sys/net/bridge/bridge-nf-call-{name}"));
-        value.is_ok_and(|value| value.starts_with(b"1"))
-    })
+fn filters_bridged_packets() -> Result<bool, KernelError> {
+    for name in ["iptables", "ip6tables"] {
+        let file = format!("/proc/sys/net/bridge/bridge-nf-call-{name}");
+        match std::fs::read(&file) {
+            Ok(value) if value.starts_with(b"1") => return Ok(true),
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                return Err(KernelError::io(format!("read {file}"), &error));
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(false)
+}
+
+/// Whether firewalld's nftables table exists.
+pub(crate) fn has_firewalld_table(nft: &mut Nft) -> Result<bool, KernelError> {
+    Ok(nft.ask(&[FIREWALLD_REQUEST])?.replies[0].exists())
 }
 
 impl HostFirewall {
@@ -188,7 +202,9 @@ impl HostFirewall {
         // COMPAT(0.1.0): that release did not add an overlay's bridge to the firewalld zone. The omission matters only
         // if bridged packets pass the IP firewall, so report a missing bridge only in that case.
         let mut members = required_members(accepts);
-        members.retain(|member| matches!(member, Member::Source(_)) || filters_bridged_packets());
+        if members.iter().any(|member| matches!(member, Member::Interface(_))) && !filters_bridged_packets()? {
+            members.retain(|member| matches!(member, Member::Source(_)));
+        }
 
         let compare = || firewalld::compare(zone, &members);
         let differences = if has_table && nft.has_cache {
@@ -220,7 +236,14 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
     for other in leaving_zones(&elements_of(nft, member)?).into_iter().filter(|other| *other != zone) {
         firewalld::remove(other, member)?;
     }
-    firewalld::add(zone, member)?;
+    if let Err(error) = firewalld::add(zone, member) {
+        // Without a record, nothing would remove a member that firewalld adds after a timeout.
+        let leaving = leaving_element(element, network, member);
+        if firewalld::is_timeout(&error) && elements_of(nft, member)?.iter().all(|other| other.key != leaving.key) {
+            nft.commit(&[Step::AddElement(leaving)])?;
+        }
+        return Err(error);
+    }
 
     let mut is_needed = true;
     nft.transact(|nft| {
@@ -246,7 +269,7 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
         }
         Ok((Some(generation), steps))
     })?;
-    if is_needed { Ok(()) } else { remove_member(nft, member) }
+    if is_needed { Ok(()) } else { remove_member(nft, member, IfUnreachable::Postpone) }
 }
 
 /// Removes containers' addresses from a firewalld zone, where the reference plugin `firewall` may have added them.
@@ -317,6 +340,12 @@ fn leaving_zones(elements: &[Element]) -> BTreeSet<&str> {
     elements.iter().filter_map(PendingRemoval::parse).map(|leaving| leaving.zone).collect()
 }
 
+/// Returns the subnets and interfaces of all networks whose removal from a firewalld zone is pending.
+pub(super) fn leaving_members(nft: &mut Nft) -> Result<BTreeSet<Member>, KernelError> {
+    let elements = nft.elements(&[&FIREWALLD_SUBNETS])?;
+    Ok(elements.iter().filter_map(PendingRemoval::parse).map(|leaving| leaving.member).collect())
+}
+
 /// Prepares the removal of a network's subnets and interfaces from their firewalld zone, without calling firewalld.
 /// Returns the nftables steps that record each pending removal in the set `firewalld_subnets`.
 ///
@@ -362,14 +391,35 @@ pub(crate) fn remove_leaving(nft: &mut Nft, network: &str) -> Result<(), KernelE
 
     let mut errors = Errors::default();
     for member in leaving.map(|leaving| leaving.member).collect::<BTreeSet<_>>() {
-        errors.add(lock_zone_member(&member.name()).and_then(|_lock| remove_member(nft, &member)));
+        errors.add(
+            lock_zone_member(&member.name()).and_then(|_lock| remove_member(nft, &member, IfUnreachable::Postpone)),
+        );
     }
     errors.into_result()
 }
 
+/// What happens to a pending removal if cnm cannot find out whether firewalld is running. Its record stays either way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum IfUnreachable {
+    /// The call succeeds, so that a container can be deleted while the system bus is down.
+    Postpone,
+    Fail,
+}
+
+/// Whether firewalld is running, and so still has the members that cnm has added.
+fn is_firewalld_running(nft: &mut Nft) -> Result<bool, KernelError> {
+    if !firewalld::can_be_called()? && has_firewalld_table(nft)? {
+        return Err(KernelError::other(
+            "call firewalld",
+            "its nftables table exists, but it is not on a system bus that cnm sees",
+        ));
+    }
+    firewalld::is_running()
+}
+
 /// Carries out the pending removals of a subnet or interface from firewalld zones. Then deletes the elements of
 /// `firewalld_subnets` that recorded these removals. The caller must hold `lock_zone_member` for `member`.
-fn remove_member(nft: &mut Nft, member: &Member) -> Result<(), KernelError> {
+pub(super) fn remove_member(nft: &mut Nft, member: &Member, if_unreachable: IfUnreachable) -> Result<(), KernelError> {
     let elements = elements_of(nft, member)?;
     // Leave the subnet or interface in its zone if it is recorded as added again, and a network needs it.
     //
@@ -379,8 +429,15 @@ fn remove_member(nft: &mut Nft, member: &Member) -> Result<(), KernelError> {
     let is_needed = is_added && required_members(&existing_accepts(nft)?).contains(member);
 
     let zones = leaving_zones(&elements);
-    if !is_needed && !zones.is_empty() && firewalld::is_running() {
-        zones.into_iter().try_for_each(|zone| firewalld::remove(zone, member))?;
+    if !is_needed && !zones.is_empty() {
+        match is_firewalld_running(nft) {
+            Ok(true) => zones.into_iter().try_for_each(|zone| firewalld::remove(zone, member))?,
+            Ok(false) => {}
+            Err(_) if if_unreachable == IfUnreachable::Postpone => return Ok(()),
+            Err(error) => {
+                return Err(KernelError { what: format!("remove {member} from its firewalld zone"), ..error });
+            }
+        }
     }
     nft.transact(|nft| {
         // Delete only the pending removals that this call has handled (`elements`). Another process may have recorded a

@@ -129,12 +129,9 @@ impl FamilyForwarding<'_> {
     fn plan_inbound_correction(
         &self,
         tables: &mut Tables<'_>,
+        settings: &FirewallSettings,
         outdated: OutdatedRules,
     ) -> Result<Correction, KernelError> {
-        // If `/etc/cni/cnm-firewall.json` is invalid, skip the rules for published ports instead of failing. A repair
-        // must still be able to restore the other rules, such as the isolation for `ingressPolicy`. The caller reports
-        // the invalid file afterwards.
-        let Ok(settings) = FirewallSettings::read() else { return Ok(Correction::default()) };
         let mut accepts_published = self.forwarding.accepts_published.or(settings.accepts_published);
         // Accept no published ports if `cnm-firewall.json` forbids cnm to add rules to the table `filter`.
         if iptables_inbound::is_forbidden(self.family)? {
@@ -169,13 +166,19 @@ impl FamilyForwarding<'_> {
     fn compare(&self, tables: &mut Tables<'_>) -> Result<Vec<String>, KernelError> {
         let mut differences =
             Vec::from_iter(tables.missing(self.reference_rules())?.iter().map(RequiredRule::to_string));
-        let inbound = self.plan_inbound_correction(tables, OutdatedRules::Search)?.differences;
+        let inbound =
+            self.plan_inbound_correction(tables, &FirewallSettings::read()?, OutdatedRules::Search)?.differences;
         differences.extend(inbound.into_iter().map(|difference| format!("iptables: {difference}")));
         Ok(differences)
     }
 
     /// Returns the changes that create the attachment's missing rules, and correct the rules for its published ports.
-    fn install(&self, tables: &mut Tables<'_>, owner: &Owner) -> Result<Vec<Change>, KernelError> {
+    fn install(
+        &self,
+        tables: &mut Tables<'_>,
+        owner: &Owner,
+        settings: Option<&FirewallSettings>,
+    ) -> Result<Vec<Change>, KernelError> {
         let mut rules = tables.missing(self.reference_rules())?;
         // For each address, add a rule to the bookkeeping chain `CNM-FORWARD`. The rule's comment identifies the
         // attachment. If `ingressPolicy` isolates the bridge, the rule also names the bridge, so that DEL can tell
@@ -196,7 +199,10 @@ impl FamilyForwarding<'_> {
         // must be deleted. Searching for them is slow, so search only if the attachment was already listed in
         // `CNM-FORWARD` (`has_record`). Otherwise the attachment is new, and cannot have old rules.
         let outdated = if has_record { OutdatedRules::Search } else { OutdatedRules::Skip };
-        let mut changes = self.plan_inbound_correction(tables, outdated)?.changes;
+        let mut changes = match settings {
+            Some(settings) => self.plan_inbound_correction(tables, settings, outdated)?.changes,
+            None => Vec::new(),
+        };
         changes.extend(tables.create(rules)?);
         // Delete rules last. Some new rules are inserted by rule number, and a deletion renumbers the rules after it.
         Change::move_deletions_to_end(&mut changes);
@@ -310,11 +316,17 @@ fn split_by_family(forwarding: &Forwarding) -> impl Iterator<Item = FamilyForwar
     families.filter(|attachment| attachment.addresses().next().is_some())
 }
 
-/// Creates the rules of an attachment.
-pub(crate) fn install(mut nft: Option<&mut Nft>, owner: &Owner, forwarding: &Forwarding) -> Result<(), KernelError> {
+/// Creates the rules of an attachment. If the host's `settings` are unknown, the rules for published ports stay as they
+/// are, but a repair can still restore the other rules, such as the isolation for `ingressPolicy`.
+pub(crate) fn install(
+    mut nft: Option<&mut Nft>,
+    owner: &Owner,
+    forwarding: &Forwarding,
+    settings: Option<&FirewallSettings>,
+) -> Result<(), KernelError> {
     split_by_family(forwarding).try_for_each(|attachment| {
         let mut iptables = Iptables::host_default(attachment.family, nft.as_deref_mut());
-        iptables.change(&[FILTER], &mut |tables| attachment.install(tables, owner))
+        iptables.change(&[FILTER], &mut |tables| attachment.install(tables, owner, settings))
     })
 }
 
@@ -396,7 +408,7 @@ pub(crate) fn find_programs_with_rules(
             }
         }
     }
-    Ok(candidate_variants(&families_with_rules, FILTER))
+    candidate_variants(&families_with_rules, FILTER)
 }
 
 /// Deletes the forwarding rules of some attachments. Two arguments select them:

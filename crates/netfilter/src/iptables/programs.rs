@@ -4,11 +4,13 @@
 //! kernel interface. A host can have rules in both. cnm creates rules in the variant that the host's `iptables` command
 //! uses, and deletes rules from both variants.
 
+use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use model::{Family, KernelError};
 
 use system::programs;
+use system::user_namespace::is_in_user_namespace;
 
 /// The maximum number of attempts to change the rules. An attempt can fail if another program has changed the rules
 /// after they were read.
@@ -67,7 +69,7 @@ impl Program {
     ///   legacy rules.
     pub(crate) fn save(self, tables: &[&str]) -> Result<String, KernelError> {
         let is_legacy = self.variant == Variant::Legacy;
-        if is_legacy && !tables.iter().any(|table| has_legacy_table(self.family, table)) {
+        if is_legacy && !list_legacy_tables(self.family)?.lines().any(|name| tables.contains(&name)) {
             return Ok(String::new());
         }
         let program = match self.find("save") {
@@ -114,24 +116,36 @@ impl Program {
 /// - `iptables-legacy`, for each address family in which the legacy table `table` exists.
 /// - `iptables-nft`, for each address family in `found_in_nft`. This function does not search nf_tables itself. The
 ///   caller does that, and passes the families in which it has found a relevant table, chain or rule.
-pub(crate) fn candidate_variants(found_in_nft: &[Family], table: &str) -> Vec<Program> {
+pub(crate) fn candidate_variants(found_in_nft: &[Family], table: &str) -> Result<Vec<Program>, KernelError> {
     let mut programs = Vec::new();
     for family in Family::BOTH {
         if found_in_nft.contains(&family) {
             programs.push(Program { variant: Variant::Nft, family });
         }
-        if has_legacy_table(family, table) {
+        if has_legacy_table(family, table)? {
             programs.push(Program { variant: Variant::Legacy, family });
         }
     }
-    programs
+    Ok(programs)
 }
 
-/// Whether `iptables-legacy` has a table. Reads /proc, because listing the table with iptables would create it.
-pub(crate) fn has_legacy_table(family: Family, table: &str) -> bool {
+/// Whether `iptables-legacy` has a table.
+pub(crate) fn has_legacy_table(family: Family, table: &str) -> Result<bool, KernelError> {
+    Ok(list_legacy_tables(family)?.lines().any(|name| name == table))
+}
+
+/// Returns the names of the tables of `iptables-legacy`, one in each line. Reads /proc, because listing a table with
+/// iptables would create it.
+fn list_legacy_tables(family: Family) -> Result<String, KernelError> {
     // /proc/net would show the network namespace of the main thread, not of this thread.
     let file = format!("/proc/thread-self/net/{}", if family.is_v6() { "ip6_tables_names" } else { "ip_tables_names" });
-    std::fs::read_to_string(file).unwrap_or_default().lines().any(|name| name == table)
+    match std::fs::read_to_string(&file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+        // The file belongs to the host's root if a rootless runtime has created its network namespace before it has
+        // mapped the user ids. `iptables-legacy-save` cannot read the file there either.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied && is_in_user_namespace() => Ok(String::new()),
+        result => result.map_err(|error| KernelError::io(format!("read {file}"), &error)),
+    }
 }
 
 /// Checks that the host has `iptables` or `ip6tables`.

@@ -378,7 +378,7 @@ pub(crate) fn find_iptables_variants(
             found_in_nft.push(family);
         }
     }
-    Ok(candidate_variants(&found_in_nft, table))
+    candidate_variants(&found_in_nft, table)
 }
 
 /// Whether `iptables-nft` or `iptables-legacy` has a chain with this name.

@@ -15,7 +15,7 @@ use model::errno::{EBUSY, EEXIST, EINVAL, ENOENT, ERANGE, ERESTART};
 use netlink::{self, Attributes, Batch, Message, Refusal, flags};
 use system::trace::Trace;
 
-use crate::errors::refused;
+use crate::errors::{is_transient, refused};
 use crate::socket::NetfilterSocket;
 use crate::wire::attributes::*;
 use crate::wire::cache;
@@ -93,6 +93,15 @@ impl Nft {
                 Err(KernelError::new("use nftables", error.errno, message))
             }
             result => result.map(|view| (nft, view)),
+        }
+    }
+
+    /// Like [`Nft::open`], but returns `None` if this process cannot use nf_tables at all, for example because the
+    /// kernel lacks it.
+    pub(crate) fn open_if_available(requests: &[Request<'_>]) -> Result<Option<(Self, View)>, KernelError> {
+        match Self::open(requests) {
+            Err(error) if !is_transient(&error) => Ok(None),
+            result => result.map(Some),
         }
     }
 

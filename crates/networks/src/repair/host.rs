@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use cni::Error;
 use linux::Linux;
 use model::{Kernel, Netns, RuleOwnerId};
-use netfilter::GatewayRedirection;
+use netfilter::{GatewayRedirection, HostFirewall};
 
 use crate::daemon_socket::Listener;
 
@@ -31,7 +31,8 @@ pub fn plan_repair() -> Result<Vec<String>, Error> {
 /// Returns a comma-separated list of the deleted containers and networks that still have firewall rules, or `None` if
 /// no rule is stale.
 pub(crate) fn find_stale_rules() -> Result<Option<String>, Error> {
-    Ok(describe_owners(&lifecycle::find_stale_rules(&mut Linux::open(None)?)?))
+    let owners = lifecycle::find_stale_rules(&mut Linux::open(None)?)?;
+    Ok(describe_owners(&owners, &HostFirewall::new(linux::is_own_address).pending_zone_removals()?))
 }
 
 /// Deletes the stale firewall rules whose owner (a container or network) passes `is_selected`. Returns a message for
@@ -44,11 +45,13 @@ pub(crate) fn delete_stale_rules(is_selected: &dyn Fn(&RuleOwnerId) -> bool) -> 
         GatewayRedirection::delete()?;
     }
     let owners = lifecycle::delete_selected_stale_rules(&mut Linux::open(None)?, is_selected)?;
-    Ok(describe_owners(&owners).map(|owners| format!("deleted stale firewall rules: {owners}")))
+    let zone_members = HostFirewall::new(linux::is_own_address).finish_zone_removals()?;
+    Ok(describe_owners(&owners, &zone_members).map(|owners| format!("deleted stale firewall rules: {owners}")))
 }
 
-fn describe_owners(owners: &[RuleOwnerId]) -> Option<String> {
-    let names: BTreeSet<String> = owners.iter().map(ToString::to_string).collect();
+fn describe_owners(owners: &[RuleOwnerId], zone_members: &[String]) -> Option<String> {
+    let mut names: BTreeSet<String> = owners.iter().map(ToString::to_string).collect();
+    names.extend(zone_members.iter().map(|member| format!("{member} in a firewalld zone")));
     (!names.is_empty()).then(|| Vec::from_iter(names).join(", "))
 }
 

@@ -295,7 +295,7 @@ impl Report {
         self.default_drop_chains = default_drop_chains()?;
         // COMPAT(0.3.0): on a host with ufw, 0.3.0 opened published ports with its own accept rules. These rules last
         // only until the next reboot, after which the ports may be closed. Warn about that until `cnm upgrade` has run.
-        if self.default_drop_chains.iter().any(|chain| chain.has_ufw) && netfilter::is_settings_upgrade_pending() {
+        if self.default_drop_chains.iter().any(|chain| chain.has_ufw) && netfilter::is_settings_upgrade_pending()? {
             let msg = "the next reboot deletes the rules that open published ports in ufw, because a cnm older than \
                        0.4.0 added them";
             let advice = "run `cnm upgrade`. On a Kubernetes node, the reboot does not close the pods' host ports, but \

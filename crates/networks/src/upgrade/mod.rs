@@ -89,7 +89,7 @@ impl FirewallUpgrade {
     pub fn begin(runtime: &Runtime, previous_version: Option<&str>) -> Result<Self, Error> {
         let mut upgrade = Self { chains_before: default_drop_chains()?, decision: Decision::NotNeeded };
         let is_before_0_4 = |version: &str| VERSIONS_BEFORE_0_4.iter().any(|earlier| version.starts_with(earlier));
-        let is_from_before_0_4 = previous_version.is_some_and(is_before_0_4) || is_settings_upgrade_pending();
+        let is_from_before_0_4 = previous_version.is_some_and(is_before_0_4) || is_settings_upgrade_pending()?;
         if !is_from_before_0_4 {
             return Ok(upgrade);
         }

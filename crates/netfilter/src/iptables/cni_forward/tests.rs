@@ -22,7 +22,7 @@ fn attachment(forwarding: &Forwarding) -> FamilyForwarding<'_> {
 }
 
 fn create(tables: &mut Tables<'_>, owner: &Owner, forwarding: &Forwarding) {
-    let changes = attachment(forwarding).install(tables, owner).unwrap();
+    let changes = attachment(forwarding).install(tables, owner, Some(&FirewallSettings::default())).unwrap();
     tables.apply(changes);
 }
 
@@ -82,7 +82,7 @@ fn chains_and_their_order_are_those_of_the_reference() {
         ["-s 10.1.2.3/32 -o cni0 -m comment --comment \"cbead8fe640f4d4a-a9bcd915bbe82469, net: web, if: eth0, \
              id: c0ffee\""]
     );
-    assert_eq!(attachment(&isolated).install(&mut tables, &owner).unwrap(), []);
+    assert_eq!(attachment(&isolated).install(&mut tables, &owner, Some(&FirewallSettings::default())).unwrap(), []);
     assert_eq!(attachment(&isolated).compare(&mut tables).unwrap(), [""; 0]);
     lose(&mut tables, "-o cni0 -m comment --comment \"CNI firewall plugin rules (ingressPolicy: same-bridge|isolated)");
     assert_eq!(attachment(&isolated).compare(&mut tables).unwrap().len(), 1);

@@ -144,13 +144,16 @@ pub(crate) fn has_outdated_rules(nft: &mut Nft, network: &str) -> Result<bool, K
 ///
 /// Since 0.4.0, published ports on a host with ufw need either ufw rules or the setting `acceptPublishedPorts`.
 /// `cnm upgrade` decides whether to write that setting, and then creates the file [`UPGRADE_STAMP`].
-#[must_use]
-pub fn is_settings_upgrade_pending() -> bool {
-    let Ok((_, view)) = Nft::open(&[Request::Table(INET)]) else { return false };
+pub fn is_settings_upgrade_pending() -> Result<bool, KernelError> {
+    let Some((_, view)) = Nft::open_if_available(&[Request::Table(INET)])? else { return Ok(false) };
     // The table's comment shows which release has created the table, because the kernel never changes that comment. It
     // ends with "made by cnm" before 0.4.0, and with "made by cnm 0.4.0 or newer" since then.
     let is_old = matches!(&view.replies[0], Reply::Table { comment, .. } if comment.ends_with("made by cnm"));
-    is_old && !Path::new(UPGRADE_STAMP).exists()
+    if !is_old {
+        return Ok(false);
+    }
+    let has_stamp = Path::new(UPGRADE_STAMP).try_exists();
+    Ok(!has_stamp.map_err(|error| KernelError::io(format!("look for {UPGRADE_STAMP}"), &error))?)
 }
 
 /// Upgrades all of cnm's tables, even if they are marked as up to date. A plugin of 0.1.0-alpha or 0.1.0-beta that was

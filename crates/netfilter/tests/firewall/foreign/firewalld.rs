@@ -344,3 +344,58 @@ fn firewalld_must_be_on_the_bus_and_busctl_is_only_started_if_there_is_one() {
         assert_eq!(calls(), Vec::<String>::new());
     });
 }
+
+#[test]
+fn a_removal_stays_pending_while_firewalld_cannot_be_reached() {
+    for (damage, remedy) in [
+        ("sed -i 's/^shift 6$/exit 1/' /run/copy", "true"),
+        ("rm /run/dbus/system_bus_socket", "touch /run/dbus/system_bus_socket"),
+    ] {
+        in_namespace(move || {
+            let mut firewall = kill_last_del(&intents(ForwardingBackend::Auto, true));
+            run(&format!("cp /run/busctl /run/copy && {damage} && cat /run/copy >/run/busctl"));
+            firewall.remove_from_zones("web").unwrap();
+            let error = firewall.finish_zone_removals().unwrap_err().to_string();
+            assert!(error.starts_with("remove the address 10.1.2.0/24 from its firewalld zone"), "{error}");
+            firewall.delete_tables().unwrap_err();
+            assert_eq!(firewall.pending_zone_removals().unwrap(), ["10.1.2.0/24", "fd00:1::/64"]);
+
+            std::fs::write("/run/busctl", BUSCTL).unwrap();
+            run(remedy);
+            assert_eq!(firewall.finish_zone_removals().unwrap(), ["10.1.2.0/24", "fd00:1::/64"]);
+            assert_eq!(run("ls /run/zone"), "");
+            assert_eq!(firewall.pending_zone_removals().unwrap(), Vec::<String>::new());
+        });
+    }
+}
+
+#[test]
+fn a_subnet_that_firewalld_adds_after_the_timeout_leaves_the_zone() {
+    in_namespace(|| {
+        start(true);
+        run("nft add table inet firewalld && echo 'Connection timed out' >/run/refuse");
+        let mut firewall = HostFirewall::new(linux::is_own_address);
+        install(&mut firewall, &owner("a"), &intents(ForwardingBackend::Auto, true)).unwrap_err();
+
+        run("rm /run/refuse && echo trusted >/run/zone/10.1.2.0_24");
+        remove_shared(&mut firewall, "web");
+        assert_eq!(run("ls /run/zone"), "");
+    });
+}
+
+#[test]
+fn del_fails_if_the_reference_plugins_addresses_may_stay_in_the_zone() {
+    in_namespace(|| {
+        start(true);
+        std::fs::write("/run/busctl", "#!/bin/sh\nexit 1\n").unwrap();
+        let known = intents(ForwardingBackend::Auto, false);
+        let mut firewall = HostFirewall::new(linux::is_own_address);
+        firewall.remove(PluginRules::Firewall, &owner("a"), Some(&known)).unwrap();
+
+        run("nft add table inet firewalld && touch /run/zone/10.1.2.3_32");
+        firewall.remove(PluginRules::Firewall, &owner("a"), Some(&known)).unwrap_err();
+        std::fs::write("/run/busctl", BUSCTL).unwrap();
+        firewall.remove(PluginRules::Firewall, &owner("a"), Some(&known)).unwrap();
+        assert_eq!(run("ls /run/zone"), "");
+    });
+}
