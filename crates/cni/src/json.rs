@@ -56,6 +56,13 @@ impl Json {
         }
     }
 
+    /// Returns every value of `key` in this object, including `null`. Keys are compared case-insensitively.
+    #[must_use]
+    pub fn values_of(&self, key: &str) -> Vec<&Self> {
+        let Self::Object(members) = self else { return Vec::new() };
+        members.iter().filter(|(name, _)| same_key(name, key)).map(|(_, value)| value).collect()
+    }
+
     /// Removes `key` from this object. Keys are compared case-insensitively. Does nothing if this is not an object.
     pub fn remove(&mut self, key: &str) {
         if let Self::Object(members) = self {

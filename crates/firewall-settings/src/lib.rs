@@ -38,13 +38,15 @@ pub struct FirewallSettings {
     pub accepts_published: Option<bool>,
     allowed_tables: Vec<String>,
     forbidden_tables: Vec<String>,
+    /// A warning for each key that has no value, or several different values.
+    pub mistakes: Vec<Error>,
 }
 
 impl FirewallSettings {
-    /// Reads [`FILE`]. Returns the defaults if the file does not exist, or if a rootless user may not read it.
+    /// Reads [`FILE`]. Returns the defaults if the file does not exist, or if a rootless runtime may not read it.
     ///
     /// # Errors
-    /// If the file is invalid. Falling back to the defaults could open ports that the administrator wants closed.
+    /// If the file is invalid or cannot be read. The defaults could open ports that the administrator wants closed.
     pub fn read() -> Result<Self, KernelError> {
         let what = || format!("read {FILE}");
         match text::read(FILE) {
@@ -60,8 +62,11 @@ impl FirewallSettings {
                      defaults",
                 ))
             }
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
-                Ok(Self::default())
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
+            // A rootless runtime cannot change the host's firewall, which the file is about.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied && is_rootless() => Ok(Self::default()),
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                Err(KernelError::other(what(), format!("permission denied; make it readable: chmod a+r {FILE}")))
             }
             Err(error) => Err(KernelError::io(what(), &error)),
         }
@@ -82,14 +87,23 @@ impl FirewallSettings {
             }
         }
 
+        // A repeated key must not cancel a restriction: `false` wins, and all lists of forbidden tables count.
+        let accept_values = document.values_of(ACCEPT_PUBLISHED_PORTS);
+        let is_closed = accept_values.contains(&&Json::Bool(false));
+        let accepts_published = root.optional_flag(ACCEPT_PUBLISHED_PORTS)?.map(|accepts| accepts && !is_closed);
         let allowed_tables = parse_tables(&root, ALLOWED_TABLES)?;
-        let forbidden_tables = parse_tables(&root, FORBIDDEN_TABLES)?;
+        let mut forbidden_tables = Vec::new();
+        for tables in document.values_of(FORBIDDEN_TABLES) {
+            let single = Json::Object(vec![(FORBIDDEN_TABLES.to_owned(), tables.clone())]);
+            forbidden_tables.extend(parse_tables(&Node::root(&single), FORBIDDEN_TABLES)?);
+        }
         if let Some(table) = allowed_tables.iter().find(|table| forbidden_tables.contains(table)) {
             return Err(Error::config(format!(
                 "{table:?} is in both {ALLOWED_TABLES} and {FORBIDDEN_TABLES}; remove it from one of them"
             )));
         }
-        Ok(Self { accepts_published: root.optional_flag(ACCEPT_PUBLISHED_PORTS)?, allowed_tables, forbidden_tables })
+        let mistakes = KEYS.iter().filter_map(|key| find_mistake(&document, key)).collect();
+        Ok(Self { accepts_published, allowed_tables, forbidden_tables, mistakes })
     }
 
     /// Returns whether cnm may add rules to an nftables table, or `None` if the table is in neither `allowedTables` nor
@@ -102,6 +116,25 @@ impl FirewallSettings {
         }
         self.allowed_tables.contains(&table).then_some(true)
     }
+}
+
+/// Whether this process is the root of a user namespace that an ordinary user has created.
+fn is_rootless() -> bool {
+    // Such a user can map only the own user id to root: `0 UID 1`. A system container maps a whole range.
+    let Ok(map) = std::fs::read_to_string("/proc/self/uid_map") else { return false };
+    map.lines().any(|line| matches!(Vec::from_iter(line.split_whitespace())[..], ["0", user, "1"] if user != "0"))
+}
+
+/// Returns a warning if `key` is `null`, or occurs with different values.
+fn find_mistake(document: &Json, key: &str) -> Option<Error> {
+    let values = document.values_of(key);
+    let first = *values.first()?;
+    if values.iter().any(|value| *value != first) {
+        let error = Error::config(format!("{FILE} has the key {key} several times, with different values"));
+        return Some(error.with_details("keep only one of them"));
+    }
+    let error = Error::config(format!("the key {key} in {FILE} is null, and so has no effect"));
+    (*first == Json::Null).then(|| error.with_details("give it a value, or remove it"))
 }
 
 /// Parses the list of tables under `key`. Returns each table as `nft list tables` prints it: `table inet filter`.
@@ -139,6 +172,20 @@ mod tests {
         assert_eq!(settings.allows_rules_in(&"table ip6 vpn"), Some(false));
         assert_eq!(settings.allows_rules_in(&"table ip filter"), None);
         assert_eq!(settings.accepts_published, None);
+    }
+
+    #[test]
+    fn a_repeated_key_cancels_no_restriction_and_is_reported() {
+        let text = r#"{"acceptPublishedPorts": false, "AcceptPublishedPorts": true,
+                       "forbiddenTables": ["ip a"], "forbiddenTables": ["ip b"]}"#;
+        let settings = FirewallSettings::parse(text).unwrap();
+        assert_eq!(settings.accepts_published, Some(false));
+        assert_eq!(["table ip a", "table ip b"].map(|table| settings.allows_rules_in(&table)), [Some(false); 2]);
+        assert_eq!(settings.mistakes.len(), 2);
+
+        let same = FirewallSettings::parse(r#"{"acceptPublishedPorts": true, "acceptPublishedPorts": true}"#).unwrap();
+        assert_eq!((same.accepts_published, same.mistakes.len()), (Some(true), 0));
+        assert_eq!(FirewallSettings::parse(r#"{"acceptPublishedPorts": null}"#).unwrap().mistakes.len(), 1);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::{BANNED, Firewall, NETWORK, SETTINGS, Site};
+use crate::test_host::cnm_program;
 
 const UFW_COMMAND: &str = "ufw route allow to any port 80 proto tcp";
 
@@ -237,4 +238,20 @@ fn a_forbidden_table_loses_its_accept_rules() {
         container.assert_cannot_reach(OUTSIDE[0]);
         site.host.assert_refuses("status web", "forbiddenTables");
     }
+}
+
+#[test]
+fn settings_that_root_may_not_read_open_no_port() {
+    let site = Site::new(Firewall::Iptables, json!({}));
+    site.reject_by_default();
+    site.set_for_host(Some(false));
+    let _container = site.start("one", 8080);
+    site.host.run(&format!("chown 1000 {SETTINGS}"));
+    site.host.run(&format!("chmod 600 {SETTINGS}"));
+
+    let variables = format!("NETCONFPATH=/run/conf CNI_PATH={}", site.host.plugins().directory());
+    let restricted = "setpriv --bounding-set=-dac_override,-dac_read_search";
+    let repair = site.host.try_run(&format!("env {variables} {restricted} {} repair", cnm_program()));
+    assert!(!repair.status.success() && repair.error_text().contains(SETTINGS), "{}", repair.error_text());
+    assert!(!site.is_open_to(BANNED), "{}", site.rules());
 }
