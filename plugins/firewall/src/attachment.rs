@@ -2,7 +2,9 @@
 
 use cni::{AddResult, Error};
 use ipnet::IpNet;
-use model::{Host, Ingress, Owner, host_device, is_attached_by_cnm};
+use model::{Host, Ingress, LinkKind, LinkName, Owner, host_device, is_attached_by_cnm};
+
+use crate::conf::ForeignPort;
 
 /// How the previous plugins have attached the container.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,4 +70,36 @@ impl AttachedContainer {
         let shares_rules = device.is_some() && !is_container_veth && is_attached_by_cnm(result, owner);
         Ok(Self { addresses: result.ips.iter().map(|ip| ip.address).collect(), device, shares_rules })
     }
+}
+
+/// Returns the name of the container's bridge port, if another project's plugin has created the port and it needs the
+/// flag `isolated`. `result` is `prevResult`.
+pub(crate) fn foreign_port_to_isolate(
+    wanted: ForeignPort,
+    result: &AddResult,
+    host: &dyn Host,
+) -> Result<Option<String>, Error> {
+    if wanted == ForeignPort::Unchanged {
+        return Ok(None);
+    }
+    let mut links = Vec::new();
+    for interface in result.interfaces.iter().filter(|interface| interface.sandbox.is_empty()) {
+        links.extend(host.link(&LinkName::Name(interface.name.clone()))?);
+    }
+    let Some(bridge) = links.iter().find(|link| matches!(link.kind, LinkKind::Bridge { .. })) else { return Ok(None) };
+
+    // The other end of a container's veth is in another namespace, unlike an uplink's.
+    let port = links.iter().find(|link| link.master == bridge.index && link.parent_netns.is_some());
+    if port.is_none() && wanted == ForeignPort::Isolated {
+        let what = format!(
+            "ingressPolicy: the containers on the bridge {} cannot be isolated from each other, because prevResult \
+             does not name the container's port, and bridged packets do not pass the firewall",
+            bridge.name
+        );
+        return Err(Error::config(what).with_details(
+            "run: modprobe br_netfilter && sysctl net.bridge.bridge-nf-call-iptables=1 \
+             net.bridge.bridge-nf-call-ip6tables=1",
+        ));
+    }
+    Ok(port.map(|port| port.name.clone()))
 }

@@ -1,10 +1,12 @@
 //! Parses the configuration of the plugin `firewall`, which lets a container's traffic pass on a host that drops
 //! forwarded packets by default.
 
+use std::path::Path;
+
 use cni::json::Node;
-use cni::{Error, Request};
+use cni::{Command, Error, Request};
 use model::configuration::is_deleting;
-use model::{ACCEPT_PUBLISHED_PORTS, Backend, ForwardingBackend, Ingress};
+use model::{ACCEPT_PUBLISHED_PORTS, Backend, Context, ForwardingBackend, Ingress};
 
 /// The longest name of an iptables chain, in bytes: `XT_EXTENSION_MAXNAMELEN` without the terminating zero.
 const MAX_CHAIN_NAME: usize = 28;
@@ -26,12 +28,44 @@ pub struct Firewall {
     pub(crate) admin_chain: String,
     /// `firewalldZone`: the firewalld zone to which the containers' subnets are added.
     pub(crate) zone: String,
+    pub(crate) foreign_port: ForeignPort,
 }
 
-pub(crate) fn parse(request: &Request) -> Result<Firewall, Error> {
+/// Whether a bridge port that another project's plugin has created needs the flag `isolated`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ForeignPort {
+    Unchanged,
+    /// The port needs the flag if `prevResult` names the port.
+    IsolatedIfKnown,
+    /// Only the flag can isolate the container, so the port must be known.
+    Isolated,
+}
+
+pub(crate) fn parse(request: &Request, context: &Context<'_>) -> Result<Firewall, Error> {
     let parsed = parse_keys(&request.conf());
     // DEL and GC fall back to the defaults, because an invalid configuration must not prevent the cleanup.
-    if is_deleting(request.command) { Ok(parsed.unwrap_or_default()) } else { parsed }
+    if is_deleting(request.command) {
+        return Ok(parsed.unwrap_or_default());
+    }
+
+    let mut firewall = parsed?;
+    if firewall.ingress == Ingress::Isolated {
+        firewall.foreign_port = match (request.command, filters_bridged_packets(context)) {
+            (Command::Add, false) => ForeignPort::Isolated,
+            (Command::Add, true) | (_, false) => ForeignPort::IsolatedIfKnown,
+            // The reference plugin and earlier releases set no flag. Their containers pass CHECK as long as the
+            // firewall rules isolate them.
+            (_, true) => ForeignPort::Unchanged,
+        };
+    }
+    Ok(firewall)
+}
+
+/// Whether the firewall is known to see the IPv4 and IPv6 packets between two ports of a bridge.
+fn filters_bridged_packets(context: &Context<'_>) -> bool {
+    ["bridge-nf-call-iptables", "bridge-nf-call-ip6tables"].iter().all(|name| {
+        (context.read_file)(&Path::new("/proc/sys/net/bridge").join(name)).is_ok_and(|value| value.trim() == "1")
+    })
 }
 
 fn parse_keys(conf: &Node<'_>) -> Result<Firewall, Error> {
@@ -46,6 +80,7 @@ fn parse_keys(conf: &Node<'_>) -> Result<Firewall, Error> {
         accepts_published: conf.optional_flag(ACCEPT_PUBLISHED_PORTS)?,
         admin_chain: parse_admin_chain(conf)?.unwrap_or(&default.admin_chain).to_owned(),
         zone: zone.to_owned(),
+        foreign_port: ForeignPort::Unchanged,
     })
 }
 
@@ -57,6 +92,7 @@ impl Default for Firewall {
             accepts_published: None,
             admin_chain: "CNI-ADMIN".into(),
             zone: "trusted".into(),
+            foreign_port: ForeignPort::Unchanged,
         }
     }
 }

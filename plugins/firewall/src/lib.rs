@@ -15,7 +15,7 @@ use model::{
     Adjustment, Chained, Cleanup, Context, Forwarding, Host, Ingress, Intent, Need, Owner, PluginRules, Resource,
 };
 
-use attachment::AttachedContainer;
+use attachment::{AttachedContainer, foreign_port_to_isolate};
 pub use conf::Firewall;
 
 impl Chained for Firewall {
@@ -38,8 +38,8 @@ Keys:
         &["backend", "acceptPublishedPorts", "ingressPolicy", "iptablesAdminChainName", "firewalldZone"];
     const UNCHAINED: &'static str = "missing prevResult from earlier plugin";
 
-    fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
-        conf::parse(request)
+    fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
+        conf::parse(request, context)
     }
 
     fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
@@ -54,6 +54,8 @@ Keys:
             // Firewall rules alone cannot isolate the containers on one bridge: the rules see packets between two ports
             // of a bridge only if `bridge-nf-call-iptables` is 1.
             endpoint.push(Resource::IsolatedPort { link: owner.host_link() });
+        } else if let Some(link) = foreign_port_to_isolate(self.foreign_port, &previous, host)? {
+            endpoint.push(Resource::IsolatedPort { link });
         }
         if !attachment.addresses.is_empty() {
             endpoint.push(Resource::Firewall(Intent::Forward(Forwarding {

@@ -65,3 +65,28 @@ fn forwarded_packets_are_accepted_with_any_interfaces_in_prev_result() {
         one.assert_cannot_reach(OUTSIDE[0]);
     }
 }
+
+#[test]
+fn the_policy_isolated_separates_the_ports_of_another_plugins_bridge() {
+    let host = Host::new();
+    host.run("sysctl -qw net.bridge.bridge-nf-call-iptables=0 net.bridge.bridge-nf-call-ip6tables=0");
+    let one = attach_by_another_plugin(&host);
+    let two = host.sandbox("two");
+    host.ip_batch(&["link add azv2 type veth peer name eth0 netns two", "link set azv2 master azure0 up"]);
+    two.ip_batch(&["link set eth0 up", "address add 10.1.2.3/24 dev eth0"]);
+    two.assert_reaches(ADDRESS);
+
+    let firewall = |interfaces: Value, address: &str| {
+        let ips = json!([{"address": format!("{address}/24")}]);
+        let result = json!({"cniVersion": "1.0.0", "interfaces": interfaces, "ips": ips});
+        Conf::new("firewall", "azure").version("1.0.0").with("ingressPolicy", "isolated").prev_result(&result)
+    };
+    host.add(&firewall(json!([{"name": "azure0"}]), ADDRESS), &one).fails_with(7, &["cannot be isolated"]);
+    for (sandbox, port, address) in [(&one, "azv1", ADDRESS), (&two, "azv2", "10.1.2.3")] {
+        let conf = firewall(json!([{"name": "azure0"}, {"name": port}]), address);
+        host.add(&conf, sandbox).succeeds();
+        host.check(&conf, sandbox).succeeds_silently();
+    }
+    two.assert_cannot_reach(ADDRESS);
+    two.assert_reaches("10.1.2.1");
+}
