@@ -5,14 +5,19 @@ use std::net::IpAddr;
 
 use clap::Args;
 use clap_complete::ArgValueCandidates;
+use cni::Error;
 use ipnet::IpNet;
+use libcni::runtime::Runtime;
 
 use super::candidates;
 use super::parsers::{
-    IpRange, parse_aux_address, parse_key_value, parse_range, parse_route, parse_scope, parse_subnet, unsupported,
+    IpRange, parse_aux_address, parse_driver_option, parse_key_value, parse_range, parse_route, parse_scope,
+    parse_subnet, unsupported,
 };
 use networks::create::CreateOptions;
-use networks::new_network::{Driver, Families, IpamDriver, NewNetwork, Route, parse_driver, parse_ipam_driver};
+use networks::new_network::{
+    Driver, Families, IpamDriver, NewNetwork, Route, collect_options, parse_driver, parse_ipam_driver,
+};
 
 pub(super) const CREATE_HELP: &str = "\
 Without --subnet, the network gets the next free subnet of the pools in /etc/cni/cnm.toml:
@@ -113,8 +118,8 @@ pub(crate) struct CreateArguments {
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) label: Vec<(String, String)>,
     /// Driver option from the list below. Can be repeated
-    #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = parse_key_value)]
-    pub(crate) options: Vec<(String, String)>,
+    #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = parse_driver_option)]
+    pub(crate) options: Vec<(String, Option<String>)>,
     /// Additional route for the containers. To block traffic to SUBNET, write unreachable, blackhole or prohibit as
     /// GATEWAY. Can be repeated
     #[arg(long, value_name = "SUBNET,GATEWAY[,METRIC]", value_parser = parse_route)]
@@ -150,7 +155,7 @@ pub(crate) struct CreateArguments {
 
 impl CreateArguments {
     /// Splits the arguments into the description of the network and the remaining flags.
-    pub(crate) fn into_request(self) -> (NewNetwork, CreateOptions) {
+    pub(crate) fn into_request(self, runtime: &Runtime) -> Result<(NewNetwork, CreateOptions), Error> {
         let ipam_driver = IpamDriver::from_name(&self.ipam_driver);
         let new = NewNetwork {
             name: self.name,
@@ -160,7 +165,7 @@ impl CreateArguments {
             internal: self.internal,
             dns: !self.disable_dns,
             dns_servers: self.dns,
-            options: self.options.into_iter().collect(),
+            options: collect_options(runtime, self.options)?,
             labels: self.label.into_iter().collect(),
         };
         let flags = CreateOptions {
@@ -175,7 +180,7 @@ impl CreateArguments {
             ignore: self.ignore,
             scope: self.scope,
         };
-        (new, flags)
+        Ok((new, flags))
     }
 }
 

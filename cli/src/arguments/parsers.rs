@@ -51,6 +51,12 @@ pub(super) fn parse_key_value(text: &str) -> Result<(String, String), String> {
     if key.is_empty() { Err("expected KEY=VALUE".into()) } else { Ok((key.to_owned(), value.to_owned())) }
 }
 
+/// Parses a driver option: `KEY=VALUE`, or `KEY` without a value.
+pub(super) fn parse_driver_option(text: &str) -> Result<(String, Option<String>), String> {
+    let (key, value) = parse_key_value(text)?;
+    Ok((key, text.contains('=').then_some(value)))
+}
+
 /// Parses `KEY=VALUE,KEY=VALUE` as a line of CSV, like Docker: commas between double quotes belong to the value.
 pub(super) fn parse_csv_options(text: &str) -> Result<KeyValues, String> {
     let mut is_quoted = false;

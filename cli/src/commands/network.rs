@@ -33,7 +33,7 @@ use crate::template::Format;
 
 /// `cnm network create`: prints the id of the network, like Docker.
 pub(crate) fn create(runtime: &Runtime, arguments: CreateArguments) -> Result<Output, Error> {
-    let (new, flags) = arguments.into_request();
+    let (new, flags) = arguments.into_request(runtime)?;
     let NetworkConfig { name, file, metadata, .. } = networks::create::create(runtime, new, &flags)?;
     Ok(Output::new(format!("{}\n", metadata.id), json!({"id": metadata.id, "name": name, "file": file})))
 }

@@ -25,6 +25,7 @@ use serde::Deserialize;
 
 use crate::cluster::{agent, agent_files};
 use crate::new_network::options::names_of;
+use crate::new_network::safety_options::{may_be_copied, opening_key};
 use crate::new_network::{Conflist, Driver, NewNetwork, NewSubnet, cluster_options, derived_vni};
 use crate::properties::is_internal;
 use crate::store;
@@ -174,6 +175,7 @@ pub(crate) fn to_new_network(network: &OverlayDefinition) -> NewNetwork {
         options: flags.options,
         labels: flags.labels,
     };
+    new.options.retain(|name, value| may_be_copied(name, value));
     copy_missing_settings(&mut new, network.clone());
     new
 }
@@ -288,18 +290,23 @@ fn creator(network: &NetworkConfig, overlay: &OverlayDefinition) -> Option<Creat
     }
 
     let conflist = Conflist::from_network(network).ok()?;
+    // COMPAT(0.4.0): hosts with that release or an earlier one copy every option that is advertised.
+    let mut options = network.metadata.options.clone();
+    options.retain(|name, value| opening_key(name, value).is_none());
     let creator = Creator::Cnm(CreateFlags {
         internal: is_internal(network),
         disable_dns: !network.has_plugin(PluginKind::Dnsname),
         dns: network.driver_conf().nameservers(),
-        options: network.metadata.options.clone(),
+        options,
         labels: network.metadata.labels.clone(),
     });
     // Test whether the flags in `creator` are enough to recreate this network on another host: generate a configuration
     // from these flags, and compare it with the local file. The test fails if the file was edited, or if the user gave
     // a flag that `CreateFlags` does not store, such as `--ip-range`.
-    let copy =
-        to_new_network(&OverlayDefinition { creator: Some(creator.clone()), ..overlay.clone() }).conflist().ok()?;
+    let mut copy = to_new_network(&OverlayDefinition { creator: Some(creator.clone()), ..overlay.clone() });
+    // The options that other hosts do not copy are no obstacle.
+    copy.options.extend(network.metadata.options.clone());
+    let copy = copy.conflist().ok()?;
     // Other hosts cannot copy the option `underlay` if its value is this host's IP address. They can copy an interface
     // name.
     let has_own_address = network.metadata.options.get("underlay").is_some_and(|name| name.parse::<IpAddr>().is_ok());
@@ -340,6 +347,15 @@ pub fn definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
 mod tests {
     use super::*;
     use crate::store::network_after_loopback;
+
+    #[test]
+    fn an_option_that_opens_ports_is_not_copied_from_an_earlier_releases_definition() {
+        let options = [("acceptPublishedPorts", "true"), ("underlay", "wg0")];
+        let options = options.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let creator = Some(Creator::Cnm(CreateFlags { options, ..CreateFlags::default() }));
+        let new = to_new_network(&OverlayDefinition { creator, ..OverlayDefinition::default() });
+        assert!(new.options.contains_key("underlay") && !new.options.contains_key("acceptPublishedPorts"));
+    }
 
     #[test]
     fn an_overlay_after_loopback_has_a_definition() {

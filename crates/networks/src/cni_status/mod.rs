@@ -5,6 +5,7 @@
 
 pub(crate) mod default_bridge;
 pub(crate) mod host_addresses;
+pub(crate) mod safety_keys;
 pub(crate) mod unknown_keys;
 
 use cni::{ALL_PROBLEMS, Code, Command, Error, OWN_IPAM_ONLY, Version};

@@ -34,7 +34,7 @@ use netfilter::HostFirewall;
 use serde_json::json;
 
 use crate::cni_status::host_addresses::check_host_addresses;
-use crate::cni_status::{default_bridge, unknown_keys};
+use crate::cni_status::{default_bridge, safety_keys, unknown_keys};
 use crate::connect::attach::Connector;
 use crate::connect::endpoint_options::DriverOptions;
 use crate::connect::gateway_order::GatewayOrder;
@@ -90,6 +90,7 @@ pub fn connect(
     // Find all plugins first, so that ADD does not fail in the middle because one is missing.
     network.plugins.iter().try_for_each(|plugin| runtime.find(plugin).map(drop))?;
     unknown_keys::warn(&runtime.for_network(&network), &network);
+    safety_keys::warn(runtime, &network);
     target.check_container_is_running()?;
 
     let prefix = network.metadata.options.get(INTERFACE_PREFIX).map_or(DEFAULT_IFNAME_PREFIX, String::as_str);

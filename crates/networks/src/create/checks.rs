@@ -8,7 +8,7 @@ use libcni::views::BandwidthLimit;
 use model::Family;
 use serde_json::json;
 
-use crate::cni_status::{check_plugins, is_invalid_configuration};
+use crate::cni_status::{check_plugins, is_invalid_configuration, safety_keys};
 use crate::create::pool::{derived_overlay_subnet, derived_ula};
 use crate::create::settings::CreateSettings;
 use crate::new_network::error::{Cause, NetworkError};
@@ -77,6 +77,7 @@ pub fn check_bursts(network: &NetworkConfig) -> Result<(), NetworkError> {
 /// reports them.
 pub fn check_configuration(runtime: &Runtime, network: &NetworkConfig) -> Result<(), NetworkError> {
     network.plugins.iter().try_for_each(|plugin| runtime.find(plugin).map(drop))?;
+    safety_keys::warn(runtime, network);
     match check_plugins(runtime, network) {
         Err(error) if is_invalid_configuration(&error) => {
             Err(replace_key_with_option(error, &network.metadata.options, None))

@@ -21,7 +21,7 @@ use libcni::runtime::Runtime;
 use crate::cluster::definitions;
 use crate::cni_status::default_bridge;
 use crate::cni_status::host_addresses::check_host_addresses;
-use crate::cni_status::{check_plugins, is_invalid_configuration};
+use crate::cni_status::{check_plugins, is_invalid_configuration, safety_keys};
 use crate::create::checks::{check_bridge, check_bursts, complete_subnets, has_dns};
 use crate::create::defaults::{Choices, Defaults};
 use crate::new_network::error::NetworkError;
@@ -238,6 +238,7 @@ fn check_host(
         Ok(_) => {}
     }
 
+    safety_keys::warn(runtime, network);
     if let Err(error) = check_host_addresses(network) {
         runtime.warn(defaults.explain(error));
     }

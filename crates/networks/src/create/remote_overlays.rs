@@ -8,11 +8,14 @@ use cni::Error;
 use libcni::configuration::{NetworkConfig, find_network};
 use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
-use model::Family;
+use model::{ACCEPT_PUBLISHED_PORTS, Family};
 
 use crate::cluster::definitions;
+use crate::create::settings::CreateSettings;
 use crate::create::{CreateOptions, create};
-use crate::new_network::{Families, NewNetwork};
+use crate::new_network::options::names_of;
+use crate::new_network::safety_options::is_outbound_address;
+use crate::new_network::{Driver, Families, NewNetwork, may_differ_between_hosts};
 use crate::store;
 
 /// Returns the cluster's overlays that are not among the `local` networks. The list is empty if the caller is not root,
@@ -71,7 +74,7 @@ pub fn is_remote_overlay(network: &NetworkConfig) -> bool {
     network.is_built_in() && network.main_plugin().kind() == PluginKind::Overlay
 }
 
-/// Returns the settings with which `cnm network create` can create another host's overlay on this host.
+/// Returns the definition from which `cnm network create` can create another host's overlay on this host.
 ///
 /// This works only for an overlay that was created with `cnm`. An overlay of Docker or podman must be created with the
 /// same engine on this host. `cnm` must leave its name free, or the engine's `network create` would fail.
@@ -79,7 +82,7 @@ pub fn is_remote_overlay(network: &NetworkConfig) -> bool {
 /// # Errors
 /// If the overlay is unknown, or was not created with `cnm`. For an overlay of Docker or podman, the error shows the
 /// command to run.
-pub(crate) fn settings_for_creation(name: &str) -> Result<NewNetwork, Error> {
+pub(crate) fn definition_for_creation(name: &str) -> Result<OverlayDefinition, Error> {
     let error = Error::config(format!("network {name} exists only on other hosts"));
     let Some(network) = definitions::find(name) else {
         return Err(
@@ -96,7 +99,7 @@ pub(crate) fn settings_for_creation(name: &str) -> Result<NewNetwork, Error> {
     }
 
     let advice = match network.creator {
-        Some(Creator::Cnm(_)) => return Ok(definitions::to_new_network(&network)),
+        Some(Creator::Cnm(_)) => return Ok(network),
         Some(Creator::Podman) => {
             format!("it belongs to podman; on this host, run: podman network create -d overlay {name}")
         }
@@ -115,7 +118,7 @@ pub(crate) fn settings_for_creation(name: &str) -> Result<NewNetwork, Error> {
 /// If the overlay belongs to Docker or podman, or cannot be created on this host.
 pub(crate) fn create_if_remote(runtime: &Runtime, argument: &str) -> Result<(), Error> {
     let Some(network) = find(runtime, argument) else { return Ok(()) };
-    let new = settings_for_creation(&network.name)?;
+    let new = settings_for_this_host(runtime, &definition_for_creation(&network.name)?)?;
     let flags = CreateOptions {
         families: Families { v4: Some(new.has_family(Family::V4)), v6: Some(new.has_family(Family::V6)) },
         // A concurrent `cnm connect` may create the same network first, which is not an error.
@@ -124,4 +127,29 @@ pub(crate) fn create_if_remote(runtime: &Runtime, argument: &str) -> Result<(), 
     };
     let created = create(runtime, new, &flags).map(drop);
     created.map_err(|error| error.context(format!("cannot create the cluster's overlay {} on this host", network.name)))
+}
+
+/// Returns the settings with which this host creates another host's overlay. Of the options that may differ between
+/// hosts, it omits those for which this host has a default.
+fn settings_for_this_host(runtime: &Runtime, overlay: &OverlayDefinition) -> Result<NewNetwork, Error> {
+    let defaults = CreateSettings::read()?.network_options(Driver::Overlay.name())?;
+    let has_default = |option: &str| {
+        let names = names_of(Driver::Overlay, option).unwrap_or_default();
+        may_differ_between_hosts(option) && names.iter().any(|name| defaults.contains_key(*name))
+    };
+    let mut new = definitions::to_new_network(overlay);
+    new.options.retain(|option, _| !has_default(option));
+
+    let name = &overlay.name;
+    let advice =
+        format!("for another value, remove the network here, and run `cnm network create -d overlay {name}` with -o");
+    if let Some(value) = new.options.get(ACCEPT_PUBLISHED_PORTS) {
+        runtime.note(format!("{name} is created with {ACCEPT_PUBLISHED_PORTS}={value}, as on another host; {advice}"));
+    }
+    if let Some(Creator::Cnm(flags)) = &overlay.creator {
+        for option in flags.options.keys().filter(|option| is_outbound_address(option) && !has_default(option)) {
+            runtime.note(format!("{name} is created without {option}, which is another host's address; {advice}"));
+        }
+    }
+    Ok(new)
 }

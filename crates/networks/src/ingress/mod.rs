@@ -86,7 +86,7 @@ pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
 /// network needs IPv6 forwarding while Docker is still starting.
 pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;
-    if !network.file.exists() {
+    if !exists(&network.file)? {
         return Ok(());
     }
 
@@ -144,7 +144,7 @@ fn inform_agent(runtime: &Runtime, network: &NetworkConfig) {
 /// network's lock.
 pub(crate) fn remove_stale_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let attachment = empty_sandbox(network);
-    if !Path::new(&attachment.netns).exists() {
+    if !exists(Path::new(&attachment.netns))? {
         return Ok(());
     }
     detach(runtime, &attachment)?;
@@ -164,6 +164,10 @@ fn empty_sandbox(network: &NetworkConfig) -> Attachment {
         config: network.bytes.clone(),
         ..Attachment::default()
     }
+}
+
+fn exists(file: &Path) -> Result<bool, Error> {
+    file.try_exists().map_err(|error| Error::io("look for", file, error))
 }
 
 fn sandbox_error(verb: &str, error: &io::Error) -> Error {

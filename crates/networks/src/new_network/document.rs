@@ -13,6 +13,7 @@ use libcni::metadata::{CNM, CREATED_BY, DOCKER_ID, PODMAN_ID};
 use libcni::plugin_kind::PluginKind;
 use serde_json::{Map, Value, json};
 
+use super::safety_options::opening_key;
 use crate::text::readable::Readable;
 
 /// The key in a conflist's `args` object that records a container's `--gw-priority`.
@@ -22,6 +23,10 @@ const GATEWAY_PRIORITY: &str = "gateway_priority";
 /// The sysctls are applied by the plugin `tuning`, but its configuration mixes them with the network's sysctls. This
 /// key shows which of them belong to the container.
 const ENDPOINT_SYSCTLS: &str = "endpoint_sysctls";
+/// The key in an overlay's `args` object that says that the options which open ports were chosen on this host.
+///
+/// COMPAT(0.4.0): `cnm connect` of that release and earlier ones copies such options from other hosts.
+const OWN_HOST_OPTIONS: &str = "own_host_options";
 
 /// The editable JSON of a `.conflist`. Code outside the module `new_network` edits it only through methods.
 #[derive(Debug, Clone)]
@@ -112,6 +117,17 @@ impl Conflist {
         // disconnect the containers of all other runtimes.
         self.json["disableGC"] = json!(true);
         self.enable_stable_addresses();
+
+        let mut options = self.json["args"]["podman_options"].as_object().into_iter().flatten();
+        let opens_ports = options.any(|(name, value)| opening_key(name, value.as_str().unwrap_or_default()).is_some());
+        if opens_ports && kind_of(self.main_plugin()) == PluginKind::Overlay {
+            self.json["args"][OWN_HOST_OPTIONS] = json!(true);
+        }
+    }
+
+    /// Whether an overlay's options that open ports are known to have been chosen on this host.
+    pub(crate) fn has_own_host_options(&self) -> bool {
+        self.json["args"][OWN_HOST_OPTIONS] == true
     }
 
     /// Sets `ipam.args.stableAddresses`, with which `host-local` gives a restarted container its previous address.

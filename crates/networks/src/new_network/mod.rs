@@ -15,6 +15,7 @@ pub(crate) mod mtu;
 pub(crate) mod options;
 pub(crate) mod parsed_options;
 mod routes;
+pub(crate) mod safety_options;
 #[cfg(test)]
 mod tests;
 
@@ -28,3 +29,4 @@ pub use driver::{Driver, IpamDriver, parse_driver, parse_ipam_driver};
 pub(crate) use ipam::complete_default_routes;
 pub use options::{INTERFACE_PREFIX, families, option_names};
 pub use routes::Route;
+pub use safety_options::collect_options;

@@ -61,7 +61,7 @@ pub(super) enum Setting {
 
 impl Setting {
     /// Returns the plugin's configuration key that receives the option's value, if there is such a key.
-    const fn key(self) -> Option<&'static str> {
+    pub(super) const fn key(self) -> Option<&'static str> {
         match self {
             Flag(key) | Number(key) | Text(key) | List(key) | Bits(key) => Some(key),
             Chained(_, setting) => setting.key(),

@@ -1,5 +1,6 @@
 //! The part of `cnm status` that checks cnm's daemons and systemd units on this host, except `overlay-agent`.
 
+use cni::Error;
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::Origin;
 use problem::{Problem, Severity};
@@ -40,7 +41,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Ve
 
     // Find out whether the automatic repair, `cnm repair --watch`, is running. It may run without its systemd unit, so
     // search the processes instead of asking systemd.
-    let is_watching = running::list().is_ok_and(|mut processes| {
+    let is_watching = running::list().map(|mut processes| {
         processes.any(|process| {
             let arguments = process.arguments();
             ["repair", "--watch"].iter().all(|word| arguments.iter().any(|other| other == word))
@@ -48,7 +49,8 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Ve
         })
     });
     let name = "cnm-repair.service";
-    let state = if is_watching { "running" } else { examine_inactive_unit(findings, name, Need::Optional) };
+    let state =
+        if matches!(is_watching, Ok(true)) { "running" } else { examine_inactive_unit(findings, name, Need::Optional) };
     daemons.push(Daemon { name, state });
     // Docker calls cnm's overlay driver through `cnm-overlay.socket`.
     if has_systemd() && networks.iter().any(|network| network.metadata.origin == Origin::Docker) {
@@ -57,8 +59,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Ve
         let state = if is_active { "running" } else { examine_inactive_unit(findings, name, Need::Required) };
         daemons.push(Daemon { name, state });
     }
-    // Record that this check has run, whether or not it has found problems.
-    findings.record_check("daemons", Ok(()));
+    findings.record_check("daemons", is_watching.map(drop).map_err(|error| Error::io("list", "/proc", error)));
     daemons
 }
 

@@ -17,7 +17,7 @@ const DOCKER_DIRECTORY: &str = "/run/docker/libnetwork";
 /// Warns if Docker relies on the policy DROP in `FORWARD`, but the policy is ACCEPT. This is only a warning, because
 /// the administrator may have chosen ACCEPT, or may use another firewall.
 pub(super) fn examine(findings: &mut Findings) {
-    if !Path::new(DOCKER_DIRECTORY).exists() {
+    if matches!(Path::new(DOCKER_DIRECTORY).try_exists(), Ok(false)) {
         return;
     }
 

@@ -14,14 +14,14 @@ mod findings;
 mod ignored_keys;
 mod pod_network;
 mod routes;
+mod safety_settings;
 
-use std::fs;
 use std::path::Path;
+use std::{fs, io};
 
 use agent_protocol::CONFIG_FILE;
 use agent_protocol::status::Host;
 use cni::Error;
-use firewall_settings::FirewallSettings;
 use libcni::cache::{Attachment, attached_to};
 use libcni::configuration::NetworkConfig;
 use libcni::endpoint::{Locator, NetnsState};
@@ -121,6 +121,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     report.daemons.extend(daemons::examine(findings, &multi_engine::descriptions(runtime)?));
     pod_network::examine(findings, &networks);
     docker_policy::examine(findings);
+    safety_settings::examine(findings, &networks, Coverage::WholeHost);
     // Report each host port that two containers publish. `None` means that all networks are checked.
     containers::examine_port_conflicts(findings, runtime, &attachments, None);
 
@@ -163,11 +164,14 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
 /// of these cases:
 ///
 /// - The file configures the network of Kubernetes pods.
-/// - The file mentions a network that has containers, and no valid file defines that network.
+/// - A network has containers but no valid file, and the file mentions that network or cannot be read.
 fn invalid_file_severity(runtime: &Runtime, file: &Path, networks: &[NetworkConfig]) -> Severity {
-    let text = String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned();
-    let has_containers =
-        networks.iter().any(|network| network.is_from_cached_result && text.contains(&format!("{:?}", network.name)));
+    let text = fs::read(file).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let may_mention = |name: &str| match &text {
+        Ok(text) => text.contains(&format!("{name:?}")),
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
+    };
+    let has_containers = networks.iter().any(|network| network.is_from_cached_result && may_mention(&network.name));
     if is_for_pods(&runtime.config_dir, file) || has_containers { Severity::Error } else { Severity::Warning }
 }
 
@@ -243,7 +247,7 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     let network = match remote_overlays::find(runtime, argument) {
         Some(network) if !runtime.cache.has_attachment_to(&network.name) => {
             // The overlay exists only on other hosts. Check that `cnm` would be able to create it on this host, too.
-            remote_overlays::settings_for_creation(&network.name).map(|_| network)?
+            remote_overlays::definition_for_creation(&network.name).map(|_| network)?
         }
         _ => store::network_from_file_or_results(runtime, argument)?,
     };
@@ -254,6 +258,7 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
         return Ok(NetworkReport { network, has_status, findings, unchecked: 0, probes: Probes::default() });
     }
 
+    safety_settings::examine(&mut findings, std::slice::from_ref(&network), Coverage::OnlyNetworks);
     let attachments = runtime.attachments()?;
     let unchecked = containers::examine(&mut findings, runtime, &network.name, &attachments);
     containers::examine_port_conflicts(&mut findings, runtime, &attachments, Some(&network.name));
@@ -281,16 +286,12 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
 
 impl Report {
     /// Runs the checks that concern the whole host, and adds their results. They look for ignored router
-    /// advertisements, an invalid firewall settings file, firewall chains that drop by default, and rules of deleted
-    /// containers or networks.
+    /// advertisements, firewall chains that drop by default, and rules of deleted containers or networks.
     fn add_host(&mut self) -> Result<(), Error> {
         if let Some(names) = host::find_uplinks_without_advertisements()? {
             let msg = format!("router advertisements on {names} are ignored, because cnm has enabled IPv6 forwarding");
             self.findings
                 .add(Problem::error(msg, "run `cnm repair`; it sets accept_ra to 2, so that they are accepted"));
-        }
-        if let Err(error) = FirewallSettings::read() {
-            self.findings.add(Problem::error(error.to_string(), "correct or delete the file"));
         }
         self.default_drop_chains = default_drop_chains()?;
         // COMPAT(0.3.0): on a host with ufw, 0.3.0 opened published ports with its own accept rules. These rules last
@@ -311,7 +312,7 @@ impl Report {
     /// Adds the state of `overlay-agent` and of the other hosts. Returns true if this host needs the agent, but the
     /// agent does not answer.
     fn add_cluster(&mut self, networks: &[NetworkConfig]) -> bool {
-        let is_needed = Path::new(CONFIG_FILE).exists()
+        let is_needed = !matches!(Path::new(CONFIG_FILE).try_exists(), Ok(false))
             || networks.iter().any(definitions::is_agent_overlay)
             || matches!(Listener::at(Path::new(OVERLAY_AGENT_SOCKET)), Listener::Running(_));
         let state = match is_needed.then(agent::examine_hosts) {

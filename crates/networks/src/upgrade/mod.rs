@@ -12,7 +12,7 @@
 //! - With an allow-list, the upgrade does not write the setting, which would admit all clients. Instead, it prints ufw
 //!   commands with which the administrator can open the ports.
 
-mod ufw_rules;
+pub(crate) mod ufw_rules;
 
 use std::collections::HashSet;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Finds the allow-lists among ufw's forwarding rules, for the upgrade from cnm 0.3.0.
+//! Finds the allow-lists among ufw's forwarding rules, for `cnm status` and for the upgrade from cnm 0.3.0.
 //!
 //! An allow-list is a `ufw route allow` rule that admits only certain clients to containers, like
 //! `ufw route allow from 192.0.2.7 to any port 80`. If cnm 0.3.0 found such a rule for a published port, it kept the
@@ -10,9 +10,13 @@ use std::ops::RangeInclusive;
 
 use cni::Error;
 use ipnet::IpNet;
+use libcni::configuration::NetworkConfig;
+use linux::Linux;
 use model::{Kernel, LinkName, Netns, is_endpoint_group, is_shared_group};
-use netfilter::Redirection;
+use netfilter::{HostFirewall, Redirection};
 use system::programs;
+
+use super::subnets_of;
 
 /// A rule of `ufw route allow` or `ufw route limit`.
 #[derive(Debug, Default)]
@@ -34,34 +38,109 @@ pub(super) struct ContainerSubnet {
     pub(super) addresses: IpNet,
 }
 
+/// The `ufw route allow` rules that leave all other clients to ufw's default, which cnm's accept rules override.
+#[derive(Debug, Default)]
+pub(crate) struct OverridableRules(Vec<AllowRule>);
+
+impl OverridableRules {
+    /// Reads the rules. There are none unless ufw is active and drops forwarded packets by default.
+    pub(crate) fn read() -> Result<Self, Error> {
+        let chains = HostFirewall::new(linux::is_own_address).default_drop_chains()?;
+        if !chains.iter().any(|chain| chain.has_ufw) {
+            return Ok(Self::default());
+        }
+        Ok(Self(list_chains()?.iter().flat_map(|chain| parse_overridable(chain)).collect()))
+    }
+
+    /// Whether one of the rules is an allow-list for the containers of `network`.
+    pub(crate) fn has_allow_list_for(&self, network: &NetworkConfig) -> bool {
+        let subnets = subnets_of(std::slice::from_ref(network));
+        subnets.iter().any(|subnet| self.0.iter().any(|rule| rule.is_allow_list_for(subnet)))
+    }
+
+    /// Whether one of the rules is an allow-list for containers outside of `networks`, such as those of a new network.
+    pub(crate) fn has_allow_list_beyond(&self, networks: &[NetworkConfig]) -> Result<bool, Error> {
+        let known_subnets = subnets_of(networks);
+        let mut host = Linux::open(None)?;
+        for rule in &self.0 {
+            let Some(subnet) = rule.possible_container_subnet(&mut host)? else { continue };
+            let is_known = known_subnets.iter().any(|known| {
+                known.addresses.contains(&subnet.addresses) || rule.out_interface.as_ref() == Some(&known.device)
+            });
+            if !is_known && rule.is_allow_list_for(&subnet) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
 /// Reads ufw's rules that allow forwarding, for IPv4 and IPv6.
 pub(super) fn read() -> Result<Vec<AllowRule>, Error> {
+    Ok(list_chains()?.iter().flat_map(|chain| chain.lines()).filter_map(AllowRule::parse).collect())
+}
+
+/// Returns the chains with the `ufw route` rules, as `iptables -S` prints them: one string for each address family.
+fn list_chains() -> Result<Vec<String>, Error> {
     let list = |program, chain| programs::run(&programs::find(program, "iptables")?, &["-w", "-S", chain], "");
-    let ipv4 = list("iptables", "ufw-user-forward")?;
-    // The chain does not exist if ufw or the kernel has no IPv6.
-    let ipv6 = list("ip6tables", "ufw6-user-forward").unwrap_or_default();
-    Ok(ipv4.lines().chain(ipv6.lines()).filter_map(AllowRule::parse).collect())
+    let mut chains = vec![list("iptables", "ufw-user-forward")?];
+    if HostFirewall::new(linux::is_own_address).has_ufw_for_ipv6()? {
+        chains.push(list("ip6tables", "ufw6-user-forward")?);
+    }
+    Ok(chains)
+}
+
+/// Returns a chain's rules that allow forwarding, except those after which a rule denies all other clients.
+fn parse_overridable(chain: &str) -> Vec<AllowRule> {
+    let mut rules: Vec<AllowRule> = Vec::new();
+    for line in chain.lines() {
+        if matches!(option_value(line, "-j"), Some("DROP" | "REJECT")) {
+            let denied = AllowRule::parse_conditions(line);
+            rules.retain(|rule| !denied.covers_other_clients_of(rule));
+        }
+        rules.extend(AllowRule::parse(line));
+    }
+    rules
+}
+
+/// Returns the word after `option` in a line of `iptables -S`.
+fn option_value<'a>(line: &'a str, option: &str) -> Option<&'a str> {
+    line.split_whitespace().skip_while(|word| *word != option).nth(1)
 }
 
 impl AllowRule {
     /// Parses a line of `iptables -S`. Returns `None` unless the rule accepts TCP, UDP or SCTP packets.
     fn parse(line: &str) -> Option<Self> {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let value = |option: &str| words.windows(2).find(|pair| pair[0] == option).map(|pair| pair[1]);
-        let accepts = value("-j").is_some_and(|target| target == "ACCEPT" || target.ends_with("-user-limit-accept"));
-        if !accepts || !matches!(value("-p"), None | Some("tcp" | "udp" | "sctp")) {
-            return None;
-        }
+        let target = option_value(line, "-j")?;
+        let accepts = target == "ACCEPT" || target.ends_with("-user-limit-accept");
+        let has_ports = matches!(option_value(line, "-p"), None | Some("tcp" | "udp" | "sctp"));
+        (accepts && has_ports).then(|| Self::parse_conditions(line))
+    }
 
+    /// Parses the conditions in a line of `iptables -S`, whatever the rule's target is.
+    fn parse_conditions(line: &str) -> Self {
+        let value = |option: &str| option_value(line, option);
         let ports = value("--dport").or(value("--dports")).unwrap_or_default();
-        Some(Self {
+        Self {
             source: value("-s").and_then(|subnet| subnet.parse().ok()),
             destination: value("-d").and_then(|subnet| subnet.parse().ok()),
             in_interface: value("-i").map(str::to_owned),
             out_interface: value("-o").map(str::to_owned),
             protocol: value("-p").map(str::to_owned),
             ports: ports.split(',').filter_map(parse_port_range).collect(),
-        })
+        }
+    }
+
+    /// Whether these conditions match every source address at all destinations of the rule `allowed`.
+    fn covers_other_clients_of(&self, allowed: &Self) -> bool {
+        let has_range = |range: &RangeInclusive<u16>| {
+            self.ports.iter().any(|own| own.contains(range.start()) && own.contains(range.end()))
+        };
+        self.source.is_none()
+            && self.destination.is_none_or(|own| allowed.destination.is_some_and(|other| own.contains(&other)))
+            && (self.out_interface.is_none() || self.out_interface == allowed.out_interface)
+            && (self.protocol.is_none() || self.protocol == allowed.protocol)
+            && (self.ports.is_empty() || (!allowed.ports.is_empty() && allowed.ports.iter().all(has_range)))
     }
 
     /// Whether the rule is an allow-list for the containers in `subnet`. Such a rule lets only certain clients from

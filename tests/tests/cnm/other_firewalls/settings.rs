@@ -255,3 +255,30 @@ fn settings_that_root_may_not_read_open_no_port() {
     assert!(!repair.status.success() && repair.error_text().contains(SETTINGS), "{}", repair.error_text());
     assert!(!site.is_open_to(BANNED), "{}", site.rules());
 }
+
+#[test]
+fn status_warns_while_true_overrides_an_allow_list() {
+    for (host, network, origin) in [(Some(true), None, SETTINGS), (None, Some(true), "network web")] {
+        let site = Site::new(Firewall::Iptables, json!({}));
+        site.enable_ufw();
+        site.set_for_host(host);
+        site.set_for_network(network);
+        let _container = site.start("one", 8080);
+        let find_warning = |command: &str| {
+            let warnings = site.host.cnm_json(command)["warnings"].as_array().cloned().unwrap_or_default();
+            warnings.iter().map(|warning| warning["msg"].to_string()).find(|msg| msg.contains("allow-list"))
+        };
+        assert_eq!(find_warning("status"), None);
+
+        site.allow_one_client(80);
+        site.run("-A ufw-user-forward -p tcp --dport 81 -j REJECT", "");
+        assert!(site.is_open_to(BANNED));
+        for command in ["status", "status web"] {
+            assert!(find_warning(command).is_some_and(|msg| msg.contains(origin)), "{command}: {origin}");
+        }
+
+        site.run("-A ufw-user-forward -p tcp --dport 80 -j REJECT", "");
+        site.assert_only_the_ban_holds("with a deny rule");
+        assert_eq!(find_warning("status"), None);
+    }
+}

@@ -134,6 +134,24 @@ fn omitted_options_are_inherited_and_conflicting_options_are_refused() {
 }
 
 #[test]
+fn connect_copies_no_option_that_opens_ports_and_status_reports_an_earlier_copy() {
+    let (first, second, _lan) = two_members();
+    let options = "-o acceptPublishedPorts=true -o com.docker.network.bridge.trusted_host_interfaces=eth0 \
+                   -o com.docker.network.host_ipv4=192.0.2.7 -o metric=7";
+    first.cnm(&format!("network create -d overlay --disable-dns {options} shop"));
+    second.wait_for_network("shop");
+    let _web = second.connect("shop", "web");
+    assert_eq!(second.cnm_json("inspect shop")[0]["Options"], json!({"metric": "7"}));
+    second.cnm("disconnect shop web");
+
+    let count_warnings = || first.try_cnm("status").text().matches("may have copied").count();
+    assert_eq!(count_warnings(), 0);
+    // The files of 0.4.0 lack this key.
+    first.run("sed -i s/own_host_options/other/ /etc/cni/net.d/zz-shop.conflist");
+    assert_eq!(count_warnings(), 2);
+}
+
+#[test]
 fn an_overlay_outlives_the_only_host_that_had_it_until_it_is_removed() {
     let (first, mut second, lan) = two_members();
     first.cnm("network create -d overlay --subnet 10.94.0.0/16 shop");

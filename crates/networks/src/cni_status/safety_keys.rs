@@ -1,0 +1,180 @@
+//! Finds the keys that should protect a network, but are empty, repeated or in the wrong place. The plugins cannot
+//! report these mistakes: each sees only its own keys, after the runtime has dropped repeated ones.
+
+use cni::Error;
+use cni::json::Json;
+use libcni::configuration::{NetworkConfig, Plugin};
+use libcni::plugin_kind::PluginKind;
+use libcni::published_ports::accept_published_ports_of;
+use libcni::runtime::Runtime;
+use model::ACCEPT_PUBLISHED_PORTS;
+
+use crate::new_network::safety_options::{find_conflicting_names, opening_key};
+
+const BRIDGES: &[&str] = &["bridge", "vxlan-overlay"];
+
+/// The keys that decide who can reach a network's containers or read their packets, each with the plugins that read it.
+const SAFETY_KEYS: &[(&str, &[&str])] = &[
+    (ACCEPT_PUBLISHED_PORTS, &["firewall"]),
+    ("ingressPolicy", &["firewall"]),
+    ("firewalldZone", &["firewall"]),
+    ("defaultHostIP", &["portmap"]),
+    ("conditionsV4", &["portmap"]),
+    ("conditionsV6", &["portmap"]),
+    ("ingress", &["vxlan-overlay", "portmap"]),
+    ("encrypted", &["vxlan-overlay"]),
+    ("underlay", &["vxlan-overlay"]),
+    ("internal", &["bridge", "vxlan-overlay", "macvlan", "dnsname"]),
+    ("hostAccess", &["macvlan"]),
+    ("icc", BRIDGES),
+    ("gatewayModeIPv4", BRIDGES),
+    ("gatewayModeIPv6", BRIDGES),
+    ("portIsolation", BRIDGES),
+    ("macspoofchk", BRIDGES),
+    ("vrf", BRIDGES),
+];
+
+/// The objects in a network's or a plugin's configuration into which a key may slip.
+const NESTED_OBJECTS: [&str; 5] = ["args", "capabilities", "dns", "ipam", "runtimeConfig"];
+
+/// Reports each of [`find_mistakes`] as a warning.
+pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
+    for mistake in find_mistakes(network) {
+        runtime.warn(format!("network {}: {mistake}", network.name));
+    }
+}
+
+/// Returns a message for each of a network's safety keys that is empty, has different values, or is in a place where
+/// nothing reads it.
+pub(crate) fn find_mistakes(network: &NetworkConfig) -> Vec<Error> {
+    // A network's `bytes` have been parsed before.
+    let document = Json::parse(&network.bytes).unwrap_or(Json::Null);
+    // Another project's plugin may have a key of the same name.
+    let is_known = |plugin: &&Plugin| !matches!(plugin.kind(), PluginKind::Other | PluginKind::Multus);
+    let plugins: Vec<&Plugin> = network.plugins.iter().filter(is_known).collect();
+
+    let mut mistakes = Vec::new();
+    for (key, readers) in SAFETY_KEYS {
+        if let Some(place) = find_wrong_place(&document, &plugins, key, readers) {
+            let error = Error::config(format!("the key {key} has no effect {place}"));
+            mistakes
+                .push(error.with_details(format!("move it beside \"type\" of the plugin {}", readers.join(" or "))));
+        }
+        mistakes.extend(readers.iter().filter_map(|reader| check_values(&plugins, reader, key)));
+        if let Some([first, second]) = find_conflicting_names(&network.metadata.options, key) {
+            let error = Error::config(format!("{first} and {second} are the same option, but have different values"));
+            mistakes.push(error.with_details("create the network again with only one of them"));
+        }
+    }
+    if !document.values_of("isolate").is_empty() {
+        let error = Error::config("the key isolate has no effect beside \"name\"");
+        mistakes.push(error.with_details("set \"gatewayModeIPv4\": \"nat\" in the network's first plugin instead"));
+    }
+    mistakes.extend(check_accept_option(network));
+    mistakes
+}
+
+/// Describes a place that has `key`, although only the plugins `readers` read it. `document` is the whole conflist.
+fn find_wrong_place(document: &Json, plugins: &[&Plugin], key: &str, readers: &[&str]) -> Option<String> {
+    let has_key = |object: &Json| !object.values_of(key).is_empty();
+    let find_nested =
+        |object: &Json| NESTED_OBJECTS.into_iter().find(|name| object.values_of(name).into_iter().any(has_key));
+    if has_key(document) {
+        return Some("beside \"name\"".to_owned());
+    }
+    if let Some(name) = find_nested(document) {
+        return Some(format!("in \"{name}\""));
+    }
+
+    for plugin in plugins {
+        if has_key(&plugin.conf) && !readers.contains(&plugin.name.as_str()) {
+            return Some(format!("in the plugin {}", plugin.name));
+        }
+        if let Some(name) = find_nested(&plugin.conf) {
+            return Some(format!("in \"{name}\" of the plugin {}", plugin.name));
+        }
+    }
+    None
+}
+
+/// Returns a message if `key` is empty in the plugin `reader`, or has different values there. A plugin that is listed
+/// twice needs the same value in both places.
+fn check_values(plugins: &[&Plugin], reader: &str, key: &str) -> Option<Error> {
+    let lists: Vec<Vec<&Json>> =
+        plugins.iter().filter(|plugin| plugin.name == reader).map(|plugin| plugin.conf.values_of(key)).collect();
+    let first = *lists.iter().flatten().next()?;
+    if lists.iter().any(|values| values.is_empty() || values.iter().any(|value| *value != first)) {
+        let error = Error::config(format!("the plugin {reader} is given different values of the key {key}"));
+        return Some(error.with_details("list the plugin and the key only once"));
+    }
+    if *first == Json::Null || *first == Json::from("") {
+        let error = Error::config(format!("the key {key} of the plugin {reader} is empty, and so has no effect"));
+        return Some(error.with_details("give it a value, or remove it"));
+    }
+    None
+}
+
+/// Returns a message if the option `acceptPublishedPorts` that the network lists does not do what it seems to do.
+fn check_accept_option(network: &NetworkConfig) -> Option<Error> {
+    let option = network.metadata.options.get(ACCEPT_PUBLISHED_PORTS)?;
+    match accept_published_ports_of(network) {
+        Some(Json::Bool(true)) if option.is_empty() => Some(
+            Error::config(format!("the option {ACCEPT_PUBLISHED_PORTS} is empty, which opens the published ports"))
+                .with_details("create the network again with the value true or false"),
+        ),
+        None if opening_key(ACCEPT_PUBLISHED_PORTS, option).is_none() => Some(
+            Error::config(format!("the key {ACCEPT_PUBLISHED_PORTS} has no effect in \"podman_options\""))
+                .with_details("move it beside \"type\" of the plugin firewall"),
+        ),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mistakes(keys: &str, plugins: &str) -> Vec<String> {
+        let list = format!(r#"{{"name": "web", {keys} "plugins": [{plugins}]}}"#);
+        let network = NetworkConfig::from_saved(list.as_bytes(), "/nonexistent".as_ref()).unwrap();
+        find_mistakes(&network).into_iter().map(|mistake| mistake.msg).collect()
+    }
+
+    #[test]
+    fn every_safety_key_is_reported_if_it_is_misplaced_repeated_or_empty() {
+        for (key, readers) in SAFETY_KEYS {
+            let plugin = |keys: &str| format!(r#"{{{keys} "type": "{}"}}"#, readers[0]);
+            let set = format!(r#""{key}": false,"#);
+            let upper = key.to_uppercase();
+            assert_eq!(mistakes("", &plugin(&format!(r#"{set} "{upper}": false,"#))), [""; 0], "{key}");
+            assert_eq!(mistakes("", &format!(r#"{{{set} "type": "calico"}}"#)), [""; 0], "{key}");
+
+            for (keys, plugins, expected) in [
+                (format!(r#""{upper}": false,"#), plugin(""), "no effect beside"),
+                (format!(r#""args": {{"{key}": false}},"#), plugin(""), "no effect in \"args\""),
+                (String::new(), format!(r#"{{{set} "type": "tuning"}}"#), "no effect in the plugin tuning"),
+                (String::new(), plugin(&format!(r#""ipam": {{"{key}": false}},"#)), "no effect in \"ipam\""),
+                (String::new(), plugin(&format!(r#"{set} "{upper}": true,"#)), "different values"),
+                (String::new(), format!("{}, {}", plugin(""), plugin(&set)), "different values"),
+                (String::new(), plugin(&format!(r#""{key}": "","#)), "is empty"),
+                (String::new(), plugin(&format!(r#""{key}": null,"#)), "is empty"),
+            ] {
+                let found = mistakes(&keys, &plugins);
+                assert!(found.len() == 1 && found[0].contains(expected), "{keys} {plugins}: {found:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn options_that_do_not_do_what_they_say_are_reported() {
+        for (options, keys, expected) in [
+            (r#""acceptPublishedPorts": """#, r#""acceptPublishedPorts": true,"#, "is empty"),
+            (r#""acceptPublishedPorts": "false""#, "", "podman_options"),
+            (r#""icc": "true", "com.docker.network.bridge.enable_icc": "0""#, "", "the same option"),
+        ] {
+            let args = format!(r#""args": {{"podman_options": {{{options}}}}},"#);
+            let found = mistakes(&args, &format!(r#"{{{keys} "type": "firewall"}}"#));
+            assert!(found.len() == 1 && found[0].contains(expected), "{options}: {found:?}");
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Keeps driver options (`-o KEY=VALUE`) from opening a network by accident: by an empty or repeated value, or by being
+//! copied from another host of an overlay.
+
+use std::collections::BTreeMap;
+
+use cni::Error;
+use libcni::runtime::Runtime;
+use model::ACCEPT_PUBLISHED_PORTS;
+
+use super::driver::Driver;
+use super::options::{OPTIONS, find_option, parse_flag};
+
+/// The plugin keys of the boolean options that give more access if they are true, as an empty value makes them.
+const PERMISSIVE_FLAGS: [&str; 4] = ["icc", "ipMasq", "ingress", "hostAccess"];
+
+/// Collects the options of a command line, in which the last value of an option counts. A value is `None` if the
+/// option has no `=`.
+///
+/// Warns of an option with different values, and of an empty value that gives more access. Scripts pass such a value if
+/// a variable is not set.
+///
+/// # Errors
+/// If `acceptPublishedPorts` is empty, because it would override the host's settings.
+pub fn collect_options(
+    runtime: &Runtime,
+    arguments: Vec<(String, Option<String>)>,
+) -> Result<BTreeMap<String, String>, Error> {
+    let mut options = BTreeMap::new();
+    for (name, value) in arguments {
+        let is_empty = value.as_deref() == Some("");
+        if is_empty && name == ACCEPT_PUBLISHED_PORTS {
+            return Err(
+                Error::config(format!("option {name}=: the value is empty")).with_details("write true or false")
+            );
+        }
+        if is_empty && is_permissive_flag(&name) {
+            runtime.warn(format!("option {name}=: the value is empty, which counts as true; write true or false"));
+        }
+
+        // `cnm status` warns of a stored empty value of this option.
+        let implied = if name == ACCEPT_PUBLISHED_PORTS { "true" } else { "" };
+        let value = value.unwrap_or_else(|| implied.to_owned());
+        if let Some(earlier) = options.insert(name.clone(), value.clone())
+            && !mean_the_same(&earlier, &value)
+        {
+            runtime.warn(format!("option {name}={value} replaces {name}={earlier}; pass the option only once"));
+        }
+    }
+    Ok(options)
+}
+
+fn is_permissive_flag(name: &str) -> bool {
+    let mut options = OPTIONS.iter().filter(|option| option.names.contains(&name));
+    options.any(|option| option.setting.key().is_some_and(|key| PERMISSIVE_FLAGS.contains(&key)))
+}
+
+fn mean_the_same(first: &str, second: &str) -> bool {
+    first == second || matches!((parse_flag(first), parse_flag(second)), (Ok(first), Ok(second)) if first == second)
+}
+
+/// Returns two names under which `options` give different values to the plugin key `key`.
+pub(crate) fn find_conflicting_names(options: &BTreeMap<String, String>, key: &str) -> Option<[&'static str; 2]> {
+    let names = OPTIONS.iter().filter(|option| option.setting.key() == Some(key)).flat_map(|option| option.names);
+    let mut given = names.filter_map(|name| Some((*name, options.get(*name)?)));
+    let (first, first_value) = given.next()?;
+    let (second, _) = given.find(|(_, value)| !mean_the_same(first_value, value))?;
+    Some([first, second])
+}
+
+/// Returns the plugin key of an overlay's option, if the option lets more clients reach the containers of one host.
+/// Only that host's administrator may choose such an option, so it is not advertised to other hosts.
+pub(crate) fn opening_key(name: &str, value: &str) -> Option<&'static str> {
+    overlay_key(name).filter(|key| match *key {
+        ACCEPT_PUBLISHED_PORTS => !matches!(parse_flag(value), Ok(false)),
+        "trustedInterfaces" => !value.is_empty(),
+        _ => false,
+    })
+}
+
+/// Whether an overlay's option is the source address of one host's outgoing connections.
+pub(crate) fn is_outbound_address(name: &str) -> bool {
+    matches!(overlay_key(name), Some("outboundAddressIPv4" | "outboundAddressIPv6"))
+}
+
+/// Whether a host may copy an option from the definition of another host's overlay.
+///
+/// Options that only close ports or confine the traffic are copied, such as `underlay=wg0` and `host_binding_ipv4`:
+/// without them, the overlay would be less protected on this host.
+pub(crate) fn may_be_copied(name: &str, value: &str) -> bool {
+    opening_key(name, value).is_none() && !is_outbound_address(name)
+}
+
+fn overlay_key(name: &str) -> Option<&'static str> {
+    find_option(Driver::Overlay, name)?.setting.key()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::new_network::options::Scope;
+
+    /// A new option that each host sets itself must be added to one of the two lists.
+    #[test]
+    fn a_host_copies_no_option_that_opens_ports_or_is_another_hosts_source_address() {
+        let options =
+            OPTIONS.iter().filter(|option| option.is_for(Driver::Overlay) && matches!(option.scope, Scope::Host));
+        let (copied, not_copied): (Vec<&str>, Vec<&str>) =
+            options.map(|option| option.names[0]).partition(|name| may_be_copied(name, "true"));
+        assert_eq!(
+            copied,
+            [
+                "metric",
+                "com.docker.network.container_iface_prefix",
+                "com.docker.network.bridge.host_binding_ipv4",
+                "com.docker.network.bridge.name",
+                "underlay",
+                "controlPlane",
+            ]
+        );
+        assert_eq!(
+            not_copied,
+            [
+                "com.docker.network.host_ipv4",
+                "com.docker.network.host_ipv6",
+                "com.docker.network.bridge.trusted_host_interfaces",
+                "acceptPublishedPorts",
+            ]
+        );
+        assert!(may_be_copied(ACCEPT_PUBLISHED_PORTS, "false") && !may_be_copied(ACCEPT_PUBLISHED_PORTS, ""));
+    }
+}
