@@ -194,7 +194,7 @@ impl HostFirewall {
         let ZoneSetting { zone, requires_firewalld } = zone_setting(intents);
         let nft = self.required_nft()?;
         let view = nft.ask(&[FIREWALLD_REQUEST])?;
-        let has_table = view.replies.iter().any(Reply::exists);
+        let has_table = view.replies[0].exists();
         if !has_table && !requires_firewalld {
             return Ok(Vec::new());
         }
@@ -409,10 +409,7 @@ pub(super) enum IfUnreachable {
 /// Whether firewalld is running, and so still has the members that cnm has added.
 fn is_firewalld_running(nft: &mut Nft) -> Result<bool, KernelError> {
     if !firewalld::can_be_called()? && has_firewalld_table(nft)? {
-        return Err(KernelError::other(
-            "call firewalld",
-            "its nftables table exists, but it is not on a system bus that cnm sees",
-        ));
+        return Err(KernelError::other("call firewalld", "its nftables table exists, but cnm cannot find it on D-Bus"));
     }
     firewalld::is_running()
 }

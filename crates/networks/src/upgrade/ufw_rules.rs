@@ -58,7 +58,7 @@ impl OverridableRules {
         subnets.iter().any(|subnet| self.0.iter().any(|rule| rule.is_allow_list_for(subnet)))
     }
 
-    /// Whether one of the rules is an allow-list for containers outside of `networks`, such as those of a new network.
+    /// Whether one of the rules is an allow-list for containers outside of `networks`, such as in a new network.
     pub(crate) fn has_allow_list_beyond(&self, networks: &[NetworkConfig]) -> Result<bool, Error> {
         let known_subnets = subnets_of(networks);
         let mut host = Linux::open(None)?;

@@ -265,8 +265,8 @@ fn status_warns_while_true_overrides_an_allow_list() {
         site.set_for_network(network);
         let _container = site.start("one", 8080);
         let find_warning = |command: &str| {
-            let warnings = site.host.cnm_json(command)["warnings"].as_array().cloned().unwrap_or_default();
-            warnings.iter().map(|warning| warning["msg"].to_string()).find(|msg| msg.contains("allow-list"))
+            let text = site.host.run_cnm(command).text();
+            text.lines().find(|line| line.contains("overrides ufw's allow-list")).map(str::to_owned)
         };
         assert_eq!(find_warning("status"), None);
 
