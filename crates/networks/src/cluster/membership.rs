@@ -257,6 +257,10 @@ pub fn leave(runtime: &Runtime) -> Result<Option<Removed>, Error> {
     let listener = Listener::at(Path::new(OVERLAY_AGENT_SOCKET));
     let removed = match listener {
         Listener::Running(_) => Some(announce_leaving(runtime)?),
+        Listener::Unknown => {
+            let msg = format!("cannot connect to {OVERLAY_AGENT_SOCKET}, so overlay-agent may still be running");
+            return Err(Error::new(Code::TryAgain, msg).with_details("run `cnm cluster leave` again"));
+        }
         _ if Path::new(CONFIG_FILE).exists() => check_no_containers(runtime).map(|()| None)?,
         _ => return Err(Error::config("this host is in no cluster, so there is nothing to leave")),
     };

@@ -5,6 +5,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::{BANNED, Firewall, NETWORK, SETTINGS, Site};
+use crate::test_host::cnm_program;
 
 const UFW_COMMAND: &str = "ufw route allow to any port 80 proto tcp";
 
@@ -236,5 +237,48 @@ fn a_forbidden_table_loses_its_accept_rules() {
         assert!(!rules.contains("CNM-") && !rules.contains("\"cnm "), "{rules}");
         container.assert_cannot_reach(OUTSIDE[0]);
         site.host.assert_refuses("status web", "forbiddenTables");
+    }
+}
+
+#[test]
+fn settings_that_root_may_not_read_open_no_port() {
+    let site = Site::new(Firewall::Iptables, json!({}));
+    site.reject_by_default();
+    site.set_for_host(Some(false));
+    let _container = site.start("one", 8080);
+    site.host.run(&format!("chown 1000 {SETTINGS}"));
+    site.host.run(&format!("chmod 600 {SETTINGS}"));
+
+    let variables = format!("NETCONFPATH=/run/conf CNI_PATH={}", site.host.plugins().directory());
+    let restricted = "setpriv --bounding-set=-dac_override,-dac_read_search";
+    let repair = site.host.try_run(&format!("env {variables} {restricted} {} repair", cnm_program()));
+    assert!(!repair.status.success() && repair.error_text().contains(SETTINGS), "{}", repair.error_text());
+    assert!(!site.is_open_to(BANNED), "{}", site.rules());
+}
+
+#[test]
+fn status_warns_while_true_overrides_an_allow_list() {
+    for (host, network, origin) in [(Some(true), None, SETTINGS), (None, Some(true), "network web")] {
+        let site = Site::new(Firewall::Iptables, json!({}));
+        site.enable_ufw();
+        site.set_for_host(host);
+        site.set_for_network(network);
+        let _container = site.start("one", 8080);
+        let find_warning = |command: &str| {
+            let text = site.host.run_cnm(command).text();
+            text.lines().find(|line| line.contains("overrides ufw's allow-list")).map(str::to_owned)
+        };
+        assert_eq!(find_warning("status"), None);
+
+        site.allow_one_client(80);
+        site.run("-A ufw-user-forward -p tcp --dport 81 -j REJECT", "");
+        assert!(site.is_open_to(BANNED));
+        for command in ["status", "status web"] {
+            assert!(find_warning(command).is_some_and(|msg| msg.contains(origin)), "{command}: {origin}");
+        }
+
+        site.run("-A ufw-user-forward -p tcp --dport 80 -j REJECT", "");
+        site.assert_only_the_ban_holds("with a deny rule");
+        assert_eq!(find_warning("status"), None);
     }
 }
