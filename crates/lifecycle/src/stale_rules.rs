@@ -10,6 +10,8 @@
 //!   (`IFLA_IFALIAS`) identifies the endpoint, and lists its IP addresses.
 //! - Other projects' plugins set neither mark. Their endpoints are assumed to exist as long as the host has a link that
 //!   could belong to them.
+//! - A container can be behind another program's link without a port or a mark that the host sees. Its endpoint exists
+//!   as long as a link in any namespace has its address.
 //!
 //! Some rules seem stale, but cnm cannot prove it, for example because another project's plugin may have created them.
 //! [`DeleteUnproven`] decides whether such rules are deleted.
@@ -110,6 +112,7 @@ pub(crate) fn find(kernel: &mut dyn Kernel, delete_unproven: DeleteUnproven) -> 
     // The same container or network can occur several times in `rule_owners`, with different interfaces or addresses.
     // Its rules are stale only if every occurrence is found to be stale.
     let mut is_stale: HashMap<RuleOwnerId, bool> = HashMap::new();
+    let mut behind_foreign_links: Vec<(RuleOwnerId, IpAddr)> = Vec::new();
     for rule_owner in rule_owners {
         // `device` is the host link through which the rules' container or subnet was reached, usually a bridge.
         let device = find_device(kernel, &links, &rule_owner)?;
@@ -124,6 +127,9 @@ pub(crate) fn find(kernel: &mut dyn Kernel, delete_unproven: DeleteUnproven) -> 
         let has_location = rule_owner.device.is_some()
             || rule_owner.address.is_some()
             || matches!(rule_owner.id, RuleOwnerId::Network(_));
+        if device.is_some_and(|device| !is_shared_group(device.group)) && rule_owner.id.network().is_some() {
+            behind_foreign_links.extend(rule_owner.address.map(|address| (rule_owner.id.clone(), address)));
+        }
         *is_stale.entry(rule_owner.id).or_insert(true) &= is_gone && has_location && may_delete;
     }
     let mut stale = Vec::from_iter(is_stale.into_iter().filter_map(|(id, is_stale)| is_stale.then_some(id)));
@@ -150,7 +156,58 @@ pub(crate) fn find(kernel: &mut dyn Kernel, delete_unproven: DeleteUnproven) -> 
         return Ok(Vec::new());
     }
     stale.retain(|id| !live_owners.has(id));
+
+    // A port that lists the address in its alias has already shown whose address it is.
+    let port_addresses: HashSet<IpAddr> =
+        links.iter().flat_map(|link| OwnerTag::addresses(&link.alias)).map(|address| address.addr()).collect();
+    behind_foreign_links.retain(|(_, address)| !port_addresses.contains(address));
+    spare_used_addresses(kernel, &mut stale, behind_foreign_links)?;
     Ok(stale)
+}
+
+/// Removes from `stale` each of the `containers` whose address is still in use, and that container's network.
+///
+/// This finds the containers that have no port on the host and no mark that counts: `host-device` can give a container
+/// a veth, and a container can move its macvlan into a nested namespace, which has no nsid on the host.
+fn spare_used_addresses(
+    kernel: &mut dyn Kernel,
+    stale: &mut Vec<RuleOwnerId>,
+    mut containers: Vec<(RuleOwnerId, IpAddr)>,
+) -> Result<(), Error> {
+    containers.retain(|(container, _)| stale.iter().any(|id| is_needed_by(id, container)));
+    if containers.is_empty() {
+        return Ok(());
+    }
+
+    let addresses = Vec::from_iter(containers.iter().map(|(_, address)| *address));
+    let links = kernel.find_links_by_address(&addresses)?;
+    for (container, address) in &containers {
+        if links.iter().any(|(link_address, link)| link_address == address && may_be_alias_of(&link.alias, container)) {
+            stale.retain(|id| !is_needed_by(id, container));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a container needs the rules of the owner `id`, which is the container itself or its network.
+fn is_needed_by(id: &RuleOwnerId, container: &RuleOwnerId) -> bool {
+    id == container || matches!(id, RuleOwnerId::Network(name) if container.network() == Some(name.as_str()))
+}
+
+/// Whether a link with this alias may belong to the endpoint or container `id`: the alias names no other container.
+///
+/// The network names may differ: Multus passes one name to the plugin that creates the link, and another name to the
+/// chained plugins that create the rules.
+fn may_be_alias_of(alias: &str, id: &RuleOwnerId) -> bool {
+    match id {
+        RuleOwnerId::Endpoint { tag, .. } => {
+            OwnerTag::read(alias).is_none_or(|link_tag| link_tag.endpoint == tag.endpoint)
+        }
+        RuleOwnerId::Container(owner) => {
+            Owner::of_alias(alias).is_none_or(|link_owner| link_owner.container == owner.container)
+        }
+        RuleOwnerId::Network(_) | RuleOwnerId::Subnet { .. } => false,
+    }
 }
 
 /// The endpoints and networks that still have a link. cnm recognises their links by the link group (`IFLA_GROUP`) and
@@ -281,14 +338,8 @@ fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> 
                         || port.alias.contains("[?]")
                 })
         }
-        // The port belongs to the rules' endpoint if both have the same container id and interface name. The network
-        // names may differ: Multus passes one name to the plugin that creates the link, and another name to the chained
-        // plugins that create the rules.
-        (RuleOwnerId::Endpoint { tag, .. }, Some(alias)) => {
-            OwnerTag::read(alias).is_none_or(|port_tag| port_tag.endpoint == tag.endpoint)
-        }
-        (RuleOwnerId::Container(owner), Some(alias)) => {
-            Owner::of_alias(alias).is_none_or(|port_owner| port_owner.container == owner.container)
+        (RuleOwnerId::Endpoint { .. } | RuleOwnerId::Container(_), Some(alias)) => {
+            may_be_alias_of(alias, &rule_owner.id)
         }
         // None of cnm's bridge ports has the container's IP address in its alias. The container can still be attached
         // through a port that another project's plugin has created, because such a port does not have cnm's alias.

@@ -7,21 +7,23 @@ use std::fmt;
 use std::fs::File;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
+use std::path::Path;
 
 use ipnet::IpNet;
 use model::{
     Change, CreatedLink, DefaultRoute, DnsServer, FdbEntry, Firewall, IngressTarget, Kernel, KernelError,
-    KernelFeature, Link, LinkInOtherNetns, LinkName, LinkSpec, LockMode, LockableKernel, Mac, Neighbour, Netns,
-    PortVlan, Qdiscs, Route, RouteLookup, RoutingRule, SearchResult, SourceRule, StateFiles,
+    KernelFeature, Link, LinkInOtherNetns, LinkKind, LinkName, LinkSpec, LockMode, LockableKernel, Mac, Neighbour,
+    Netns, PortVlan, Qdiscs, Route, RouteLookup, RoutingRule, SearchResult, SourceRule, StateFiles,
 };
 use netfilter::HostFirewall;
 use nix::libc;
+use system::file::{file_names, is_transient};
 use system::lock::lock_host;
 
-use crate::netns::Sandbox;
+use crate::netns::{Sandbox, SandboxError, netns_paths_of_processes};
 use crate::sockets::Sockets;
 use crate::state_files::HostStateFiles;
-use crate::{address, change, kernel_feature, link, neighbour, netns_id, route, rule, sysctl, tc};
+use crate::{address, change, kernel_feature, link, named_netns, neighbour, netns_id, route, rule, sysctl, tc};
 
 /// Access to the running kernel. Requests go to the host's network namespace, or to one container's (the sandbox).
 pub struct Linux {
@@ -45,6 +47,26 @@ impl Linux {
             dns_server: None,
             lock: None,
         })
+    }
+
+    /// Calls `read` with the network namespace at `path` as the sandbox. Returns `None` if the namespace is gone, is
+    /// the host's, or may not be entered by this user.
+    ///
+    /// # Errors
+    /// If a [fault of the system](is_transient) hides what is in the namespace.
+    pub fn read_netns<T>(
+        path: &str,
+        read: impl FnOnce(&mut Self) -> Result<T, KernelError>,
+    ) -> Result<Option<T>, KernelError> {
+        let content = match Sandbox::open(path) {
+            Ok(sandbox) => Self::open(Some(sandbox)).and_then(|mut kernel| read(&mut kernel)),
+            Err(SandboxError::Unreadable(error)) => Err(KernelError::io(format!("open {path}"), &error)),
+            Err(_) => return Ok(None),
+        };
+        match content {
+            Err(error) if !is_transient(error.errno) => Ok(None),
+            content => content.map(Some),
+        }
     }
 
     /// Sets the container DNS server that [`Kernel::dns_server`] returns.
@@ -132,6 +154,29 @@ impl Kernel for Linux {
         wanted: &mut dyn FnMut(&LinkInOtherNetns) -> bool,
     ) -> Result<SearchResult, KernelError> {
         link::find_in_other_netns(&mut self.sockets, kind, wanted)
+    }
+
+    fn find_links_by_address(&mut self, addresses: &[IpAddr]) -> Result<Vec<(IpAddr, Link)>, KernelError> {
+        let names = file_names(Path::new(named_netns::DIRECTORY))
+            .map_err(|error| KernelError::io(format!("list {}", named_netns::DIRECTORY), &error))?;
+        let mut paths = netns_paths_of_processes()?;
+        paths.extend(names.iter().map(|name| format!("{}/{name}", named_netns::DIRECTORY)));
+
+        let mut links = Vec::new();
+        for path in paths {
+            Self::read_netns(&path, |kernel| {
+                for (index, address) in kernel.all_addresses(Netns::Sandbox)? {
+                    if addresses.contains(&address.addr())
+                        && let Some(link) = kernel.link(Netns::Sandbox, &LinkName::Index(index))?
+                        && (link.kind != LinkKind::Veth || kernel.sandbox_id()?.is_some())
+                    {
+                        links.push((address.addr(), link));
+                    }
+                }
+                Ok(())
+            })?;
+        }
+        Ok(links)
     }
 
     fn default_routes(&mut self, netns: Netns) -> Result<Vec<DefaultRoute>, KernelError> {

@@ -1,17 +1,20 @@
 //! Access to a container's network namespace (the *sandbox*). [`Sandbox::open`] opens and validates it, and
 //! [`SandboxNetns::enter`] runs code in it.
 
+use std::collections::HashSet;
 use std::fmt;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, RawFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
 
 use model::KernelError;
 use netlink::{self, Netlink};
 use nix::libc;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::statfs::{FsType, fstatfs};
+use system::file::{file_names, is_transient};
 
 /// `NSFS_MAGIC` (`linux/magic.h`): type of the file system that has the files of namespaces.
 pub(crate) const NSFS_MAGIC: FsType = FsType(0x6e73_6673);
@@ -104,6 +107,28 @@ pub fn netns_cookie(socket: BorrowedFd<'_>) -> Option<u64> {
         libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, SO_NETNS_COOKIE, cookie, &raw mut length)
     };
     (result == 0).then_some(cookie)
+}
+
+/// Returns a path `/proc/PID/ns/net` for each network namespace that has a process, with the namespace's lowest PID.
+/// Omits the processes that this user may not inspect.
+pub fn netns_paths_of_processes() -> Result<Vec<String>, KernelError> {
+    let names = file_names(Path::new("/proc")).map_err(|error| KernelError::io("list /proc", &error))?;
+    let mut processes: Vec<u32> = names.iter().filter_map(|name| name.parse().ok()).collect();
+    processes.sort_unstable();
+
+    let mut inodes = HashSet::new();
+    let mut paths = Vec::new();
+    for process in processes {
+        let path = format!("/proc/{process}/ns/net");
+        match fs::metadata(&path) {
+            Ok(file) if inodes.insert(file.ino()) => paths.push(path),
+            Err(error) if error.raw_os_error().is_some_and(is_transient) => {
+                return Err(KernelError::io(format!("read {path}"), &error));
+            }
+            _ => {}
+        }
+    }
+    Ok(paths)
 }
 
 /// Runs `work` in the network namespace of a socket.

@@ -138,6 +138,15 @@ pub trait Kernel {
         wanted: &mut dyn FnMut(&LinkInOtherNetns) -> bool,
     ) -> Result<SearchResult, KernelError>;
 
+    /// Finds the links outside the host's network namespace that have one of the `addresses`. Returns each link with
+    /// that address.
+    ///
+    /// This search is slow, because it enters every namespace that has a name or a process. It omits the veths in
+    /// namespaces without an id (nsid), which belong to the containers of a nested host.
+    fn find_links_by_address(&mut self, _addresses: &[IpAddr]) -> Result<Vec<(IpAddr, Link)>, KernelError> {
+        Ok(Vec::new())
+    }
+
     /// Lists the default routes of the main table: IPv4 before IPv6, then by metric. A route with several next hops is
     /// listed once for each.
     fn default_routes(&mut self, netns: Netns) -> Result<Vec<DefaultRoute>, KernelError>;

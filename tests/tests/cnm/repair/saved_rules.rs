@@ -233,6 +233,49 @@ fn the_ports_of_another_projects_containers_stay() {
     }
 }
 
+/// The host's LAN address is on a bridge, but neither container has a port on it.
+#[test]
+fn the_ports_of_a_moved_macvlan_and_of_a_veth_from_host_device_stay() {
+    let host = TestHost::new();
+    let [moved, lent, nested, _elsewhere] = ["moved", "lent", "nested", "elsewhere"].map(|name| host.sandbox(name));
+    host.ip_batch(&[
+        "link add lan up type bridge",
+        "address add 192.168.7.10/24 dev lan",
+        "link add nic type veth peer name port netns elsewhere",
+    ]);
+    for (name, mut driver, number) in [
+        ("moved", json!({"type": "macvlan", "master": "lan"}), 0),
+        ("lent", json!({"type": "host-device", "device": "nic"}), 1),
+    ] {
+        driver["ipam"] = json!({"type": "static", "addresses": [{"address": format!("192.168.7.5{number}/24")}]});
+        let portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
+        host.add_network(name, "1.0.0", json!([driver, portmap]));
+        host.cnm(&format!("connect {name} {name} -p 808{number}:80"));
+    }
+    // Only a process leads to the nested namespace.
+    let _process = nested.start("sleep", &["1000"]);
+    moved.run("ip link set eth0 netns nested");
+    nested.ip_batch(&["address add 192.168.7.50/24 dev eth0", "link set eth0 up"]);
+    nested.unmount();
+
+    let repair = || {
+        let run = host.run_cnm("repair");
+        run.text() + &run.error_text()
+    };
+    let published_ports = || {
+        let ports = host.run("nft list map inet cnm ports4");
+        [8080, 8081].map(|port| ports.contains(&format!("tcp . {port}")))
+    };
+    let output = repair();
+    assert!(!output.contains("stale firewall rules"), "{output}");
+    assert_eq!(published_ports(), [true, true]);
+
+    nested.run("ip link delete eth0");
+    lent.run("ip link delete eth0");
+    let output = repair();
+    assert_eq!(published_ports(), [false, false], "{output}");
+}
+
 /// The saved ruleset wrongly records that firewalld already has the subnet.
 #[test]
 fn firewalld_gets_the_subnet_again() {
