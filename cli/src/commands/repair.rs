@@ -122,10 +122,14 @@ fn describe_outcomes(outcomes: &[(Attachment, Outcome)], mode: RepairMode, style
                 let state = if mode == RepairMode::DryRun { "would be repaired" } else { "repaired" };
                 (state, differences.iter().map(ToString::to_string).collect())
             }
-            Outcome::Failed(errors) => (
-                "cannot be repaired",
-                errors.iter().map(ToString::to_string).chain([advice(&locator, attachment)]).collect(),
-            ),
+            Outcome::Failed(errors) => {
+                let remedy = if errors.iter().any(|error| error.code == Code::Io) {
+                    "correct that error, and repeat the repair".to_owned()
+                } else {
+                    advice(&locator, attachment)
+                };
+                ("cannot be repaired", errors.iter().map(ToString::to_string).chain([remedy]).collect())
+            }
         };
         let Attachment { network, ifname, .. } = attachment;
         let name = escape_control_characters(&container::name_or_sandbox(attachment));

@@ -191,8 +191,13 @@ fn clear_host(runtime: &Runtime, installation: &mut Installation) -> Result<Clea
             let _ = installation.save();
         }
         for unit in DEFAULT_UNITS {
-            // Ignore the error: the unit may not be installed.
-            let _ = systemctl(&["disable", "--now", unit]);
+            // An error does not matter if the unit is not installed.
+            if let Err(error) = systemctl(&["disable", "--now", unit])
+                && systemctl(&["is-active", unit]).is_ok()
+            {
+                return Err(Error::new(Code::Io, format!("cannot stop {unit}: {error}"))
+                    .with_details("stop that unit yourself, and run `cnm uninstall` again"));
+            }
         }
     }
     // Also end any `cnm repair --watch` that was started in another way, for example by hand.

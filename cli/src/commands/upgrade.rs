@@ -3,6 +3,7 @@
 //!
 //! Running containers get the new version's firewall rules through a *repair*, the same operation as `cnm repair`.
 
+use std::io;
 use std::path::Path;
 
 use cni::Error;
@@ -12,6 +13,7 @@ use networks::default_drop::default_drop_chains;
 use networks::repair::mark_endpoints::mark_endpoints;
 use networks::upgrade::{FirewallUpgrade, find_cut_off_networks};
 use serde_json::json;
+use system::file::is_failed_read;
 use system::process::{Call, run};
 use system::programs::is_own_binary;
 
@@ -99,13 +101,28 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
 }
 
 /// Returns the cnm version of the `firewall` plugin in `plugin_dir`, or `None` if the plugin is missing or not cnm's.
+/// Warns if the version is unknown.
 pub(super) fn installed_version(plugin_dir: &Path) -> Option<String> {
     let plugin = plugin_dir.join("firewall");
-    if !is_own_binary(&plugin).ok()? {
-        return None;
+    match read_version(&plugin) {
+        Err(error) if is_failed_read(&error) => {
+            eprintln!(
+                "warning: cannot read the version of {}: {error}; if it is cnm 0.3.0 or earlier, run \
+                 `cnm upgrade --from 0.3.0` after the installation",
+                plugin.display()
+            );
+            None
+        }
+        version => version.ok().flatten(),
+    }
+}
+
+fn read_version(plugin: &Path) -> io::Result<Option<String>> {
+    if !is_own_binary(plugin)? {
+        return Ok(None);
     }
     // If `CNI_COMMAND` is not set, the plugin prints its version, like `CNI firewall plugin v1.9.1+cnm0.3.0`.
-    let output = run(&Call::new(&plugin)).ok()?;
-    let first_line = str::from_utf8(&output.stderr).ok()?.lines().next()?;
-    Some(first_line.rsplit_once("+cnm")?.1.to_owned())
+    let output = run(&Call::new(plugin))?;
+    let text = String::from_utf8_lossy(&output.stderr);
+    Ok(text.lines().next().and_then(|line| line.rsplit_once("+cnm")).map(|(_, version)| version.to_owned()))
 }

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use cni::{Code, Error};
-use system::file::{self, Access, Durability};
+use system::file::{self, Access, Durability, is_failed_read};
 
 pub use attachment::{Attachment, Object, SavedInterface, attached_to};
 
@@ -50,11 +50,18 @@ pub struct CacheContent {
     /// Multus save a result, so the pod's first interface is saved twice. This list has the runtime's copies, and
     /// `attachments` has Multus's copies.
     pub delegated: Vec<Attachment>,
-    /// Files that cannot be read, and the reasons.
+    /// Files that cannot be used, and the reasons.
     pub invalid_files: Vec<(PathBuf, String)>,
+    /// The error of one of the `invalid_files` that may hold a valid attachment, because only its reading has failed.
+    read_error: Option<Error>,
 }
 
 impl CacheContent {
+    /// Fails if a running container may be missing from `attachments`, because its file could not be read.
+    pub fn check_complete(&self) -> Result<(), Error> {
+        self.read_error.clone().map_or(Ok(()), Err)
+    }
+
     /// Moves the duplicates that Multus causes from `attachments` to `delegated`.
     ///
     /// A pod's first interface is saved twice: by the runtime, which has called Multus, and by Multus, which has called
@@ -121,15 +128,19 @@ impl Cache {
         Ok(content.separate_delegated())
     }
 
-    /// Whether a network has a saved attachment. Stops reading files at the first match.
+    /// Whether a network has a saved attachment. Stops reading files at the first match. True if a failed read leaves
+    /// the answer open.
     #[must_use]
     pub fn has_attachment_to(&self, network: &str) -> bool {
         let prefix = format!("{network}-");
-        let entries =
-            self.result_directories().into_iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten();
-        let files = entries.flatten().filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
-        let mut attachments = files.filter_map(|entry| Attachment::from_bytes(&fs::read(entry.path()).ok()?).ok());
-        attachments.any(|attachment| attachment.network == network)
+        let is_attached = |file: PathBuf| match fs::read(file) {
+            Ok(bytes) => Attachment::from_bytes(&bytes).is_ok_and(|attachment| attachment.network == network),
+            Err(error) => is_failed_read(&error),
+        };
+        self.result_directories().iter().any(|directory| match file::file_names(directory) {
+            Ok(names) => names.iter().any(|name| name.starts_with(&prefix) && is_attached(directory.join(name))),
+            Err(error) => is_failed_read(&error),
+        })
     }
 
     /// Reads each result file for whose name `is_selected` returns true.
@@ -153,7 +164,12 @@ impl Cache {
             match fs::read(&file) {
                 // Another process has deleted the file since it was listed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => content.invalid_files.push((file, error.to_string())),
+                Err(error) => {
+                    if is_failed_read(&error) {
+                        content.read_error = Some(Error::io("read", &file, &error));
+                    }
+                    content.invalid_files.push((file, error.to_string()));
+                }
                 Ok(bytes) => match Attachment::from_bytes(&bytes) {
                     Ok(attachment) => content.attachments.push(attachment),
                     Err(reason) => {
@@ -174,8 +190,8 @@ impl Cache {
     /// Overwrites an attachment's file in the first result directory that has it, which may be Multus's or
     /// cri-dockerd's. Does nothing if the attachment is not saved any more.
     pub fn update(&self, attachment: &Attachment) -> Result<(), Error> {
-        let paths = self.result_directories().map(|directory| directory.join(file_name(attachment)));
-        paths.iter().find(|path| path.exists()).map_or(Ok(()), |path| self.write_to(path, attachment))
+        let path = self.find_file(attachment, |path| fs::metadata(path).map(|_| Some(path.to_owned())))?;
+        path.map_or(Ok(()), |path| self.write_to(&path, attachment))
     }
 
     fn write_to(&self, path: &Path, attachment: &Attachment) -> Result<(), Error> {
@@ -191,22 +207,46 @@ impl Cache {
             .map_err(|error| io_error(&format!("cannot save the result in {}", path.display()), &error))
     }
 
-    /// Reads an attachment again. `None` if it is not saved any more.
-    pub fn read_again(&self, attachment: &Attachment) -> Option<Attachment> {
-        let read =
-            |directory: &PathBuf| Attachment::from_bytes(&fs::read(directory.join(file_name(attachment))).ok()?).ok();
-        self.result_directories().iter().find_map(read)
+    /// Calls `read` for an attachment's path in each result directory, and returns the first value.
+    fn find_file<T>(
+        &self,
+        attachment: &Attachment,
+        read: impl Fn(&Path) -> io::Result<Option<T>>,
+    ) -> Result<Option<T>, Error> {
+        for directory in self.result_directories() {
+            let path = directory.join(file_name(attachment));
+            match read(&path) {
+                Ok(Some(value)) => return Ok(Some(value)),
+                Err(error) if is_failed_read(&error) => return Err(Error::io("read", &path, error)),
+                _ => {}
+            }
+        }
+        Ok(None)
     }
 
-    /// Whether an attachment is still saved.
+    /// Reads an attachment again. `None` if it is not saved any more.
+    pub fn try_read_again(&self, attachment: &Attachment) -> Result<Option<Attachment>, Error> {
+        self.find_file(attachment, |path| Ok(Attachment::from_bytes(&fs::read(path)?).ok()))
+    }
+
+    /// Like [`Cache::try_read_again`], but also returns `None` if the file cannot be read.
+    pub fn read_again(&self, attachment: &Attachment) -> Option<Attachment> {
+        self.try_read_again(attachment).ok().flatten()
+    }
+
+    /// Whether an attachment is still saved. True if a failed read leaves the answer open.
     pub fn contains(&self, attachment: &Attachment) -> bool {
-        self.result_directories().iter().any(|directory| directory.join(file_name(attachment)).exists())
+        !matches!(self.try_saved_at(attachment), Ok(None))
     }
 
     /// Returns the modification time of an attachment's file, or `None` if it is not saved.
+    pub fn try_saved_at(&self, attachment: &Attachment) -> Result<Option<SystemTime>, Error> {
+        self.find_file(attachment, |path| fs::metadata(path)?.modified().map(Some))
+    }
+
+    /// Like [`Cache::try_saved_at`], but also returns `None` if the time cannot be read.
     pub fn saved_at(&self, attachment: &Attachment) -> Option<SystemTime> {
-        let modified = |directory: &PathBuf| fs::metadata(directory.join(file_name(attachment))).ok()?.modified().ok();
-        self.result_directories().iter().find_map(modified)
+        self.try_saved_at(attachment).ok().flatten()
     }
 
     /// Returns the modification time of each result directory, so that callers can detect added and removed

@@ -9,12 +9,14 @@
 
 use std::fs;
 use std::io;
+use std::io::ErrorKind::{NotFound, PermissionDenied};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use cni::json::{Json, Node};
 use cni::{Code, Error, Version};
 use serde_json::{Value, json};
+use system::file::is_failed_read;
 
 use crate::id::{is_prefix_of, short_id};
 use crate::metadata::Metadata;
@@ -317,7 +319,7 @@ pub fn first_file(directory: &Path) -> Result<Option<PathBuf>, Error> {
 /// If the user may not read the directory, the directory itself is listed in `invalid_files`.
 ///
 /// # Errors
-/// [`Code::Io`] if the directory cannot be read for a reason other than permissions.
+/// [`Code::Io`] after a [failed read](is_failed_read), so that no caller takes a file's network for removed.
 pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
     let failed = |error| Error::io("read network configurations in", directory, error);
     let lists = list_files(directory, &["conflist"]).map_err(failed)?;
@@ -325,19 +327,17 @@ pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
 
     let mut content = Directory::default();
     if let Err(error) = fs::read_dir(directory)
-        && error.kind() == io::ErrorKind::PermissionDenied
+        && error.kind() == PermissionDenied
     {
         content.invalid_files.push((directory.to_owned(), error.to_string()));
     }
     for file in lists.into_iter().chain(single_plugins) {
         let is_list = file.extension().is_some_and(|extension| extension == "conflist");
         let parse = if is_list { NetworkConfig::from_list } else { NetworkConfig::from_single_plugin };
-        let network = fs::read(&file)
-            .map_err(|error| error.to_string())
-            .and_then(|bytes| parse(&bytes, &file).map_err(|error| error.to_string()));
-        match network {
+        match fs::read(&file).map_err(|error| read_error(&error)).and_then(|bytes| parse(&bytes, &file)) {
             Ok(network) => content.add_network(network),
-            Err(reason) => content.invalid_files.push((file, reason)),
+            Err(error) if error.code == Code::Io => return Err(Error::io("read", &file, error)),
+            Err(error) => content.invalid_files.push((file, error.to_string())),
         }
     }
 
@@ -359,7 +359,7 @@ pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
 /// readable only by root, and other users must still be able to list their own networks.
 fn list_files(directory: &Path, extensions: &[&str]) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(directory) {
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
+        Err(error) if matches!(error.kind(), NotFound | PermissionDenied) && !is_failed_read(&error) => {
             return Ok(Vec::new());
         }
         entries => entries?,
@@ -375,14 +375,19 @@ fn list_files(directory: &Path, extensions: &[&str]) -> io::Result<Vec<PathBuf>>
 /// Reads the plugin files (`*.conf`) in a network's subdirectory. libcni appends these plugins to the network's list.
 fn plugins_in_directory(directory: &Path) -> Result<Vec<Plugin>, Error> {
     let read = |path: &PathBuf| {
-        let bytes = fs::read(path).map_err(|error| Error::new(Code::Io, error.to_string()))?;
+        let bytes = fs::read(path).map_err(|error| read_error(&error))?;
         Plugin::parse(&Node::root(&parse_file(&bytes)?))
     };
     list_files(directory, &["conf"])
-        .map_err(|error| Error::new(Code::Io, format!("{}: {error}", directory.display())))?
+        .map_err(|error| read_error(&error).context(directory.display()))?
         .iter()
         .map(|path| read(path).map_err(|error| error.context(path.display())))
         .collect()
+}
+
+/// Converts an error of reading a configuration. Only a [failed read](is_failed_read) gets [`Code::Io`].
+fn read_error(error: &io::Error) -> Error {
+    Error::new(if is_failed_read(error) { Code::Io } else { Code::InvalidConfig }, error.to_string())
 }
 
 /// Returns a self-contained copy of a `.conflist` that lists all `plugins`, including plugins that came from separate

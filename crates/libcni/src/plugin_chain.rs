@@ -9,7 +9,7 @@ use std::path::Path;
 
 use cni::json::{Json, Node};
 use cni::{ALL_PROBLEMS, AddResult, Code, Command, Error, KEEP_NEXT_ADDRESS, STABLE_ADDRESSES, STRICT_PORTS, Version};
-use linux::named_netns;
+use linux::{Sandbox, SandboxError, named_netns};
 use plugin::delegate;
 use serde_json::{Value, json};
 
@@ -46,8 +46,8 @@ impl<'a> PluginChain<'a> {
     pub fn new(runtime: &'a Runtime, network: &'a NetworkConfig, attachment: &'a Attachment) -> Result<Self, Error> {
         // Plugins fail if `CNI_NETNS` names a file that is not a network namespace, as after an unmount. Pass an empty
         // `CNI_NETNS` then, which DEL accepts.
-        let netns = Path::new(&attachment.netns);
-        let is_other_file = netns.exists() && !named_netns::is_namespace(netns);
+        let is_other_file = !named_netns::is_namespace(Path::new(&attachment.netns))
+            && matches!(Sandbox::open(&attachment.netns), Err(SandboxError::NotANetns));
         let args: Vec<String> = attachment.args.iter().map(|(key, value)| format!("{key}={value}")).collect();
         let variables = ContainerVariables {
             container_id: attachment.container_id.clone(),
@@ -288,9 +288,10 @@ pub fn detach(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
 /// Returns the network configuration that was saved with an attachment, or else the network's current configuration.
 pub fn network_of(runtime: &Runtime, attachment: &Attachment) -> Result<NetworkConfig, Error> {
     let Attachment { network: name, config, .. } = attachment;
-    let saved = NetworkConfig::from_saved(config, &runtime.config_dir).ok().filter(|network| network.name == *name);
-    if let Some(network) = saved {
-        return Ok(network);
+    match NetworkConfig::from_saved(config, &runtime.config_dir) {
+        Ok(network) if network.name == *name => return Ok(network),
+        Err(error) if error.code == Code::Io => return Err(error),
+        _ => {}
     }
     let current = read_directory(&runtime.config_dir)?.networks.into_iter().find(|network| network.name == *name);
     current.ok_or_else(|| {

@@ -12,18 +12,26 @@ use std::path::{Path, PathBuf};
 
 use cni::Error;
 use plugin::delegate;
-use system::file::copy_identity;
+use system::file::is_failed_read;
 
 use crate::cache::Attachment;
 use crate::configuration::NetworkConfig;
 use crate::endpoint::{LinkState, Locator};
 use crate::own_keys::{self, OwnKey};
 use crate::plugin_kind::PluginKind;
-use crate::runtime::Runtime;
+pub use crate::runtime::UNIQUE_PLUGIN;
+use crate::runtime::{Runtime, is_copy_of_unique_plugin};
 
-/// The name of a plugin that only cnm provides. A directory that contains this plugin is therefore known to hold cnm's
-/// plugins.
-pub const UNIQUE_PLUGIN: &str = "vxlan-overlay";
+/// Whose binary `CNI_PATH` has for a plugin's name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PluginOrigin {
+    /// The binary is cnm's.
+    Own,
+    /// The binary is another project's.
+    Foreign,
+    /// No directory has a binary of this name.
+    NotInstalled,
+}
 
 /// Keys in a network's configuration that would have no effect, because `CNI_PATH` selects another project's plugin,
 /// which does not support them.
@@ -146,17 +154,36 @@ impl Runtime {
         delegate::find(&self.path, name).ok().filter(|binary| !self.is_own_plugin_binary(binary))
     }
 
-    /// Whether a file is one of cnm's plugins.
+    /// Finds out whose binary is executed for the plugin `name`.
+    ///
+    /// # Errors
+    /// If a directory of `CNI_PATH` cannot be searched, or the binary cannot be asked.
+    pub fn plugin_origin(&self, name: &str) -> Result<PluginOrigin, Error> {
+        if name.contains('/') {
+            return Ok(PluginOrigin::NotInstalled);
+        }
+        for directory in self.path.split(':').filter(|directory| !directory.is_empty()) {
+            let binary = Path::new(directory).join(name);
+            match binary.metadata() {
+                Ok(file) if file.is_file() => {
+                    let keys = self.supported_keys_of_binary(&binary)?;
+                    return Ok(if keys.is_some() { PluginOrigin::Own } else { PluginOrigin::Foreign });
+                }
+                Err(error) if is_failed_read(&error) => return Err(Error::io("read", &binary, error)),
+                _ => {}
+            }
+        }
+        Ok(PluginOrigin::NotInstalled)
+    }
+
+    /// Whether a file is known to be one of cnm's plugins.
     fn is_own_plugin_binary(&self, binary: &Path) -> bool {
-        let Ok(metadata) = binary.metadata() else { return false };
-        // All of cnm's plugins are copies or links of one binary, and only cnm has the plugin `vxlan-overlay`. So the
-        // file is cnm's if it has the same size and modification time as the `vxlan-overlay` in the same directory.
-        //
-        // If this quick test fails, execute the file with `--keys`. Only cnm's plugins respond to that option with a
+        if binary.metadata().is_err_and(|error| !is_failed_read(&error)) {
+            return false;
+        }
+        // If the quick test fails, execute the file with `--keys`. Only cnm's plugins respond to that option with a
         // list of their configuration keys.
-        let unique = binary.with_file_name(UNIQUE_PLUGIN).metadata();
-        let is_copy = unique.is_ok_and(|unique| copy_identity(&unique) == copy_identity(&metadata));
-        is_copy || self.supported_keys_of_binary(binary).is_some()
+        is_copy_of_unique_plugin(binary) || matches!(self.supported_keys_of_binary(binary), Ok(Some(_)))
     }
 }
 

@@ -13,13 +13,15 @@
 //! - The value that a repair has applied and recorded in `APPLIED_VALUES_DIRECTORY`.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fs, process, thread};
 
 use cni::json::{Json, Node};
+use cni::{Code, Error};
 use model::ACCEPT_PUBLISHED_PORTS;
-use system::file::{self, Access, Durability};
+use system::file::{self, Access, Durability, is_failed_read};
 
 use crate::cache::Cache;
 use crate::configuration::{Directory, NetworkConfig, read_directory};
@@ -68,15 +70,23 @@ impl CurrentNetworks {
     /// The new value comes from the network's file in `directory`. There may be no valid file, for example because
     /// nerdctl and Nomad keep their configurations elsewhere. The value then comes from the network's most recent ADD
     /// or repair.
-    pub(crate) fn update(&mut self, network: &mut NetworkConfig, directory: &Path, cache: &Cache) -> Certainty {
+    pub(crate) fn update(
+        &mut self,
+        network: &mut NetworkConfig,
+        directory: &Path,
+        cache: &Cache,
+    ) -> Result<Certainty, Error> {
         let Some(firewall) = network.plugins.iter().position(|plugin| plugin.kind() == PluginKind::Firewall) else {
-            return Certainty::Current;
+            return Ok(Certainty::Current);
         };
-        let files = self.files.get_or_insert_with(|| read_directory(directory).unwrap_or_default());
+        let files = match &mut self.files {
+            Some(files) => files,
+            unread => unread.insert(read_directory(directory)?),
+        };
         let file = files.networks.iter().find(|file| !file.is_built_in() && is_same_network(file, network));
         let (value, certainty) = match file {
             Some(file) => (accept_published_ports_of(file), Certainty::Current),
-            None => (self.last_known_value(network, directory, cache), Certainty::MayBeOutdated),
+            None => (self.last_known_value(network, directory, cache)?, Certainty::MayBeOutdated),
         };
 
         let conf = &mut network.plugins[firewall].conf;
@@ -84,29 +94,40 @@ impl CurrentNetworks {
             Some(value) => conf.set(ACCEPT_PUBLISHED_PORTS, value),
             None => conf.remove(ACCEPT_PUBLISHED_PORTS),
         }
-        certainty
+        Ok(certainty)
     }
 
     /// Returns a network's last known `acceptPublishedPorts`. This is the value that was saved at the network's most
     /// recent ADD, unless a repair has applied a value since then.
-    fn last_known_value(&mut self, network: &NetworkConfig, directory: &Path, cache: &Cache) -> Option<Json> {
-        let saved = self.saved.entry(network.name.clone());
-        let saved = saved.or_insert_with_key(|name| read_saved(name, directory, cache));
+    fn last_known_value(
+        &mut self,
+        network: &NetworkConfig,
+        directory: &Path,
+        cache: &Cache,
+    ) -> Result<Option<Json>, Error> {
+        let saved = match self.saved.entry(network.name.clone()) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(read_saved(&network.name, directory, cache)?),
+        };
         let Some(newest) = saved.iter().find(|saved| is_same_network(&saved.network, network)) else {
-            return accept_published_ports_of(network);
+            return Ok(accept_published_ports_of(network));
         };
 
         let applied_file = applied_value_path(network);
-        let applied_at = fs::metadata(&applied_file).and_then(|metadata| metadata.modified()).ok();
+        let applied_at = match fs::metadata(&applied_file).and_then(|metadata| metadata.modified()) {
+            Err(error) if is_failed_read(&error) => return Err(Error::io("read", &applied_file, error)),
+            time => time.ok(),
+        };
         // Use the value from the most recent ADD, unless a repair has written `applied_file` later. If that file does
         // not exist, `applied_at` is `None`, which is less than any time.
         if applied_at <= newest.saved_at {
-            return accept_published_ports_of(&newest.network);
+            return Ok(accept_published_ports_of(&newest.network));
         }
         // Treat a damaged file as `"acceptPublishedPorts": false`, which opens no port.
-        match fs::read_to_string(&applied_file).unwrap_or_default().trim() {
-            "null" => None,
-            text => Some(Json::Bool(text == "true")),
+        match fs::read_to_string(&applied_file) {
+            Err(error) if is_failed_read(&error) => Err(Error::io("read", &applied_file, error)),
+            Ok(text) if text.trim() == "null" => Ok(None),
+            text => Ok(Some(Json::Bool(text.is_ok_and(|text| text.trim() == "true")))),
         }
     }
 }
@@ -119,7 +140,7 @@ impl CurrentNetworks {
 pub(crate) fn record_applied_value(network: &NetworkConfig, saved_value: Option<&Json>) {
     let value = accept_published_ports_of(network);
     let applied_file = applied_value_path(network);
-    if value.as_ref() == saved_value && !applied_file.exists() {
+    if value.as_ref() == saved_value && matches!(applied_file.try_exists(), Ok(false)) {
         return;
     }
     let content = value.unwrap_or(Json::Null).pretty();
@@ -138,19 +159,26 @@ fn applied_value_path(network: &NetworkConfig) -> PathBuf {
 }
 
 /// Returns the configurations with which a network's containers were connected, the newest first.
-fn read_saved(network: &str, directory: &Path, cache: &Cache) -> Vec<SavedConfig> {
-    let mut attachments = cache.read_network(network).unwrap_or_default().attachments;
-    attachments.sort_by_cached_key(|attachment| cache.saved_at(attachment));
+fn read_saved(network: &str, directory: &Path, cache: &Cache) -> Result<Vec<SavedConfig>, Error> {
+    let content = cache.read_network(network)?;
+    content.check_complete()?;
+    let mut attachments = Vec::new();
+    for attachment in content.attachments {
+        attachments.push((cache.try_saved_at(&attachment)?, attachment));
+    }
+    attachments.sort_by_key(|(saved_at, _)| *saved_at);
     attachments.reverse();
-    attachments.dedup_by(|one, other| one.config == other.config);
+    attachments.dedup_by(|(_, one), (_, other)| one.config == other.config);
 
     let mut configs = Vec::new();
-    for attachment in &attachments {
-        if let Ok(network) = NetworkConfig::from_saved(&attachment.config, directory) {
-            configs.push(SavedConfig { network, saved_at: cache.saved_at(attachment) });
+    for (saved_at, attachment) in attachments {
+        match NetworkConfig::from_saved(&attachment.config, directory) {
+            Ok(network) => configs.push(SavedConfig { network, saved_at }),
+            Err(error) if error.code == Code::Io => return Err(error),
+            Err(_) => {}
         }
     }
-    configs
+    Ok(configs)
 }
 
 /// Whether two configurations describe one network. It also compares the bridges, because networks of two runtimes may

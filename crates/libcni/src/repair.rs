@@ -24,6 +24,7 @@ use crate::cache::Attachment;
 use crate::configuration::{NetworkConfig, Plugin};
 use crate::endpoint::{Endpoint, LinkState, Locator, NetnsState, is_path_of_process};
 use crate::plugin_chain::{PluginChain, network_of};
+use crate::plugin_choice::PluginOrigin;
 use crate::plugin_kind::PluginKind;
 use crate::published_ports::{Certainty, accept_published_ports_of, record_applied_value};
 use crate::runtime::Runtime;
@@ -62,7 +63,7 @@ pub struct RepairReport {
 ///
 /// # Errors
 /// If the network's configuration is unknown or invalid, or if the container's network namespace or interface does not
-/// exist.
+/// exist or cannot be examined.
 pub fn repair(
     runtime: &Runtime,
     locator: &Locator,
@@ -70,8 +71,8 @@ pub fn repair(
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
     // Read the saved attachment before the checks. `is_unchanged` reads it again to detect a concurrent DEL or ADD.
-    let attachment_before = runtime.cache.read_again(attachment);
-    let endpoint = locator.locate(attachment);
+    let attachment_before = runtime.cache.try_read_again(attachment)?;
+    let endpoint = locator.try_locate(attachment)?;
     let mode = match (endpoint.netns_state, endpoint.link_state) {
         (NetnsState::Deleted, _) => return Err(Error::new(Code::InvalidNetns, "its network namespace was deleted")),
         (_, LinkState::Missing) => {
@@ -93,13 +94,13 @@ pub fn repair(
     // for example, deletes its rules, and the repair restores them. If the main plugin is cnm's, that is harmless,
     // because its DEL runs last and deletes the restored rules. Another project's main plugin would leave them behind,
     // so skip its containers.
-    if mode == RepairMode::HostOnly && is_main_plugin_foreign(runtime, &network) {
+    if mode == RepairMode::HostOnly && is_main_plugin_foreign(runtime, &network)? {
         not_checked = Some("the network's main plugin is not cnm's".into());
     }
     // If the container has renamed its interface, the plugins must not touch that interface. For a veth pair that cnm
     // has created, they can still check and repair the host's side. For any other renamed interface, skip the
     // container.
-    let is_renamed = endpoint.is_renamed(&attachment.ifname);
+    let is_renamed = endpoint.interface_name()?.is_some_and(|name| name != attachment.ifname);
     let is_host_only = is_renamed || mode == RepairMode::HostOnly;
     // `endpoint.link` is in the host's namespace only for a veth pair. `Marked` means that cnm manages the link.
     let is_cnm_veth = endpoint.link_state == LinkState::Marked && matches!(endpoint.link, Some((Netns::Host, _)));
@@ -115,11 +116,12 @@ pub fn repair(
 
     let located = attachment.with_netns(&endpoint.netns);
     let chain = PluginChain::new(runtime, &network, &located)?;
-    let is_unchanged = || {
-        locator.locate(attachment).link_state == endpoint.link_state
-            && runtime.cache.read_again(attachment) == attachment_before
+    let is_unchanged = || -> Result<bool, Error> {
+        Ok(locator.try_locate(attachment)?.link_state == endpoint.link_state
+            && runtime.cache.try_read_again(attachment)? == attachment_before)
     };
-    let repair = ChainRepair { runtime, chain, attachment, endpoint: &endpoint, mode, is_host_only, certainty };
+    let repair =
+        ChainRepair { runtime, chain, attachment, endpoint: &endpoint, mode, is_host_only, is_renamed, certainty };
     repair.run(&network.plugins, is_unchanged)
 }
 
@@ -131,15 +133,19 @@ pub fn repair(
 ///
 /// A repair must not use the value from ADD. All containers of a network share the firewall rules, so the old value
 /// would undo the administrator's later change for the whole network.
-fn use_current_accept_setting(runtime: &Runtime, network: &mut NetworkConfig, mode: RepairMode) -> Certainty {
+fn use_current_accept_setting(
+    runtime: &Runtime,
+    network: &mut NetworkConfig,
+    mode: RepairMode,
+) -> Result<Certainty, Error> {
     let value_at_add = accept_published_ports_of(network);
-    let certainty = runtime.refresh_accept_published_ports(network);
+    let certainty = runtime.refresh_accept_published_ports(network)?;
     if certainty == Certainty::Current && mode != RepairMode::DryRun {
         // Save the current value under `/run`, so that later repairs can use it if the network's file becomes
         // unreadable. If the value equals `value_at_add`, no new file is needed.
         record_applied_value(network, value_at_add.as_ref());
     }
-    certainty
+    Ok(certainty)
 }
 
 /// Calls CHECK, and if necessary REPAIR, of each plugin in one attachment's network.
@@ -151,16 +157,19 @@ struct ChainRepair<'a> {
     mode: RepairMode,
     /// Whether the plugins must leave the container's network namespace alone.
     is_host_only: bool,
+    /// Whether the container has renamed its interface.
+    is_renamed: bool,
     /// Whether the plugin `firewall` is certain to get the current value of its key `acceptPublishedPorts`. The value
-    /// may be outdated if cnm has found no valid configuration file for the network.
-    certainty: Certainty,
+    /// may be outdated if cnm has found no valid configuration file for the network. It is unknown if reading a file
+    /// has failed.
+    certainty: Result<Certainty, Error>,
 }
 
 impl ChainRepair<'_> {
     /// Checks and repairs the `plugins` in order. `is_unchanged` returns false if a concurrent DEL or ADD has changed
     /// the attachment.
-    fn run(&self, plugins: &[Plugin], is_unchanged: impl Fn() -> bool) -> Result<RepairReport, Error> {
-        let Self { runtime, chain, attachment, endpoint, mode, .. } = self;
+    fn run(&self, plugins: &[Plugin], is_unchanged: impl Fn() -> Result<bool, Error>) -> Result<RepairReport, Error> {
+        let Self { chain, attachment, endpoint, mode, .. } = self;
         let result = chain.saved_result();
         // If the namespace may belong to another container, report the CHECK errors but repair nothing. That doubt
         // arises if both of these hold:
@@ -181,10 +190,17 @@ impl ChainRepair<'_> {
                 continue;
             }
             // Skip `bandwidth` for a renamed interface: it would look for the veth pair by the old name.
-            if plugin.kind() == PluginKind::Bandwidth && endpoint.is_renamed(&attachment.ifname) {
+            if plugin.kind() == PluginKind::Bandwidth && self.is_renamed {
                 continue;
             }
-            let is_cnm_plugin = runtime.is_own_plugin(&plugin.name);
+            let is_cnm_plugin = match self.identify(plugin) {
+                Ok(origin) => origin == PluginOrigin::Own,
+                Err(error) => {
+                    has_firewall_failed |= plugin.kind() == PluginKind::Firewall;
+                    report.errors.push(error);
+                    continue;
+                }
+            };
             if !self.may_call(plugin, is_cnm_plugin) {
                 report.not_checked = Some(reason_for_foreign(attachment).into());
                 continue;
@@ -216,7 +232,7 @@ impl ChainRepair<'_> {
                     // afterwards removes what the repair has restored. But a DEL may have finished before the lock was
                     // taken. `is_unchanged` detects that, and the repair then stops.
                     lock = Some(lock_endpoint(&attachment.owner())?);
-                    if !is_unchanged() {
+                    if !is_unchanged()? {
                         return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
                     }
                 }
@@ -230,6 +246,17 @@ impl ChainRepair<'_> {
             }
         }
         Ok(report)
+    }
+
+    /// Finds out whether `plugin` is cnm's.
+    ///
+    /// # Errors
+    /// If that is unknown, or if the plugin is `firewall` and would get an unknown value of `acceptPublishedPorts`.
+    fn identify(&self, plugin: &Plugin) -> Result<PluginOrigin, Error> {
+        match &self.certainty {
+            Err(error) if plugin.kind() == PluginKind::Firewall => Err(error.clone()),
+            _ => self.runtime.plugin_origin(&plugin.name),
+        }
     }
 
     /// Whether it is safe to call `plugin` for this attachment, with either CHECK or REPAIR.
@@ -260,7 +287,7 @@ impl ChainRepair<'_> {
     /// - The same CHECK succeeds with `"acceptPublishedPorts": false`.
     fn may_be_intended(&self, plugin: &Plugin, request: &Value) -> bool {
         plugin.kind() == PluginKind::Firewall
-            && self.certainty == Certainty::MayBeOutdated
+            && matches!(self.certainty, Ok(Certainty::MayBeOutdated))
             && is_intact_with_closed_ports(&self.chain, plugin, request)
     }
 }
@@ -297,9 +324,9 @@ fn is_intact_with_closed_ports(chain: &PluginChain<'_>, firewall: &Plugin, reque
 ///
 /// Returns `false` for a main plugin that is not known to create the container's link itself. For example, `flannel`
 /// delegates that work to another plugin.
-fn is_main_plugin_foreign(runtime: &Runtime, network: &NetworkConfig) -> bool {
+fn is_main_plugin_foreign(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let main_plugin = network.main_plugin();
-    main_plugin.kind().always_creates_link() && runtime.find_foreign_plugin(&main_plugin.name).is_some()
+    Ok(main_plugin.kind().always_creates_link() && runtime.plugin_origin(&main_plugin.name)? == PluginOrigin::Foreign)
 }
 
 /// Whether a plugin delegates to a third-party IPAM plugin: any other than `dhcp`, `host-local` and `static`.
@@ -331,8 +358,10 @@ fn prepare_check(runtime: &Runtime, network: &mut NetworkConfig) -> Result<Optio
     if version >= Version::V0_4_0 {
         return Ok(None);
     }
-    if version < Version::V0_3_0 || !network.plugins.iter().all(|plugin| runtime.is_own_plugin(&plugin.name)) {
-        return Ok(Some(format!("CHECK needs cniVersion 0.4.0, the network has {version}")));
+    for plugin in &network.plugins {
+        if version < Version::V0_3_0 || runtime.plugin_origin(&plugin.name)? != PluginOrigin::Own {
+            return Ok(Some(format!("CHECK needs cniVersion 0.4.0, the network has {version}")));
+        }
     }
 
     Version::V0_4_0.as_str().clone_into(&mut network.version);

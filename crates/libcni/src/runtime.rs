@@ -16,6 +16,7 @@ use cni::{Code, Command, Error};
 use model::LockMode;
 use plugin::delegate;
 use serde_json::Value;
+use system::file::{copy_identity, is_transient};
 use system::lock::{self, lock_file};
 use system::process::is_root;
 
@@ -30,6 +31,10 @@ const CONFIG_DIR: &str = "/etc/cni/net.d";
 /// The default of `CNI_PATH`: the plugin directories of containerd, podman, nerdctl and Debian's packages.
 pub const DEFAULT_CNI_PATH: &str =
     "/opt/cni/bin:/usr/local/libexec/cni:/usr/local/lib/cni:/usr/libexec/cni:/usr/lib/cni";
+
+/// The name of a plugin that only cnm provides. A directory that contains this plugin is therefore known to hold cnm's
+/// plugins.
+pub const UNIQUE_PLUGIN: &str = "vxlan-overlay";
 
 /// The context for calling CNI plugins: the directories with network configurations, plugins and saved results.
 #[derive(Debug, Clone)]
@@ -194,13 +199,18 @@ impl Runtime {
     /// Asks a plugin which configuration keys it supports. Returns `None` if the plugin is not installed, or cannot
     /// list its keys. The CNI reference plugins, for example, cannot.
     pub fn supported_keys(&self, plugin_name: &str) -> Option<Vec<String>> {
-        self.supported_keys_of_binary(&delegate::find(&self.path, plugin_name).ok()?)
+        self.supported_keys_of_binary(&delegate::find(&self.path, plugin_name).ok()?).ok().flatten()
     }
 
     /// The configuration keys that a plugin's binary supports, or `None` if it does not list them.
-    pub(crate) fn supported_keys_of_binary(&self, program: &Path) -> Option<Vec<String>> {
-        let Some(mut batch) = self.batch() else { return delegate::ask_for_keys(program) };
-        batch.keys.entry(program.to_owned()).or_insert_with(|| delegate::ask_for_keys(program)).clone()
+    pub(crate) fn supported_keys_of_binary(&self, program: &Path) -> Result<Option<Vec<String>>, Error> {
+        let Some(mut batch) = self.batch() else { return ask_for_keys(program) };
+        if let Some(keys) = batch.keys.get(program) {
+            return Ok(keys.clone());
+        }
+        let keys = ask_for_keys(program)?;
+        batch.keys.insert(program.to_owned(), keys.clone());
+        Ok(keys)
     }
 
     /// Updates the key `acceptPublishedPorts` in `network`, a configuration that was saved at a container's ADD. The
@@ -211,7 +221,10 @@ impl Runtime {
     ///
     /// If the file is missing or invalid, the last known value is used, and the result is `Certainty::MayBeOutdated`.
     /// That value comes from the network's most recent ADD or repair (see [`crate::published_ports`]).
-    pub fn refresh_accept_published_ports(&self, network: &mut NetworkConfig) -> Certainty {
+    ///
+    /// # Errors
+    /// If the value is unknown, because reading one of these files has failed.
+    pub fn refresh_accept_published_ports(&self, network: &mut NetworkConfig) -> Result<Certainty, Error> {
         match self.batch() {
             Some(mut batch) => batch.networks.update(network, &self.config_dir, &self.cache),
             None => self.batched().refresh_accept_published_ports(network),
@@ -238,6 +251,15 @@ impl Runtime {
         Ok(content.attachments)
     }
 
+    /// Like [`Runtime::attachments`], but fails if a running container may be missing from the list. For callers that
+    /// delete what no container uses.
+    pub fn complete_attachments(&self) -> Result<Vec<Attachment>, Error> {
+        let content = self.cache.read()?;
+        content.check_complete()?;
+        self.warn_of_invalid_files(&content.invalid_files);
+        Ok(content.attachments)
+    }
+
     /// Reads the saved attachments of one network, without reading the other networks' files.
     pub fn attachments_to(&self, network: &str) -> Result<Vec<Attachment>, Error> {
         let content = self.cache.read_network(network)?;
@@ -256,6 +278,24 @@ impl Runtime {
             attachments => attachments.map(Some),
         }
     }
+}
+
+/// Runs a plugin's binary with `--keys`. Fails if the outcome does not show whether the plugin supports that option.
+fn ask_for_keys(program: &Path) -> Result<Option<Vec<String>>, Error> {
+    delegate::try_ask_for_keys(program).or_else(|error| {
+        // Another project's plugin may block on the unknown option, but cnm's plugin can only be slow.
+        let is_slow = error.kind() == io::ErrorKind::TimedOut && is_copy_of_unique_plugin(program);
+        let has_failed = is_slow || error.raw_os_error().is_some_and(is_transient);
+        if has_failed { Err(Error::io("execute", program, error)) } else { Ok(None) }
+    })
+}
+
+/// Whether a file has the same size and modification time as the [`UNIQUE_PLUGIN`] in its directory. Such a file is one
+/// of cnm's plugins, which are all copies or links of one binary.
+pub(crate) fn is_copy_of_unique_plugin(binary: &Path) -> bool {
+    let Ok(metadata) = binary.metadata() else { return false };
+    let unique = binary.with_file_name(UNIQUE_PLUGIN).metadata();
+    unique.is_ok_and(|unique| copy_identity(&unique) == copy_identity(&metadata))
 }
 
 /// Locks a network until the returned file is closed. Connecting a container needs a shared lock; removing the network

@@ -74,10 +74,16 @@ pub(crate) fn list_by_netns_state<'a>(
 /// same port number. Only one container can get a port's connections.
 ///
 /// Returns indexes into `attachments`, ordered from the oldest attachment to the newest.
-pub(crate) fn later_publishers(runtime: &Runtime, attachments: &[Attachment]) -> Vec<usize> {
-    let mut indexes =
-        Vec::from_iter((0..attachments.len()).filter(|&index| !attachments[index].port_mappings().is_empty()));
-    indexes.sort_by_cached_key(|&index| runtime.cache.saved_at(&attachments[index]));
+pub(crate) fn later_publishers(runtime: &Runtime, attachments: &[Attachment]) -> Result<Vec<usize>, Error> {
+    let mut publishers = Vec::new();
+    for (index, attachment) in attachments.iter().enumerate() {
+        if !attachment.port_mappings().is_empty() {
+            publishers.push((runtime.cache.try_saved_at(attachment)?, index));
+        }
+    }
+    publishers.sort_unstable();
+
+    let mut indexes = Vec::from_iter(publishers.into_iter().map(|(_, index)| index));
     let mut taken_ports = HashSet::new();
     indexes.retain(|&index| {
         let ports: HashSet<u16> = attachments[index].port_mappings().iter().map(|mapping| mapping.host_port).collect();
@@ -85,7 +91,7 @@ pub(crate) fn later_publishers(runtime: &Runtime, attachments: &[Attachment]) ->
         taken_ports.extend(ports);
         is_taken
     });
-    indexes
+    Ok(indexes)
 }
 
 /// Whether several containers of a network can publish the same host port. They can if `portmap` has `ingress`, which

@@ -98,15 +98,20 @@ const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 /// plugins, which lack this option.
 #[must_use]
 pub fn ask_for_keys(program: &Path) -> Option<Vec<String>> {
+    try_ask_for_keys(program).ok().flatten()
+}
+
+/// Like [`ask_for_keys`], but fails if the program cannot be started, or does not end in time.
+pub fn try_ask_for_keys(program: &Path) -> io::Result<Option<Vec<String>>> {
     let limits = Limits { time: Some(KEYS_TIMEOUT), ..Limits::default() };
     // Clear the CNI variables: a plugin that ignores `--keys` would otherwise execute the inherited command.
     let variables =
         ["CNI_COMMAND", "CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME", "CNI_ARGS", "CNI_PATH"].map(|name| (name, ""));
     let call = Call { arguments: &["--keys"], variables: &variables, limits, ..Call::new(program) };
-    let output = run(&call).ok().filter(|output| output.status.success())?;
-    let keys: Vec<String> = String::from_utf8(output.stdout).ok()?.lines().map(str::to_owned).collect();
+    let output = run(&call)?;
+    let keys: Vec<String> = String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect();
     let is_key = |key: &String| key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.');
-    (!keys.is_empty() && keys.iter().all(is_key)).then_some(keys)
+    Ok((output.status.success() && !keys.is_empty() && keys.iter().all(is_key)).then_some(keys))
 }
 
 /// The environment variable that tells a plugin that it is being executed for IPAM.

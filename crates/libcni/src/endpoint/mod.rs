@@ -14,15 +14,14 @@ mod expected_link;
 mod namespace;
 
 use std::collections::HashSet;
-use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use linux::{Linux, Sandbox, SandboxError};
+use cni::{Code, Error};
+use linux::{Linux, Sandbox, SandboxError, named_netns};
 use model::{Kernel, KernelError, Link, LinkKind, LinkName, Netns, OwnerTag, SearchResult, leaving_group};
 use serde_json::Value;
-use system::file::file_names;
+use system::file::is_failed_read;
 
 use crate::cache::{Attachment, START_TIMEOUT, STARTING_UNTIL, unix_time};
 use expected_link::ExpectedLink;
@@ -36,7 +35,8 @@ pub enum NetnsState {
     /// The namespace has neither a path nor a process. An open file descriptor may still keep it alive.
     Deleted,
     /// The container may still be starting, so its namespace may not exist yet. Either the saved attachment has no
-    /// namespace path, or the runtime is about to create the namespace.
+    /// namespace path, or the runtime is about to create the namespace. This is also the state if the path leads to no
+    /// namespace, and the search for another path has failed.
     Unknown,
 }
 
@@ -84,7 +84,7 @@ pub struct Endpoint {
 /// new container.
 #[derive(Debug, Default)]
 pub struct Locator {
-    namespaces: OnceLock<Vec<NetnsSnapshot>>,
+    namespaces: OnceLock<Result<Vec<NetnsSnapshot>, KernelError>>,
     /// The nsids of the network namespaces that are alive, rather than being deleted. `None` if they are unknown.
     live_nsids: OnceLock<Option<HashSet<i32>>>,
 }
@@ -99,7 +99,12 @@ impl Locator {
     /// has a corrected or empty path. With the outdated path, DEL could enter another container's namespace and delete
     /// the links there.
     pub fn resolve(&self, attachment: &Attachment) -> Attachment {
-        Attachment { netns: self.locate(attachment).netns, ..attachment.clone() }
+        let netns = match self.try_locate(attachment) {
+            Ok(endpoint) => endpoint.netns,
+            Err(_) if is_path_of_process(&attachment.netns) => String::new(),
+            Err(_) => attachment.netns.clone(),
+        };
+        Attachment { netns, ..attachment.clone() }
     }
 
     /// Returns a working path to an attachment's network namespace, or `attachment.netns` if none is found.
@@ -111,32 +116,38 @@ impl Locator {
         if path.is_empty() { attachment.netns.clone() } else { path }
     }
 
-    /// Finds the network namespace and the link of a saved attachment.
+    /// Like [`Locator::try_locate`], but if the search fails, returns an endpoint that is in use and has a
+    /// [foreign](LinkState::Foreign) link, so that the caller leaves the container alone.
     pub fn locate(&self, attachment: &Attachment) -> Endpoint {
+        self.try_locate(attachment).unwrap_or_else(|_| {
+            let has_netns = named_netns::is_namespace(Path::new(&attachment.netns));
+            Endpoint::unexamined(attachment, if has_netns { NetnsState::Exists } else { NetnsState::Unknown })
+        })
+    }
+
+    /// Finds the network namespace and the link of a saved attachment.
+    ///
+    /// # Errors
+    /// If a namespace or its links cannot be read. It is then unknown whether the container exists, and whose it is.
+    pub fn try_locate(&self, attachment: &Attachment) -> Result<Endpoint, Error> {
         let at_saved_path = Sandbox::open(&attachment.netns);
         let netns_state = match &at_saved_path {
+            Err(SandboxError::Unreadable(error)) if is_failed_read(error) => {
+                return Err(Error::io("open", &attachment.netns, error));
+            }
             Err(SandboxError::Missing | SandboxError::NotANetns) if is_starting(attachment) => NetnsState::Unknown,
             Err(SandboxError::Missing | SandboxError::NotANetns) => NetnsState::Deleted,
             _ => NetnsState::Exists,
         };
-        // Return this endpoint if the search for the link is skipped or fails. `LinkState::Foreign` here means "not
-        // examined", and makes callers leave the link alone.
-        let unexamined = Endpoint {
-            netns_state,
-            netns: attachment.netns.clone(),
-            netns_id: None,
-            link_state: LinkState::Foreign,
-            link: None,
-            is_in_use: netns_state != NetnsState::Deleted,
-        };
+        let unexamined = Endpoint::unexamined(attachment, netns_state);
 
-        // Do not search for the link if the container is still starting, if ADD has not saved a result yet, or if the
-        // namespace is unreadable.
+        // Do not search for the link if the container is still starting, if ADD has not saved a result yet, or if this
+        // user may not open the namespace.
         let is_unreadable = matches!(at_saved_path, Err(SandboxError::Unreadable(_)));
         if netns_state == NetnsState::Unknown || attachment.result.is_none() || is_unreadable {
-            return unexamined;
+            return Ok(unexamined);
         }
-        self.examine(attachment, at_saved_path.ok(), unexamined.clone()).unwrap_or(unexamined)
+        self.examine(attachment, at_saved_path.ok(), unexamined).map_err(search_error)
     }
 
     /// Searches for an attachment's link, first on the host and then in the containers' namespaces. Returns `endpoint`,
@@ -164,9 +175,10 @@ impl Locator {
         // a link whose name or alias identifies the attachment. Begin with the namespace at the saved path.
         if !expected_link.had_veth {
             let in_saved_netns = at_saved_path.as_ref().and_then(|namespace| expected_link.find_marked(namespace));
-            if let Some(marked) =
-                in_saved_netns.or_else(|| self.search(|namespace| expected_link.find_marked(namespace)))
-            {
+            if let Some(marked) = in_saved_netns {
+                return Ok(marked);
+            }
+            if let Some(marked) = self.search(|namespace| expected_link.find_marked(namespace))? {
                 return Ok(marked);
             }
         }
@@ -184,7 +196,7 @@ impl Locator {
         // Skip this search for a veth pair: if the pair still existed, `find_veth` would have found its end on the
         // host.
         if !expected_link.had_veth
-            && let Some(relocated) = self.search(|namespace| expected_link.find_relocated(namespace))
+            && let Some(relocated) = self.search(|namespace| expected_link.find_relocated(namespace))?
         {
             return Ok(relocated);
         }
@@ -209,7 +221,7 @@ impl Locator {
 
         let is_peer_at_saved_path = kernel.has_sandbox() && nsid.is_some() && kernel.sandbox_id()? == nsid;
         if !is_peer_at_saved_path {
-            if let Some(path) = self.find_path_by_nsid(nsid) {
+            if let Some(path) = self.find_path_by_nsid(nsid)? {
                 endpoint.netns_state = NetnsState::Exists;
                 endpoint.netns = path.to_owned();
             } else if !kernel.has_sandbox() || is_path_of_process(&attachment.netns) {
@@ -247,50 +259,59 @@ impl Locator {
     }
 
     /// Finds a process in the network namespace with the nsid `id`, and returns the path `/proc/PID/ns/net`.
-    fn find_path_by_nsid(&self, id: Option<i32>) -> Option<&str> {
-        let listed = self.namespaces().iter().find(|namespace| id.is_some() && namespace.id == id)?;
+    fn find_path_by_nsid(&self, id: Option<i32>) -> Result<Option<&str>, KernelError> {
+        let listed = self.namespaces()?.iter().find(|namespace| id.is_some() && namespace.id == id);
+        let Some(listed) = listed else { return Ok(None) };
         // Read the namespace again: the process may have exited since the list was cached.
-        (NetnsSnapshot::read(&listed.path)?.id == id).then_some(&listed.path)
+        let current = NetnsSnapshot::read(&listed.path)?;
+        Ok(current.filter(|current| current.id == id).map(|_| listed.path.as_str()))
     }
 
     /// Calls `find` for the namespaces of all processes, and returns the first endpoint that it finds.
-    fn search(&self, find: impl Fn(&NetnsSnapshot) -> Option<Endpoint>) -> Option<Endpoint> {
-        let listed = self.namespaces().iter().find(|namespace| find(namespace).is_some())?;
+    fn search(&self, find: impl Fn(&NetnsSnapshot) -> Option<Endpoint>) -> Result<Option<Endpoint>, KernelError> {
+        let Some(listed) = self.namespaces()?.iter().find(|namespace| find(namespace).is_some()) else {
+            return Ok(None);
+        };
         // Read the namespace again: DEL may have deleted the link since the list was cached.
-        find(&NetnsSnapshot::read(&listed.path)?)
+        Ok(NetnsSnapshot::read(&listed.path)?.as_ref().and_then(find))
     }
 
-    /// Returns the cached network namespaces of all processes. Each namespace is listed once, under its lowest PID.
-    fn namespaces(&self) -> &[NetnsSnapshot] {
-        self.namespaces.get_or_init(|| {
-            let names = file_names(Path::new("/proc")).unwrap_or_default();
-            let mut processes: Vec<u32> = names.iter().filter_map(|name| name.parse().ok()).collect();
-            processes.sort_unstable();
-
-            let mut inodes = HashSet::new();
-            let paths = processes.into_iter().map(|process| format!("/proc/{process}/ns/net"));
-            let distinct = paths.filter(|path| fs::metadata(path).is_ok_and(|file| inodes.insert(file.ino())));
-            distinct.filter_map(|path| NetnsSnapshot::read(&path)).collect()
-        })
+    /// Returns the cached network namespaces of all processes.
+    fn namespaces(&self) -> Result<&[NetnsSnapshot], KernelError> {
+        self.namespaces.get_or_init(NetnsSnapshot::read_all).as_deref().map_err(KernelError::clone)
     }
 }
 
 impl Endpoint {
-    /// Whether the container has given its interface another name than `ifname`. KubeVirt does that before it passes
-    /// the interface's addresses on to a virtual machine.
-    pub fn is_renamed(&self, ifname: &str) -> bool {
-        match &self.link {
-            Some((Netns::Sandbox, link)) => link.name != ifname,
-            Some((Netns::Host, veth)) => self.find_peer(veth).is_some_and(|peer| peer.name != ifname),
-            None => false,
+    /// Returns the endpoint of an attachment whose link was not searched for.
+    fn unexamined(attachment: &Attachment, netns_state: NetnsState) -> Self {
+        Self {
+            netns_state,
+            netns: attachment.netns.clone(),
+            netns_id: None,
+            link_state: LinkState::Foreign,
+            link: None,
+            is_in_use: netns_state != NetnsState::Deleted,
         }
     }
 
-    /// Finds the container's end of the host's `veth`.
-    fn find_peer(&self, veth: &Link) -> Option<Link> {
-        let mut kernel = Linux::open(Some(Sandbox::open(&self.netns).ok()?)).ok()?;
-        let link = kernel.link(Netns::Sandbox, &LinkName::Index(veth.parent)).ok()?;
-        link.filter(|link| link.parent == veth.index)
+    /// Whether the container is known to have given its interface another name than `ifname`. KubeVirt does that before
+    /// it passes the interface's addresses on to a virtual machine.
+    pub fn is_renamed(&self, ifname: &str) -> bool {
+        matches!(self.interface_name(), Ok(Some(name)) if name != ifname)
+    }
+
+    /// Returns the name that the interface has inside the container, or `None` if the interface is not found there.
+    pub(crate) fn interface_name(&self) -> Result<Option<String>, Error> {
+        match &self.link {
+            Some((Netns::Sandbox, link)) => Ok(Some(link.name.clone())),
+            Some((Netns::Host, veth)) => {
+                let index = LinkName::Index(veth.parent);
+                let peer = Linux::read_netns(&self.netns, |kernel| kernel.link(Netns::Sandbox, &index));
+                Ok(peer.map_err(search_error)?.flatten().filter(|peer| peer.parent == veth.index).map(|peer| peer.name))
+            }
+            None => Ok(None),
+        }
     }
 
     /// Records that the container's namespace is deleted. If the path `self.netns` still leads to a namespace, that
@@ -298,10 +319,14 @@ impl Endpoint {
     fn forget_netns(&mut self) {
         self.netns_state = NetnsState::Deleted;
         self.is_in_use = false;
-        if linux::named_netns::is_namespace(Path::new(&self.netns)) {
+        if !matches!(Sandbox::open(&self.netns), Err(SandboxError::Missing | SandboxError::NotANetns)) {
             self.netns.clear();
         }
     }
+}
+
+fn search_error(error: KernelError) -> Error {
+    Error::new(Code::Io, format!("cannot find the container's interface: {error}"))
 }
 
 /// Finds the host's end of an attachment's veth pair.

@@ -2,7 +2,7 @@
 //! for a container's interface. *Sandbox* is the term for a container's network namespace.
 
 use ipnet::IpNet;
-use linux::{Linux, Sandbox};
+use linux::{Linux, netns_paths_of_processes};
 use model::{Kernel, KernelError, Link, Netns};
 
 use super::{Endpoint, LinkState, NetnsState};
@@ -19,9 +19,14 @@ pub(super) struct NetnsSnapshot {
 }
 
 impl NetnsSnapshot {
-    /// Reads the network namespace at `path`. `None` if it cannot be opened or read.
-    pub(super) fn read(path: &str) -> Option<Self> {
-        Self::read_sandbox(path, &mut Linux::open(Some(Sandbox::open(path).ok()?)).ok()?).ok()
+    /// Reads the network namespace at `path`. `None` if it is gone, or if this user may not enter it.
+    pub(super) fn read(path: &str) -> Result<Option<Self>, KernelError> {
+        Linux::read_netns(path, |kernel| Self::read_sandbox(path, kernel))
+    }
+
+    /// Reads the network namespaces of all processes.
+    pub(super) fn read_all() -> Result<Vec<Self>, KernelError> {
+        netns_paths_of_processes()?.iter().filter_map(|path| Self::read(path).transpose()).collect()
     }
 
     /// Reads a container's network namespace through `kernel`, which must have been opened for the namespace at `path`.

@@ -7,6 +7,8 @@ use model::{Family, KernelError, Protocol, Publication};
 
 use crate::conntrack;
 use crate::firewall::host::HostFirewall;
+use crate::foreign::iptables_accept::compare_legacy;
+use crate::foreign::marker_chains::{accepts, marker_chains_of};
 use crate::nftables::definition::INET;
 use crate::nftables::ingress::addresses_chain;
 use crate::nftables::ingress::hosts::{self, IngressHost};
@@ -24,6 +26,14 @@ impl HostFirewall {
     /// Returns this host's ingress ports: the ports that it publishes for an overlay's routing mesh.
     pub fn ingress_ports(&mut self) -> Result<Vec<(Protocol, u16)>, KernelError> {
         self.nft()?.map_or(Ok(Vec::new()), ports::list)
+    }
+
+    /// Returns a message for each accept rule of an overlay's `bridge` that is missing or wrong in `iptables-legacy`.
+    /// Unlike CHECK, this works on a host that has no container in the overlay.
+    pub fn compare_legacy_accepts(&mut self, bridge: &str) -> Result<Vec<String>, KernelError> {
+        let Some(nft) = self.nft()? else { return Ok(Vec::new()) };
+        let recorded = accepts(&marker_chains_of(nft, Some(bridge))?);
+        if recorded.is_empty() { Ok(Vec::new()) } else { compare_legacy(nft, &recorded) }
     }
 
     /// Publishes the ports of the routing mesh (ingress ports) on this host. `wanted` holds the ports to publish, and

@@ -416,7 +416,7 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     // Take `acceptPublishedPorts` from the network's current configuration, and not from the copy that was saved at
     // ADD. This key controls firewall rules that all containers of the network share, so the saved value may be
     // outdated.
-    runtime.refresh_accept_published_ports(&mut network);
+    runtime.refresh_accept_published_ports(&mut network)?;
     // Look for a working path to the container's network namespace. The saved path may not work: Apptainer, for
     // example, saves a path that exists only in the container's own mount namespace.
     let located = attachment.with_netns(&Locator::default().path(&attachment));

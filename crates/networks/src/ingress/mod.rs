@@ -151,11 +151,20 @@ pub(crate) fn remove_stale_sandbox(runtime: &Runtime, network: &NetworkConfig) -
     named_netns::remove(&attachment.container_id).map_err(|error| sandbox_error("delete", &error))
 }
 
+/// Whether an attachment belongs to the temporary sandbox of [`join`], and not to a container.
+pub(crate) fn is_empty_sandbox(attachment: &Attachment) -> bool {
+    attachment.container_id == empty_sandbox_name(&attachment.network)
+}
+
+fn empty_sandbox_name(network: &str) -> String {
+    // `network_group` serves here only as a short hash of the network's name.
+    format!("cnm-ingress-{:08x}", network_group(network))
+}
+
 /// Returns the attachment of the temporary, empty network namespace that [`join`] connects to an overlay in place of a
 /// container.
 fn empty_sandbox(network: &NetworkConfig) -> Attachment {
-    // `network_group` serves here only as a short hash of the network's name.
-    let name = format!("cnm-ingress-{:08x}", network_group(&network.name));
+    let name = empty_sandbox_name(&network.name);
     Attachment {
         network: network.name.clone(),
         netns: named_netns::path(&name).to_string_lossy().into_owned(),

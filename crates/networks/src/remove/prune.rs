@@ -55,7 +55,7 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
 /// Returns the networks that `cnm network create` has created and that no container uses.
 pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
-    let attachments = runtime.attachments()?;
+    let attachments = runtime.complete_attachments()?;
     let locator = Locator::default();
     let running = attachments.iter().filter(|attachment| locator.locate(attachment).is_in_use);
     let mut used_networks: BTreeSet<&String> = running.map(|attachment| &attachment.network).collect();

@@ -115,13 +115,13 @@ impl<'a> Pruner<'a> {
     /// Reads the attachments of a network.
     pub(crate) fn new(runtime: &'a Runtime, options: &'a PruneOptions, network: &str) -> Result<Self, Error> {
         let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(network))?;
-        Ok(Self {
-            runtime,
-            options,
-            attachments: runtime.attachments_to(network)?,
-            connected,
-            locator: Locator::default(),
-        })
+        let content = runtime.cache.read_network(network)?;
+        // GC would release the addresses of a running container whose saved result could not be read.
+        if !options.all {
+            content.check_complete()?;
+        }
+        runtime.warn_of_invalid_files(&content.invalid_files);
+        Ok(Self { runtime, options, attachments: content.attachments, connected, locator: Locator::default() })
     }
 
     /// Locks a network, reads its attachments, and calls `prune`. Without the lock, `cnm connect` could add a container

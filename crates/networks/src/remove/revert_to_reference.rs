@@ -34,6 +34,7 @@ use model::Family;
 use netfilter::HostFirewall;
 use plugin::delegate;
 use serde::Serialize;
+use system::file::is_failed_read;
 use system::programs::is_own_binary;
 
 use crate::store;
@@ -77,7 +78,18 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
     let networks = store::networks(runtime)?;
     let mut containers = Vec::new();
     for attachment in attachments.iter().filter(|attachment| !attachment.is_loopback()) {
-        let endpoint = locator.locate(attachment);
+        let endpoint = match locator.try_locate(attachment) {
+            Ok(endpoint) => endpoint,
+            Err(error) => {
+                let container = container::describe(attachment);
+                containers.push(Container {
+                    container,
+                    network: attachment.network.clone(),
+                    reasons: vec![error.to_string()],
+                });
+                continue;
+            }
+        };
         let port_rules = if firewall.has_ports_in_nftables(&attachment.owner())? {
             PortRules::InCnmTables
         } else {
@@ -169,6 +181,8 @@ enum Successor {
     Removed,
     /// No directory in cnm's plugin search path has this plugin. It is assumed to be another project's.
     Unknown,
+    /// A binary of this name cannot be read, for this reason.
+    Unreadable(String),
 }
 
 impl Successors<'_> {
@@ -207,6 +221,7 @@ impl Successors<'_> {
                             outdated_plugins.push(name.to_owned());
                         }
                     }
+                    Successor::Unreadable(reason) => reasons.push(reason),
                     Successor::StillCnm | Successor::Unknown => {}
                 }
             }
@@ -301,6 +316,7 @@ impl Successors<'_> {
                 Some(format!("its plugin `{name}` is being uninstalled with cnm, and no replacement is installed"))
             }
             Successor::Unknown => None,
+            Successor::Unreadable(reason) => Some(reason),
             Successor::Foreign(_) if PluginKind::from_name(name) == PluginKind::Dhcp => Some(
                 "the DHCP daemon of cnm renews its lease; the reference DHCP daemon cannot start while cnm's daemon \
                  is running"
@@ -325,7 +341,13 @@ fn find_successor(path: &str, removed_directory: Option<&Path>, name: &str) -> S
     let is_packaged = removed_directory.is_some_and(|removed_directory| removed_directory.join(name).exists());
     for directory in path.split(':').map(Path::new) {
         let binary = directory.join(name);
-        let Ok(is_cnm_binary) = is_own_binary(&binary) else { continue };
+        let is_cnm_binary = match is_own_binary(&binary) {
+            Ok(is_cnm_binary) => is_cnm_binary,
+            Err(error) if is_failed_read(&error) => {
+                return Successor::Unreadable(Error::io("read", &binary, error).to_string());
+            }
+            Err(_) => continue,
+        };
         let is_package_directory = Some(directory) == removed_directory;
         if !is_cnm_binary {
             if is_packaged && !is_package_directory {

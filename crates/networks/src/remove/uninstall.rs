@@ -18,6 +18,7 @@ use libcni::container;
 use libcni::endpoint::{LinkState, Locator};
 use libcni::metadata::Origin;
 use libcni::plugin_chain::network_of;
+use libcni::plugin_choice::PluginOrigin;
 use libcni::runtime::Runtime;
 use linux::Linux;
 use model::{Change, ENCRYPTED_UNDERLAY, Kernel, LinkName, Netns, OVERLAY_AGENT_SOCKET, RoutingRule};
@@ -73,7 +74,7 @@ pub struct Cleared {
 /// If a container uses one of cnm's plugins or networks, or a podman or Docker network uses cnm's driver.
 pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
     prune::wait_for_deleted_sandboxes(runtime)?;
-    let mut attachments = runtime.attachments()?;
+    let mut attachments = runtime.complete_attachments()?;
     let locator = Locator::default();
     let networks = store::networks(runtime)?;
     // Reduce the list to the running containers that depend on cnm. These containers prevent the uninstallation.
@@ -127,9 +128,11 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
 /// in cnm's nftables tables.
 fn works_without_cnm(runtime: &Runtime, networks: &[NetworkConfig], attachment: &Attachment) -> bool {
     let is_cnm_network = |network: &NetworkConfig| network.metadata.origin == Origin::Cnm || network.is_built_in();
+    let may_be_own =
+        |name: &str| !matches!(runtime.plugin_origin(name), Ok(PluginOrigin::Foreign | PluginOrigin::NotInstalled));
     let has_own_plugin = |network: NetworkConfig| {
         let ipam = network.ipam().and_then(|ipam| ipam.name());
-        network.plugins.iter().map(|plugin| plugin.name.as_str()).chain(ipam).any(|name| runtime.is_own_plugin(name))
+        network.plugins.iter().map(|plugin| plugin.name.as_str()).chain(ipam).any(may_be_own)
     };
     let has_ports = HostFirewall::new(linux::is_own_address).has_ports_in_nftables(&attachment.owner());
 
@@ -197,7 +200,7 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     // Delete the stale state of all networks that were not removed above. Collect their names from two sources: the
     // links in the kernel, and the ADD results that runtimes have saved.
     let mut stale_networks: BTreeSet<String> = lifecycle::networks_with_links(&mut host)?.into_iter().collect();
-    let attachments = runtime.attachments()?;
+    let attachments = runtime.complete_attachments()?;
     let locator = Locator::default();
     stale_networks.extend(attachments.iter().map(|attachment| attachment.network.clone()));
     // Skip the networks with running containers. `check_unused` has verified that those containers do not use cnm.

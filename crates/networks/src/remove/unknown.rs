@@ -10,6 +10,7 @@ use libcni::endpoint::recorded_veths;
 use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
 use linux::Linux;
+use model::errno::ENODEV;
 use model::{Kernel, Link, LinkName, Netns};
 
 /// Looks for an unknown container that the reference plugin `bridge` or `ptp` has connected to `network`. Returns the
@@ -43,7 +44,11 @@ pub(super) fn find_veth(
             }
             PluginKind::Ptp => {
                 // `ptp` adds a host route to each container address through the container's veth.
-                let routes = host.routes(Netns::Host, veth.index).unwrap_or_default();
+                let routes = match host.routes(Netns::Host, veth.index) {
+                    // The container has ended since the veths were listed.
+                    Err(error) if error.errno == ENODEV => Vec::new(),
+                    routes => routes?,
+                };
                 let subnets = network.ip_subnets();
                 routes.iter().any(|route| subnets.iter().any(|subnet| subnet.contains(&route.dst)))
             }

@@ -22,9 +22,12 @@ pub(crate) struct ChangedLease {
 /// Compares the CNI result that was saved for an attachment with the attachment's current DHCP lease. Returns `None` if
 /// they agree, or if the network does not use DHCP.
 pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Result<Option<ChangedLease>, Error> {
-    // Ignore the error for an unknown or invalid network. The caller repairs the attachment next, and that step reports
-    // the error.
-    let Ok(network) = network_of(runtime, attachment) else { return Ok(None) };
+    let network = match network_of(runtime, attachment) {
+        Ok(network) => network,
+        Err(error) if error.code == Code::Io => return Err(error),
+        // The network is unknown or invalid. The caller repairs the attachment next, and that step reports the error.
+        Err(_) => return Ok(None),
+    };
     let dhcp_conf = network.main_plugin().ipam().filter(|ipam| ipam.kind() == Some(PluginKind::Dhcp));
     let Some(dhcp_conf) = dhcp_conf else { return Ok(None) };
     let Some(lease) = dhcp::read_changed_lease(dhcp_conf.daemon_socket(), attachment.owner()) else { return Ok(None) };

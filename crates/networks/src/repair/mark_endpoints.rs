@@ -13,20 +13,23 @@
 //! - No known plugin directory still has another project's binary of the main plugin.
 
 use std::collections::HashMap;
-use std::fs;
+use std::fs::{self, Metadata};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use cni::Error;
+use cni::{Code, Error};
 use ipnet::IpNet;
 use libcni::cache::Attachment;
+use libcni::container;
 use libcni::endpoint::{LinkState, Locator, NetnsState};
 use libcni::plugin_chain::network_of;
 use libcni::plugin_kind::PluginKind;
 use libcni::runtime::{DEFAULT_CNI_PATH, Runtime};
 use libcni::sandbox::Sandbox;
 use model::{Change, Kernel, LinkName};
+use system::file::{is_failed_read, is_transient};
 use system::programs::is_own_binary;
 
 /// The subdirectory in which `cnm install` keeps the plugins that it has replaced.
@@ -50,64 +53,104 @@ const BUNDLED_PLUGINS: [&str; 8] = [
 /// A repair is safe only if the runtime will call cnm's plugins for DEL. So a link is marked only if cnm has replaced
 /// the network's main plugin since the container was connected, and no known plugin directory still has another
 /// project's binary of that plugin.
+///
+/// Warns of each container whose take-over fails, and continues with the next one.
 pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
     let attachments = runtime.attachments()?;
     let locator = Locator::default();
     let mut replacement_times = HashMap::new();
     let mut count = 0;
     for attachment in &attachments {
-        let Ok(network) = network_of(runtime, attachment) else { continue };
-        let main_plugin = network.main_plugin();
-        if main_plugin.kind() == PluginKind::Loopback {
-            continue;
-        }
-        let replaced_at = *replacement_times
-            .entry(main_plugin.name.clone())
-            .or_insert_with_key(|name| time_of_replacement(runtime, name));
-        // The runtime saves the result of ADD, so the time of that file shows when the container was connected.
-        let predates_replacement =
-            runtime.cache.saved_at(attachment).zip(replaced_at).is_some_and(|(saved, time)| saved <= time);
-        if !predates_replacement {
-            continue;
-        }
-        // Ignore an error, so that the remaining containers are still processed.
-        if matches!(mark_endpoint(&locator, attachment), Ok(Marking::Marked)) {
-            count += 1;
+        match mark_endpoint(runtime, &locator, &mut replacement_times, attachment) {
+            Ok(Marking::Marked) => count += 1,
+            Ok(Marking::Skipped) => {}
+            Err(error) => runtime.warn(format!(
+                "cannot take over {} in network {}: {error}; correct that error, and run `cnm upgrade` again",
+                container::describe(attachment),
+                attachment.network
+            )),
         }
     }
     Ok(count)
 }
 
+/// The results of [`time_of_replacement`], by the plugin's name.
+type ReplacementTimes = HashMap<String, Result<Option<SystemTime>, Error>>;
+
+/// Whether cnm has replaced a container's main plugin after the container was connected.
+fn predates_replacement(
+    runtime: &Runtime,
+    replacement_times: &mut ReplacementTimes,
+    attachment: &Attachment,
+) -> Result<bool, Error> {
+    let network = match network_of(runtime, attachment) {
+        Ok(network) => network,
+        Err(error) if error.code == Code::Io => return Err(error),
+        Err(_) => return Ok(false),
+    };
+    let main_plugin = network.main_plugin();
+    if main_plugin.kind() == PluginKind::Loopback {
+        return Ok(false);
+    }
+    let replaced_at = replacement_times
+        .entry(main_plugin.name.clone())
+        .or_insert_with_key(|name| time_of_replacement(runtime, name))
+        .clone()?;
+    // The runtime saves the result of ADD, so the time of that file shows when the container was connected.
+    Ok(runtime.cache.try_saved_at(attachment)?.zip(replaced_at).is_some_and(|(saved, time)| saved <= time))
+}
+
 /// Returns the time at which cnm replaced the plugin with this name. Returns `None` if cnm has not replaced it, or if a
 /// plugin directory still has another project's binary of that name.
-fn time_of_replacement(runtime: &Runtime, name: &str) -> Option<SystemTime> {
+fn time_of_replacement(runtime: &Runtime, name: &str) -> Result<Option<SystemTime>, Error> {
     let mut replacement_times = Vec::new();
     let directories = runtime.path.split(':').chain(DEFAULT_CNI_PATH.split(':')).chain(BUNDLED_PLUGINS).map(Path::new);
-    for directory in directories.filter(|directory| directory.join(name).exists()) {
-        if !is_own_binary(&directory.join(name)).ok()? {
-            return None;
+    for directory in directories {
+        let binary = directory.join(name);
+        if if_present(&binary, fs::metadata(&binary))?.is_none() {
+            continue;
+        }
+        match is_own_binary(&binary) {
+            Ok(true) => {}
+            Err(error) if is_failed_read(&error) => return Err(Error::io("read", &binary, error)),
+            _ => return Ok(None),
         }
         // `cnm install` and the Debian package keep the replaced plugin as a hard link at one of these paths. Adding or
         // removing a hard link updates a file's ctime, so the backup's ctime is the time of the replacement.
-        let backups = [directory.join(REPLACED).join(name), directory.join(format!("{name}.distrib"))];
-        replacement_times.extend(backups.iter().filter_map(|backup| {
-            let backup = fs::symlink_metadata(backup).ok()?;
-            Some(Duration::new(backup.ctime().try_into().ok()?, backup.ctime_nsec().try_into().ok()?))
-        }));
+        for backup in [directory.join(REPLACED).join(name), directory.join(format!("{name}.distrib"))] {
+            replacement_times.extend(if_present(&backup, fs::symlink_metadata(&backup))?.and_then(|backup| {
+                Some(Duration::new(backup.ctime().try_into().ok()?, backup.ctime_nsec().try_into().ok()?))
+            }));
+        }
     }
-    Some(SystemTime::UNIX_EPOCH + replacement_times.into_iter().max()?)
+    Ok(replacement_times.into_iter().max().map(|time| SystemTime::UNIX_EPOCH + time))
+}
+
+/// Returns the `metadata` of the file at `path`, or `None` if no runtime finds a file there.
+fn if_present(path: &Path, metadata: io::Result<Metadata>) -> Result<Option<Metadata>, Error> {
+    match metadata {
+        Err(error) if error.raw_os_error().is_some_and(is_transient) => Err(Error::io("read", path, error)),
+        metadata => Ok(metadata.ok()),
+    }
 }
 
 /// The result of [`mark_endpoint`]: whether it has set the alias that marks a container's link as cnm's.
 enum Marking {
     Marked,
-    /// Nothing was changed: the link is gone, is already marked as cnm's, or has another alias.
+    /// Nothing was changed: the link is gone, is already marked as cnm's, or has another alias. Or the runtime may
+    /// still call another project's plugin.
     Skipped,
 }
 
-/// Sets cnm's alias on the link of an endpoint that another project's plugin has created.
-fn mark_endpoint(locator: &Locator, attachment: &Attachment) -> Result<Marking, Error> {
-    let endpoint = locator.locate(attachment);
+/// Sets cnm's alias on the link of an endpoint that another project's plugin has created, if cnm has replaced that
+/// plugin since.
+fn mark_endpoint(
+    runtime: &Runtime,
+    locator: &Locator,
+    replacement_times: &mut ReplacementTimes,
+    attachment: &Attachment,
+) -> Result<Marking, Error> {
+    let endpoint = locator.try_locate(attachment)?;
     // `Foreign` means that the link lacks the name or alias by which cnm recognises its own links.
     if endpoint.netns_state != NetnsState::Exists || endpoint.link_state != LinkState::Foreign {
         return Ok(Marking::Skipped);
@@ -115,6 +158,9 @@ fn mark_endpoint(locator: &Locator, attachment: &Attachment) -> Result<Marking, 
     let Some((netns, link)) = endpoint.link else { return Ok(Marking::Skipped) };
     // Never overwrite an alias: `host-device` stores the link's original name there.
     if !link.alias.is_empty() {
+        return Ok(Marking::Skipped);
+    }
+    if !predates_replacement(runtime, replacement_times, attachment)? {
         return Ok(Marking::Skipped);
     }
 

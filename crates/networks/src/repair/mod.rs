@@ -56,14 +56,19 @@ pub enum Outcome {
 /// its outcome, in the order of [`Runtime::attachments`].
 ///
 /// # Errors
-/// If the attachments cannot be read, or the links and rules of an overlay with `ingress` cannot be created.
+/// If an attachment cannot be read, or the links and rules of an overlay with `ingress` cannot be created. The other
+/// attachments are still repaired.
 pub fn repair(runtime: &Runtime, network: Option<&str>, mode: RepairMode) -> Result<Vec<(Attachment, Outcome)>, Error> {
     if mode != RepairMode::DryRun {
         daemon_socket::kill_hung_daemons().for_each(|name| {
             runtime.warn(format!("{name} did not answer, so cnm has killed it; cnm will restart it if needed"))
         });
     }
-    let mut attachments = runtime.attachments()?;
+    let content = runtime.cache.read()?;
+    runtime.warn_of_invalid_files(&content.invalid_files);
+    let completeness = content.check_complete();
+    let mut attachments = content.attachments;
+    attachments.retain(|attachment| !ingress::is_empty_sandbox(attachment));
     let host_attachments = attachments.clone();
     attachments.retain(|attachment| network.map_or(!attachment.is_loopback(), |name| attachment.network == name));
     let outcomes = repair_attachments(runtime, &attachments, &host_attachments, mode);
@@ -71,6 +76,7 @@ pub fn repair(runtime: &Runtime, network: Option<&str>, mode: RepairMode) -> Res
     if mode != RepairMode::DryRun {
         join_ingress_networks(runtime, network)?;
     }
+    completeness?;
     Ok(attachments.into_iter().zip(outcomes).collect())
 }
 
@@ -93,7 +99,10 @@ pub(crate) fn repair_attachments(
     // If several containers ask for the same host port, only one of them gets the port's connections. That must be the
     // oldest container, so it has to be repaired first. The newer ones (`later_publishers`) are left out of `order`,
     // and are repaired at the end, one at a time.
-    let later_publishers = held_ports::later_publishers(runtime, attachments);
+    let later_publishers = match held_ports::later_publishers(runtime, attachments) {
+        Ok(indexes) => indexes,
+        Err(error) => return attachments.iter().map(|_| Outcome::Failed(vec![error.clone()])).collect(),
+    };
     let mut order: Vec<usize> = (0..attachments.len()).filter(|index| !later_publishers.contains(index)).collect();
     // Move the first container of each network to the front, because its repair restores the links and rules that the
     // whole network shares. The sort key is `false` only for these containers, and `false` sorts first.
@@ -208,7 +217,7 @@ fn repair_attachment(
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
     // Find the container's network namespace and interface in the kernel.
-    let endpoint = locator.locate(listed_attachment);
+    let endpoint = locator.try_locate(listed_attachment)?;
     // Lock the sandbox, so that no other cnm process connects or disconnects it during the repair.
     //
     // There is one exception. If the interface is missing, `cnm repair --watch` (`HostOnly`) only reports the fault,
@@ -216,7 +225,7 @@ fn repair_attachment(
     // plugins.
     let is_only_reported = mode == RepairMode::HostOnly && endpoint.link_state == LinkState::Missing;
     let lock = if is_only_reported { None } else { lock(&endpoint.netns)? };
-    let Some(attachment) = runtime.cache.read_again(listed_attachment) else {
+    let Some(attachment) = runtime.cache.try_read_again(listed_attachment)? else {
         return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
     };
     if attachment != *listed_attachment {

@@ -15,7 +15,8 @@
 mod ufw_rules;
 
 use std::collections::HashSet;
-use std::path::Path;
+use std::fs;
+use std::io::ErrorKind;
 
 use cni::Error;
 use cni::json::Json;
@@ -200,11 +201,14 @@ fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
         }
         // This is the only case in which the setting is written: `acceptPublishedPorts` has no value, ufw has no
         // allow-list, and no earlier upgrade has migrated the settings.
-        None if !Path::new(UPGRADE_STAMP).exists() => {}
+        None if !fs::exists(UPGRADE_STAMP).map_err(|error| Error::io("read", UPGRADE_STAMP, error))? => {}
         _ => return Ok(Decision::NotNeeded),
     }
 
-    let existing = text::read(FILE).unwrap_or_else(|_| "{}".into());
+    let existing = match text::read(FILE) {
+        Err(error) if error.kind() == ErrorKind::NotFound => "{}".into(),
+        result => result.map_err(|error| Error::io("read", FILE, error))?,
+    };
     let mut settings = text::parse_typed(&existing, |text| Json::parse(text.as_bytes()))?;
     settings.set(ACCEPT_PUBLISHED_PORTS, Json::Bool(true));
     write(FILE, &format!("{}\n", settings.pretty()))?;

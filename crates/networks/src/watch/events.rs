@@ -209,7 +209,8 @@ pub(super) fn is_link_of_network(network: &str, configuration: &[u8], link: &Lin
         || String::from_utf8_lossy(configuration).contains(&format!("\"{}\"", link.name))
 }
 
-/// The sockets for the kernel's notifications. The nf_tables monitors are `None` if they cannot be opened.
+/// The sockets for the kernel's notifications. The nf_tables monitors are `None` until
+/// [`Monitors::subscribe_to_firewalls`] has opened them.
 pub(super) struct Monitors {
     host: HostMonitor,
     firewall: Option<FirewallMonitor>,
@@ -217,12 +218,33 @@ pub(super) struct Monitors {
 }
 
 impl Monitors {
+    /// Subscribes to the notifications of the host's links, addresses and routes.
     pub(super) fn open() -> io::Result<Self> {
-        Ok(Self {
-            host: HostMonitor::open()?,
-            firewall: FirewallMonitor::open().ok(),
-            sandboxes: SandboxMonitor::open().ok(),
-        })
+        Ok(Self { host: HostMonitor::open()?, firewall: None, sandboxes: None })
+    }
+
+    /// Opens the missing monitors for the firewalls of the host and of the sandboxes. A kernel without netfilter has no
+    /// firewall to watch, which is not an error.
+    pub(super) fn subscribe_to_firewalls(&mut self) -> io::Result<()> {
+        match self.open_missing() {
+            Err(error) if error.raw_os_error() == Some(Errno::EPROTONOSUPPORT as i32) => Ok(()),
+            result => result,
+        }
+    }
+
+    fn open_missing(&mut self) -> io::Result<()> {
+        if self.firewall.is_none() {
+            self.firewall = Some(FirewallMonitor::open()?);
+        }
+        if self.sandboxes.is_none() {
+            self.sandboxes = Some(SandboxMonitor::open()?);
+        }
+        Ok(())
+    }
+
+    /// Whether changes of the host's firewall are reported.
+    pub(super) fn watches_firewall(&self) -> bool {
+        self.firewall.is_some()
     }
 
     /// Waits until a notification arrives or the timeout expires, and returns the pending events.

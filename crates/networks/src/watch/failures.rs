@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use cni::Error;
 use model::Owner;
 use system::log;
 
@@ -23,6 +24,16 @@ pub(super) enum RepairTarget {
     Ingress { network: String },
     /// The task of updating this host after podman has created or removed overlay networks.
     PodmanNetworks,
+    /// The task of reading the saved results. While it fails, it is unknown which containers need a check.
+    SavedResults,
+    /// The task of reading the networks. While it fails, it is unknown which overlays need a check.
+    Networks,
+    /// The task of deleting stale firewall rules.
+    StaleRules,
+    /// The task of letting the host's uplinks accept IPv6 router advertisements.
+    Uplinks,
+    /// The task of subscribing to the notifications of nf_tables.
+    Subscription,
 }
 
 struct Failure {
@@ -55,6 +66,16 @@ impl Failures {
             }
         };
         self.0.insert(target, Failure { pause, retry_at: now + pause, logged });
+    }
+
+    /// Records the `result` of a task: schedules a retry after an error, and otherwise forgets an earlier failure.
+    /// `task` is a verb and its object, for the log.
+    pub(super) fn record(&mut self, target: RepairTarget, task: &str, result: Result<(), Error>) {
+        match result {
+            Ok(()) if self.remove(&target) => log::info(format!("cnm can {task} again")),
+            Ok(()) => {}
+            Err(error) => self.add(target, format!("cannot {task}, trying again: {}", one_line(&[error])), None),
+        }
     }
 
     pub(super) fn contains(&self, target: &RepairTarget) -> bool {
@@ -93,4 +114,9 @@ impl Failures {
     pub(super) fn next_retry(&self) -> Option<Instant> {
         self.0.values().map(|failure| failure.retry_at).min()
     }
+}
+
+/// Joins errors into a single log line.
+pub(super) fn one_line(errors: &[Error]) -> String {
+    Vec::from_iter(errors.iter().map(Error::to_string)).join("; ").replace(char::is_control, " ")
 }

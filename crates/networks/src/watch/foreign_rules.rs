@@ -11,6 +11,8 @@
 //! - cnm marks its bridges with a link alias, but the alias stays when `cnm uninstall --restore-plugins` brings the
 //!   reference plugins back.
 
+use cni::Error;
+use libcni::plugin_choice::PluginOrigin;
 use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
 use model::RuleOwnerId;
@@ -25,11 +27,16 @@ const PLUGINS_WITH_CHAINS: [&str; 3] = ["bridge", "portmap", "ptp"];
 ///
 /// That is the case if the container's network uses `bridge`, `portmap` or `ptp`, and the installed binary of that
 /// plugin is from another project. If the network's configuration cannot be found, all three plugins are checked.
-pub(super) fn may_belong_to_other_plugin(runtime: &Runtime, rule_owner: &RuleOwnerId) -> bool {
-    let RuleOwnerId::Container(owner) = rule_owner else { return false };
+pub(super) fn may_belong_to_other_plugin(runtime: &Runtime, rule_owner: &RuleOwnerId) -> Result<bool, Error> {
+    let RuleOwnerId::Container(owner) = rule_owner else { return Ok(false) };
     let mut plugin_names = PLUGINS_WITH_CHAINS.to_vec();
     if let Ok(network) = store::network(runtime, &owner.network) {
         plugin_names.retain(|name| network.has_plugin(PluginKind::from_name(name)));
     }
-    plugin_names.iter().any(|name| runtime.find_foreign_plugin(name).is_some())
+    for name in plugin_names {
+        if runtime.plugin_origin(name)? == PluginOrigin::Foreign {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

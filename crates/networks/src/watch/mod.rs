@@ -28,10 +28,10 @@ use system::daemon::{UPGRADE_INTERVAL, watch_binary};
 use system::{lock, log};
 
 use crate::repair::host;
-use events::{Event, EventSummary, Monitors};
-use failures::Failures;
+use events::{CheckScope, Event, EventSummary, Monitors};
+use failures::{Failures, RepairTarget};
 use round::{KnownAttachments, Round};
-use schedule::{RoundOutcome, SAMPLE_INTERVAL, Schedule};
+use schedule::{RoundOutcome, Schedule};
 
 /// How long the watcher waits for a lock. It is short, so that one locked container does not delay the repair of other
 /// containers for long.
@@ -81,7 +81,7 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
         }
         let now = Instant::now();
         if now >= watcher.next_round() {
-            watcher.run_round(now);
+            watcher.run_round(now, &mut monitors);
         }
     }
 }
@@ -146,8 +146,11 @@ impl<'a> Watcher<'a> {
     }
 
     /// Handles the recorded events, and the periodic checks and retries that are due.
-    fn run_round(&mut self, start: Instant) {
-        let summary = self.take_summary(start);
+    fn run_round(&mut self, start: Instant, monitors: &mut Monitors) {
+        let mut summary = self.take_summary(start);
+        if self.is_first_round || self.failures.is_due(&RepairTarget::Subscription) {
+            self.subscribe(monitors, &mut summary);
+        }
         // A link has come up, or has got an address or a default route. Failed repairs may succeed this time.
         if summary.has_link_improved {
             self.failures.retry_soon();
@@ -157,8 +160,11 @@ impl<'a> Watcher<'a> {
         // have become an uplink.
         //
         // Skip this step if the user watches only one network, because the uplinks belong to the whole host.
-        if self.network.is_none() && (summary.has_link_improved || self.is_first_round) {
-            accept_router_advertisements();
+        let may_have_new_uplink = summary.has_link_improved || self.is_first_round;
+        if self.network.is_none() && (may_have_new_uplink || self.failures.is_due(&RepairTarget::Uplinks)) {
+            let result = host::accept_advertisements().map(|changes| changes.into_iter().for_each(log::info));
+            let task = "let the host's uplinks accept IPv6 router advertisements (accept_ra=2)";
+            self.failures.record(RepairTarget::Uplinks, task, result);
         }
 
         let is_retry_due = self.failures.next_retry().is_some_and(|time| time <= Instant::now());
@@ -174,8 +180,21 @@ impl<'a> Watcher<'a> {
         // before this message then concerns damage that already existed when the watcher started.
         if self.is_first_round {
             self.is_first_round = false;
-            log::info(format!("cnm {} is watching the firewall and the links of this host", cni::OWN_VERSION));
+            let watched = if monitors.watches_firewall() { "the firewall and the links" } else { "the links" };
+            log::info(format!("cnm {} is watching {watched} of this host", cni::OWN_VERSION));
         }
+    }
+
+    /// Subscribes to the firewalls' notifications. After a new subscription, `summary` asks for a check of everything,
+    /// because the changes before the subscription are unknown.
+    fn subscribe(&mut self, monitors: &mut Monitors, summary: &mut EventSummary) {
+        let has_watched_firewall = monitors.watches_firewall();
+        let result = monitors.subscribe_to_firewalls().map_err(|error| Error::internal(error.to_string()));
+        if result.is_ok() || monitors.watches_firewall() != has_watched_firewall {
+            summary.scope = CheckScope::All;
+            summary.has_firewall_changed = true;
+        }
+        self.failures.record(RepairTarget::Subscription, "subscribe to the notifications of firewall changes", result);
     }
 
     /// Returns what the round that begins at `start` must check, and clears the recorded events.
@@ -203,28 +222,7 @@ impl<'a> Watcher<'a> {
         // `batched` reuses one process for the calls of each cnm plugin, which is faster for many containers.
         let round =
             Round { runtime: self.runtime.batched(), network: self.network, summary, failures: &mut self.failures };
-        match round.run(&mut self.known_attachments) {
-            Ok(outcome) => self.schedule.end_round(start, Instant::now(), outcome),
-            Err(error) => {
-                self.schedule.end_round(start, Instant::now(), RoundOutcome::NothingRepaired);
-                log::error(format!("{error}; trying again in {SAMPLE_INTERVAL:?}"));
-                // The round as a whole has failed, not just the repair of one container. Forget the pending retries of
-                // single containers, and schedule a check of all containers instead.
-                self.failures = Failures::default();
-                self.schedule.next_full_check = start + SAMPLE_INTERVAL;
-            }
-        }
-    }
-}
-
-/// Sets `accept_ra=2` on each uplink (an interface with a default route) that ignores IPv6 router advertisements
-/// because forwarding is on. Logs the changes or the error.
-fn accept_router_advertisements() {
-    match host::accept_advertisements() {
-        Ok(changes) => changes.into_iter().for_each(log::info),
-        Err(error) => log::error(format!(
-            "cannot enable IPv6 router advertisements (accept_ra=2) on the host's uplink interfaces: {error}; the \
-             host may lose its IPv6 default route; correct the error, and run `cnm repair`"
-        )),
+        let outcome = round.run(&mut self.known_attachments);
+        self.schedule.end_round(start, Instant::now(), outcome);
     }
 }

@@ -33,7 +33,8 @@ pub(super) fn start(runtime: Runtime) -> io::Result<Receiver<Event>> {
 struct KnownFiles {
     host_settings: Result<FirewallSettings, KernelError>,
     network_files: Vec<SystemTime>,
-    network_settings: Vec<(String, Json)>,
+    /// `None` if the networks could not be read.
+    network_settings: Option<Vec<(String, Json)>>,
     podman_networks: Vec<(u64, Option<SystemTime>)>,
     saved_results: [Option<SystemTime>; 3],
 }
@@ -73,10 +74,10 @@ fn poll(runtime: &Runtime, mut known: KnownFiles, sender: &Sender<Event>) {
         if has_changed(&mut known.host_settings, FirewallSettings::read()) {
             events.push(Event::FirewallSettings);
         }
-        // Parse the networks' files only if one of them was modified.
-        if has_changed(&mut known.network_files, modification_times(config_dir))
-            && has_changed(&mut known.network_settings, read_network_settings(config_dir))
-        {
+        // Parse the networks' files only if one of them was modified, or if the last attempt has failed.
+        let must_parse =
+            has_changed(&mut known.network_files, modification_times(config_dir)) || known.network_settings.is_none();
+        if must_parse && has_changed(&mut known.network_settings, read_network_settings(config_dir)) {
             events.push(Event::FirewallSettings);
         }
 
@@ -104,10 +105,12 @@ fn modification_times(directory: &Path) -> Vec<SystemTime> {
 }
 
 /// Returns each network's name and its value of `acceptPublishedPorts`, omitting networks without that key. Other keys
-/// need no polling, because changing them does not affect running containers.
-fn read_network_settings(directory: &Path) -> Vec<(String, Json)> {
-    let networks = read_directory(directory).unwrap_or_default().networks;
-    networks.iter().filter_map(|network| Some((network.name.clone(), accept_published_ports_of(network)?))).collect()
+/// need no polling, because changing them does not affect running containers. Returns `None` if reading has failed.
+fn read_network_settings(directory: &Path) -> Option<Vec<(String, Json)>> {
+    let networks = read_directory(directory).ok()?.networks;
+    let settings =
+        networks.iter().filter_map(|network| Some((network.name.clone(), accept_published_ports_of(network)?)));
+    Some(settings.collect())
 }
 
 /// Stores the `current` value in `known`, and returns whether the value has changed.

@@ -8,11 +8,13 @@
 //! Checking every container is slow. So after an event that may be harmless, a round checks one container of each
 //! network (a *sample*). It checks the network's other containers only if the sample is not intact.
 
+use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::SystemTime;
 
 use cni::{Code, Error};
 use libcni::cache::Attachment;
+use libcni::configuration::NetworkConfig;
 use libcni::container;
 use libcni::endpoint::{LinkState, Locator, NetnsState};
 use libcni::repair::RepairMode;
@@ -22,7 +24,7 @@ use netfilter::HostFirewall;
 use system::log;
 
 use super::events::{CheckScope, EventSummary, is_link_of_network, needs_link};
-use super::failures::{Failures, RepairTarget};
+use super::failures::{Failures, RepairTarget, one_line};
 use super::foreign_rules::may_belong_to_other_plugin;
 use super::schedule::RoundOutcome;
 use crate::ingress;
@@ -56,9 +58,25 @@ struct RepairedAttachment {
 
 impl Round<'_> {
     /// Checks and repairs the containers and networks that may be broken, and retries the failed repairs that are due.
-    pub(super) fn run(mut self, known_attachments: &mut KnownAttachments) -> Result<RoundOutcome, Error> {
+    pub(super) fn run(mut self, known_attachments: &mut KnownAttachments) -> RoundOutcome {
         self.repair_host();
-        let (mut selected, mut unchecked) = self.select_attachments(known_attachments)?;
+        let repaired = self.repair_containers(known_attachments);
+
+        let new_overlays = self.follow_podman();
+        let listed = ingress::networks(&self.runtime).map(|networks| self.repair_overlays(&networks, &new_overlays));
+        if listed.is_err() {
+            // The retry checks every overlay, so it replaces the retries of single overlays.
+            self.failures.retain(|target| !matches!(target, RepairTarget::Ingress { .. }));
+        }
+        self.failures.record(RepairTarget::Networks, "read the networks", listed);
+
+        self.log_repairs(&repaired);
+        if repaired.is_empty() { RoundOutcome::NothingRepaired } else { RoundOutcome::Repaired }
+    }
+
+    /// Checks and repairs the containers that may be broken, and returns the repaired attachments.
+    fn repair_containers(&mut self, known_attachments: &mut KnownAttachments) -> Vec<RepairedAttachment> {
+        let (mut selected, mut unchecked) = self.select_attachments(known_attachments);
         let samples =
             if self.summary.scope == CheckScope::Sample { self.choose_samples(&unchecked) } else { HashSet::new() };
         selected.extend(unchecked.extract_if(.., |attachment| samples.contains(&attachment.owner())));
@@ -70,35 +88,53 @@ impl Round<'_> {
         unchecked.retain(|attachment| has_sampled && damaged_networks.contains(&attachment.network));
         let (also_repaired, _) = self.repair(&unchecked);
         repaired.extend(also_repaired);
-
-        let new_overlays = self.follow_podman();
-        let join_result = self.join_ingress_networks(&new_overlays);
-        self.log_repairs(&repaired);
-        join_result?;
-        Ok(if repaired.is_empty() { RoundOutcome::NothingRepaired } else { RoundOutcome::Repaired })
+        repaired
     }
 
     /// Cleans up after another program has changed the firewall, because that program may have restored an old ruleset.
     /// Converts cnm's tables to the current layout, and deletes stale rules.
     ///
     /// This affects the whole host, so it is skipped if the user has limited the watcher to one network.
-    fn repair_host(&self) {
-        if self.network.is_some() || !self.summary.has_firewall_changed {
-            return;
+    fn repair_host(&mut self) {
+        let is_due = self.summary.has_firewall_changed || self.failures.is_due(&RepairTarget::StaleRules);
+        if self.network.is_none() && is_due {
+            let result = self.delete_stale_rules();
+            self.failures.record(RepairTarget::StaleRules, "delete stale firewall rules", result);
         }
+    }
+
+    fn delete_stale_rules(&self) -> Result<(), Error> {
         // COMPAT(0.2.0): `nft -f` may have restored tables that cnm 0.2.0 or earlier created. CHECK does not report
         // their old layout as damage, so upgrade the tables here.
-        let upgraded = HostFirewall::new(linux::is_own_address).upgrade().map_err(Error::from);
-        match upgraded.and_then(|()| {
-            // Keep the rules that another project's plugin may be responsible for deleting.
-            host::delete_stale_rules(&|rule_owner| !may_belong_to_other_plugin(&self.runtime, rule_owner))
-        }) {
-            Ok(deleted) => deleted.into_iter().for_each(log::warn),
-            Err(error) => log::error(format!(
-                "cannot delete stale firewall rules: {}; run `cnm repair` to retry",
-                one_line(&[error])
-            )),
-        }
+        HostFirewall::new(linux::is_own_address).upgrade()?;
+
+        // Keep the rules that another project's plugin may be responsible for deleting, also if that is unknown.
+        let failure = Cell::new(None);
+        let deleted =
+            host::delete_stale_rules(&|rule_owner| match may_belong_to_other_plugin(&self.runtime, rule_owner) {
+                Ok(is_foreign) => !is_foreign,
+                Err(error) => {
+                    failure.set(Some(error));
+                    false
+                }
+            })?;
+        deleted.into_iter().for_each(log::warn);
+        failure.into_inner().map_or(Ok(()), Err)
+    }
+
+    /// Returns the saved attachments that can be read. If some cannot, schedules a retry.
+    fn read_attachments(&mut self) -> Vec<Attachment> {
+        let mut attachments = Vec::new();
+        let result = self.runtime.cache.read().and_then(|content| {
+            let completeness = content.check_complete();
+            if completeness.is_ok() {
+                self.runtime.warn_of_invalid_files(&content.invalid_files);
+            }
+            attachments = content.attachments;
+            completeness
+        });
+        self.failures.record(RepairTarget::SavedResults, "list all containers", result);
+        attachments
     }
 
     fn is_watched(&self, network: &str) -> bool {
@@ -109,19 +145,29 @@ impl Round<'_> {
     /// be broken or are due for a retry, and the second list has the rest.
     ///
     /// Also updates `known_attachments`, and forgets the failures of attachments that are gone.
-    fn select_attachments(
-        &mut self,
-        known_attachments: &mut KnownAttachments,
-    ) -> Result<(Vec<Attachment>, Vec<Attachment>), Error> {
+    fn select_attachments(&mut self, known_attachments: &mut KnownAttachments) -> (Vec<Attachment>, Vec<Attachment>) {
         let mut selected = Vec::new();
         let mut unchecked = Vec::new();
         let mut existing_targets = HashSet::new();
-        let attachments = self.runtime.attachments()?;
+        // A container that an earlier round could not list may have any damage.
+        let checks_all = self.summary.scope == CheckScope::All || self.failures.contains(&RepairTarget::SavedResults);
+        let mut attachments = self.read_attachments();
+        attachments.retain(|attachment| self.is_watched(&attachment.network));
         let locator = Locator::default();
         let previous_attachments = std::mem::take(known_attachments);
-        let EventSummary { scope, links, sandboxes, has_new_results, .. } = &self.summary;
-        for attachment in attachments.into_iter().filter(|attachment| self.is_watched(&attachment.network)) {
-            let endpoint = locator.locate(&attachment);
+        let EventSummary { links, sandboxes, has_new_results, .. } = &self.summary;
+        for attachment in attachments {
+            let target = RepairTarget::Endpoint(attachment.owner());
+            let endpoint = match locator.try_locate(&attachment) {
+                Ok(endpoint) => endpoint,
+                Err(error) => {
+                    let message =
+                        format!("cannot check {}, trying again: {}", describe(&attachment), one_line(&[error]));
+                    self.failures.add(target.clone(), message, self.summary.describe_causes());
+                    existing_targets.insert(target);
+                    continue;
+                }
+            };
             // Skip the containers that other projects' plugins have connected. A link in the state `Marked` or `Moved`
             // was created by cnm. A `Missing` link may have been created by cnm, so its container is watched, too.
             let may_belong_to_cnm =
@@ -130,9 +176,8 @@ impl Round<'_> {
                 continue;
             }
 
-            let target = RepairTarget::Endpoint(attachment.owner());
             let saved_result = (attachment.owner(), self.runtime.cache.saved_at(&attachment));
-            let is_selected = *scope == CheckScope::All
+            let is_selected = checks_all
                 || self.failures.is_due(&target)
                 || (*has_new_results && !previous_attachments.contains(&saved_result))
                 || endpoint.netns_id.is_some_and(|id| sandboxes.contains(&id))
@@ -143,7 +188,7 @@ impl Round<'_> {
         }
         self.failures
             .retain(|target| !matches!(target, RepairTarget::Endpoint(_)) || existing_targets.contains(target));
-        Ok((selected, unchecked))
+        (selected, unchecked)
     }
 
     /// Chooses the *samples*: one attachment of each network, which is checked on behalf of the network's other
@@ -179,7 +224,7 @@ impl Round<'_> {
         for (attachment, outcome) in attachments.iter().zip(outcomes) {
             let target = RepairTarget::Endpoint(attachment.owner());
             let network = &attachment.network;
-            let name = format!("{} in network {network}", container::describe(attachment));
+            let name = describe(attachment);
             let has_failed_before = self.failures.contains(&target);
             match outcome {
                 // Schedule a retry, and log the failure only if the retry fails, too. `Failures::add` does not log an
@@ -254,34 +299,29 @@ impl Round<'_> {
     /// (Kubernetes pods). This host sends packets through these overlays to containers on other hosts, so it needs them
     /// even if it has no container in them.
     ///
-    /// `ingress::join` restores an overlay by connecting a temporary network namespace to it. That is too costly for
-    /// the periodic checks, so it is done only in these cases:
-    ///
-    /// - An event may have damaged the overlay.
-    /// - An earlier attempt has failed, and its retry is due.
-    /// - podman has just created the overlay, so it is listed in `new_overlays`.
-    fn join_ingress_networks(&mut self, new_overlays: &[String]) -> Result<(), Error> {
-        let networks = ingress::networks(&self.runtime)?;
+    /// `new_overlays` names the overlays that podman has just created.
+    fn repair_overlays(&mut self, networks: &[NetworkConfig], new_overlays: &[String]) {
         self.failures.retain(|target| match target {
             RepairTarget::Ingress { network } => networks.iter().any(|other| other.name == *network),
-            RepairTarget::Endpoint(_) | RepairTarget::PodmanNetworks => true,
+            _ => true,
         });
 
-        let EventSummary { scope, causes, links, .. } = &self.summary;
         for network in networks {
             let name = &network.name;
-            let target = RepairTarget::Ingress { network: network.name.clone() };
-            // A `scope` other than `OnlyAffected` comes either from an event that may have damaged any network, or from
-            // a periodic check. Only the event is a reason to restore the overlay. An event adds its description to
-            // `causes`, while a periodic check leaves `causes` empty.
-            let may_need_join = (*scope != CheckScope::OnlyAffected && !causes.is_empty())
-                || new_overlays.contains(name)
-                || links.iter().any(|link| is_link_of_network(name, &network.bytes, link));
-            if !self.is_watched(name) || !(may_need_join || self.failures.is_due(&target)) {
+            let target = RepairTarget::Ingress { network: name.clone() };
+            if !self.is_watched(name) {
                 continue;
             }
+            let result = if new_overlays.contains(name) || self.failures.is_due(&target) || self.may_be_damaged(network)
+            {
+                ingress::join(&self.runtime, network)
+            } else if self.summary.scope == CheckScope::Sample && !self.failures.contains(&target) {
+                self.restore_legacy_rules(network)
+            } else {
+                continue;
+            };
 
-            match ingress::join(&self.runtime, &network) {
+            match result {
                 Ok(()) if self.failures.remove(&target) => log::info(format!("network {name} is intact again")),
                 Ok(()) => {}
                 Err(error) => {
@@ -289,6 +329,32 @@ impl Round<'_> {
                     self.failures.add(target, message, self.summary.describe_causes());
                 }
             }
+        }
+    }
+
+    /// Whether an event may have damaged an overlay, or whether a check of everything is due.
+    fn may_be_damaged(&self, network: &NetworkConfig) -> bool {
+        let EventSummary { scope, causes, links, .. } = &self.summary;
+        // The scope `Sample` comes either from an event, which adds its description to `causes`, or from the timer.
+        *scope == CheckScope::All
+            || (*scope == CheckScope::Sample && !causes.is_empty())
+            || self.failures.contains(&RepairTarget::Networks)
+            || links.iter().any(|link| is_link_of_network(&network.name, &network.bytes, link))
+    }
+
+    /// Restores an overlay if its rules in the legacy iptables, which sends no notifications, have changed.
+    ///
+    /// The rules are compared first, because `ingress::join` connects a temporary network namespace. That is too costly
+    /// to do every minute.
+    fn restore_legacy_rules(&self, network: &NetworkConfig) -> Result<(), Error> {
+        let Some(bridge) = network.bridge_name() else { return Ok(()) };
+        let mut firewall = HostFirewall::new(linux::is_own_address);
+        let differences = firewall.compare_legacy_accepts(&bridge)?;
+        let Some(difference) = differences.first() else { return Ok(()) };
+
+        ingress::join(&self.runtime, network)?;
+        if !firewall.compare_legacy_accepts(&bridge)?.contains(difference) {
+            log::warn(format!("repaired network {}: {difference}", network.name));
         }
         Ok(())
     }
@@ -310,7 +376,7 @@ impl Round<'_> {
     }
 }
 
-/// Joins errors into a single log line.
-fn one_line(errors: &[Error]) -> String {
-    Vec::from_iter(errors.iter().map(Error::to_string)).join("; ").replace(char::is_control, " ")
+/// Describes an attachment for the log, like `web (eth0) in network shop`.
+fn describe(attachment: &Attachment) -> String {
+    format!("{} in network {}", container::describe(attachment), attachment.network)
 }

@@ -42,7 +42,7 @@ const BACK_OFF_LIMIT: Duration = Duration::from_secs(8);
 const BACK_OFF_PER_ROUND_DURATION: u32 = 50;
 /// How often one container of each network is checked even without an event. This finds changes by the legacy iptables,
 /// which sends no notifications.
-pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
 /// How often all containers are checked.
 const FULL_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -51,7 +51,7 @@ const FULL_INTERVAL: Duration = Duration::from_secs(600);
 pub(super) enum RoundOutcome {
     /// The round was skipped, because no container needed a check.
     Skipped,
-    /// The round repaired no container, or ended with an error.
+    /// The round repaired no container.
     NothingRepaired,
     /// The round repaired at least one container.
     Repaired,
@@ -74,7 +74,7 @@ pub(super) struct Schedule {
     /// watcher's next reaction to that kind.
     back_offs: BTreeMap<String, BackOff>,
     next_sample_check: Instant,
-    pub(super) next_full_check: Instant,
+    next_full_check: Instant,
     /// The end of the pause after a repair. No round begins before this time.
     not_before: Instant,
 }

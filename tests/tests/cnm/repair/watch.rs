@@ -219,9 +219,46 @@ fn events_that_need_no_repair_are_checked_less_and_less() {
     watcher.wait_for("repaired 1 connection");
 }
 
+/// Creates an overlay with ingress and without containers.
+fn create_ingress_overlay(host: &TestHost) {
+    host.cnm("network create -d overlay --disable-dns -o ingress -o vni=96 --subnet 10.96.0.0/16 shop");
+}
+
+#[test]
+fn an_overlay_without_containers_is_restored_when_the_watcher_starts() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    create_ingress_overlay(&host);
+    host.run("nft flush ruleset");
+    host.run("ip link delete vx96");
+
+    let _watcher = Watcher::start(&host, "/run/conf");
+    host.run("ip link show vx96");
+    assert!(!host.ruleset().mentions("accept-ov96").is_empty());
+    assert_eq!(host.saved_results(), [""; 0]);
+}
+
 /// These tests are slow, because they wait for timeouts.
 mod slow {
     use super::*;
+
+    #[test]
+    fn an_overlay_without_containers_gets_its_rules_in_the_legacy_iptables_back() {
+        let host = TestHost::new();
+        host.use_legacy_iptables();
+        host.run("iptables -P FORWARD DROP");
+        let _outside = host.outside();
+        create_ingress_overlay(&host);
+        let rules = host.run("iptables -S");
+        let watcher = Watcher::start(&host, "/run/conf");
+
+        #[expect(clippy::disallowed_methods, reason = "no event shows that the next periodic check is near")]
+        std::thread::sleep(std::time::Duration::from_secs(45));
+        host.run("iptables -F");
+        host.run("iptables -X");
+        watcher.wait_for("repaired network shop: legacy iptables");
+        assert_eq!(host.run("iptables -S"), rules);
+    }
 
     #[test]
     fn a_resolver_that_does_not_answer_is_replaced() {
