@@ -27,6 +27,14 @@ pub fn eventually<T>(what: &str, ask: impl FnMut() -> Result<T, String>) -> T {
     repeat(CONDITION_TIMEOUT, ask).unwrap_or_else(|why| panic!("{what}: {why}"))
 }
 
+/// Like [`eventually`], for a test that goes on after a timeout.
+///
+/// # Errors
+/// Returns the last error of `ask`.
+pub fn try_eventually<T>(ask: impl FnMut() -> Result<T, String>) -> Result<T, String> {
+    repeat(CONDITION_TIMEOUT, ask)
+}
+
 /// Repeats `ask` until it returns `Ok`, or until `limit` has passed.
 ///
 /// # Errors

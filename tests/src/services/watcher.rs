@@ -41,12 +41,23 @@ impl<'a> Watcher<'a> {
     /// Like [`Watcher::start`], with another `CNI_PATH`.
     #[must_use]
     pub fn with_path(host: &'a Host, networks: &str, path: &str) -> Self {
-        let directory = host.plugins().directory();
-        let command = format!("NETCONFPATH={networks} CNI_PATH={path} exec {directory}/cnm repair --watch 2>{LOG}");
-        host.write_file(LOG, "");
-        let watcher = Self { host, process: host.start("sh", &["-c", &command]), _plugins: BatchPlugins(host) };
+        let watcher = Self::spawn(host, networks, path, "");
         watcher.wait_for("is watching");
         watcher
+    }
+
+    /// Starts the watcher after the words in `wrapper`, which a [`Fault`](crate::Fault) provides. Does not wait.
+    #[must_use]
+    pub fn with_wrapper(host: &'a Host, networks: &str, wrapper: &str) -> Self {
+        Self::spawn(host, networks, host.plugins().directory(), wrapper)
+    }
+
+    fn spawn(host: &'a Host, networks: &str, path: &str, wrapper: &str) -> Self {
+        let directory = host.plugins().directory();
+        let command =
+            format!("NETCONFPATH={networks} CNI_PATH={path} exec {wrapper} {directory}/cnm repair --watch 2>{LOG}");
+        host.write_file(LOG, "");
+        Self { host, process: host.start("sh", &["-c", &command]), _plugins: BatchPlugins(host) }
     }
 
     /// Returns the lines of the watcher's log.

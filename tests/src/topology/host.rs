@@ -315,6 +315,13 @@ impl Host {
         Snapshot::take(&all)
     }
 
+    /// Like [`Host::snapshot`], but faster, because it omits the sandboxes.
+    #[must_use]
+    #[track_caller]
+    pub fn snapshot_without_sandboxes(&self) -> Snapshot {
+        Snapshot::take(&[&self.namespace])
+    }
+
     /// Checks that the state equals `before` within 30 seconds. The kernel completes some changes after the plugin has
     /// ended.
     ///

@@ -1,6 +1,6 @@
 //! What cnm has not created is not changed.
 
-use cnm_tests::{Plugins, Watcher};
+use cnm_tests::{Fault, Plugins, Watcher};
 
 use super::{PORT, add_lan, add_web, cnm_with, states, wait_for_port};
 use crate::test_host::TestHost;
@@ -106,6 +106,37 @@ fn containers_of_replaced_plugins_are_repaired_if_no_other_copy_is_left() {
     host.cnm("disconnect lan one");
     assert_eq!(one.links().len(), 1);
     assert_eq!(host.ruleset().mentions("8080"), Vec::<String>::new());
+}
+
+#[test]
+fn upgrade_says_why_it_has_not_taken_a_container_over() {
+    let host = TestHost::new();
+    add_web(&host);
+    let _one = host.sandbox("one");
+    let reference = Plugins::reference();
+    cnm_with(&host, reference.directory(), "connect web one");
+    host.run(&format!("install -D {} /run/opt/replaced-by-cnm/bridge", reference.program("bridge").display()));
+    host.run(&format!("cp -rs {}/. /run/opt", host.plugins().directory()));
+    for directory in ["/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni"] {
+        let _ = host.try_run(&format!("mount -t tmpfs none {directory}"));
+    }
+    let veth = host.links().into_iter().find(|link| link.name.starts_with("veth")).unwrap().name;
+    let upgrade = |wrapper: &str| {
+        let unmark = format!("ip link set {veth} alias ''");
+        let cnm = format!("NETCONFPATH=/run/conf CNI_PATH=/run/opt exec {wrapper} /run/opt/cnm upgrade");
+        host.start("sh", &["-ec", &format!("{unmark}; {cnm}")]).finish()
+    };
+
+    // The first upgrade also gives the container's namespace an id, so it makes other requests than the later ones.
+    assert!(upgrade("").expect_success().contains("has taken over: 1\n"));
+    let _ = upgrade(&Fault::recorder()).expect_success();
+    let faults = Fault::list(&host);
+    let set_alias = faults.iter().find(|fault| fault.is_single() && fault.mentions("IFLA_IFALIAS")).unwrap();
+    let warnings = upgrade(&set_alias.injector(&host)).error_text();
+    for part in ["cannot take over one (eth0) in network web: ", "os error 12", "run `cnm upgrade` again"] {
+        assert!(warnings.contains(part), "{warnings}");
+    }
+    assert!(upgrade("").expect_success().contains("has taken over: 1\n"));
 }
 
 /// whereabouts fails every CHECK, and its ADD reserves another address.
