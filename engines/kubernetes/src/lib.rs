@@ -1,17 +1,19 @@
 //! Sets up the Kubernetes pod network on one node. Most clusters use [`routed`]; [`overlay`] is for clusters that were
 //! installed with cnm 0.2.0.
 //!
-//! The binary `cnm-kubernetes` runs as a daemon on each node, and has the client for the Kubernetes API. This library
-//! has all the code that needs no API client, so it can be tested without a cluster.
+//! The binary `cnm-kubernetes` runs as a daemon on each node, and connects this library to the Kubernetes API. The
+//! library can be tested without a cluster.
 
 #![forbid(unsafe_code)]
 
+pub mod api_watch;
 pub mod conflist;
 pub mod daemon;
 pub mod files;
 pub mod install;
 pub mod network_file;
 pub mod node_api;
+mod outage;
 pub mod overlay;
 pub mod policy;
 pub mod routed;

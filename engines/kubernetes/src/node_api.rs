@@ -10,6 +10,8 @@ pub enum NodeEvent {
     /// One node was added, changed or deleted. The fields are the node's name and its new state. The state is `None`
     /// for a deleted node.
     One(String, Option<Node>),
+    /// The watch has delivered all changes since its last failure.
+    CaughtUp,
 }
 
 /// Whether a node's pods reach the rest of the cluster. They count as cut off if the node has a *critical* problem,

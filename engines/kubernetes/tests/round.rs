@@ -9,7 +9,7 @@ use cnm_kubernetes::files;
 use cnm_kubernetes::node_api::NodeEvent;
 use cnm_kubernetes::routed::RoutedNode;
 use cnm_kubernetes::settings::Settings;
-use cnm_tests::{Host, Lan};
+use cnm_tests::{Host, Lan, eventually};
 use futures_util::FutureExt;
 use pod_routes::{Node, Nodes, Update};
 use problem::Problem;
@@ -258,12 +258,20 @@ fn a_lost_api_is_reported_until_it_answers_again() {
     let mut node = TestNode::listed(&lan, 1);
     node.run_round();
 
+    // A short outage leaves the node ready.
     node.daemon.handle(Err(anyhow!("connection refused")));
-    node.daemon.recheck_api(async || false).now_or_never().unwrap();
-    assert_unready(&node.run_round(), "requests to the Kubernetes API fail");
+    let problems = node.run_round();
+    assert!(problems.len() == 1 && problems[0].is_warning(), "{problems:?}");
 
-    node.daemon.handle(Err(anyhow!("connection refused")));
-    node.daemon.recheck_api(async || true).now_or_never().unwrap();
+    // Each round passes a changed node, which does not show that the watch has caught up.
+    eventually("the node becomes unready", || {
+        let problems = node.run_round();
+        if problems.iter().any(Problem::is_critical) { Ok(()) } else { Err(format!("{problems:?}")) }
+    });
+    node.daemon.handle(Err(anyhow!("status 429")));
+    assert_unready(&node.run_round(), "does not learn of new nodes: status 429");
+
+    node.send(NodeEvent::CaughtUp);
     assert_eq!(node.run_round(), []);
 }
 

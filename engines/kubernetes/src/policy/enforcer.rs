@@ -11,6 +11,8 @@
 //!
 //! A *sandbox* is the network namespace of a pod on this node. The enforcer identifies it by the pod's host-side veth.
 
+mod report;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -23,9 +25,10 @@ use netfilter::Conntrack;
 use netfilter::policy_table::PolicyTable;
 use network_policy::{Cluster, Kind, ObjectName, Translator};
 use pod_routes::policies;
-use problem::Problem;
 
+pub use self::report::Report;
 use super::sandboxes;
+use crate::outage::Outage;
 
 /// The pause between two full checks of the policies' nftables table, as a multiple of the last check's duration. The
 /// factor 100 limits the checks to 1 % of the time.
@@ -57,23 +60,10 @@ pub enum ObjectEvent {
     Deleted(ObjectName),
     /// The API has finished listing all objects of the kind. Any object that is not named here was deleted.
     Listed(BTreeSet<ObjectName>),
-    /// The watch has failed, and is being retried.
+    /// The watch has failed, and is being retried. The node is behind the API until `Listed` or `CaughtUp`.
     Failed(String),
-    /// The API answers again after a failure.
-    Recovered,
-}
-
-/// The state of the enforcement, for `cnm status` and the metrics.
-#[derive(Debug, Clone, Default)]
-pub struct Report {
-    /// What keeps policies from being enforced.
-    pub problems: Vec<Problem>,
-    /// The number of policies in the cluster.
-    pub policies: usize,
-    /// Whether the firewall rules reflect all changes that the Kubernetes API has reported, and all watches work.
-    pub is_applied: bool,
-    /// How many connection attempts the policies' firewall rules have refused.
-    pub refusals: u64,
+    /// The watch has delivered all changes since its last failure.
+    CaughtUp,
 }
 
 /// Enforces the policies in the network namespace of the calling thread.
@@ -86,7 +76,8 @@ pub struct Enforcer {
     table: PolicyTable,
     /// The object kinds (policies, pods, namespaces) for which the API has delivered a complete list.
     listed_kinds: BTreeSet<Kind>,
-    watch_errors: BTreeMap<Kind, String>,
+    /// The object kinds whose watch is behind the API.
+    outages: BTreeMap<Kind, Outage>,
     /// The error of the last [`Enforcer::synchronize`] or [`Enforcer::inspect`].
     error: Option<String>,
     /// Whether the next `synchronize` must also search the node for pods' interfaces, and update the files from which
@@ -101,6 +92,8 @@ pub struct Enforcer {
     /// One of the pods that were connected by another project's `ptp` plugin instead of cnm's, if there are any.
     /// [`Enforcer::report`] names this pod in an error message.
     pod_with_foreign_plugin: Option<ObjectName>,
+    /// The last value that was read from the table's counter of refused connections.
+    refusals: u64,
 }
 
 impl Enforcer {
@@ -114,12 +107,13 @@ impl Enforcer {
             // network's name. The rules recognise these interfaces by that group.
             table: PolicyTable::open(network_group(NETWORK))?,
             listed_kinds: BTreeSet::new(),
-            watch_errors: BTreeMap::new(),
+            outages: BTreeMap::new(),
             error: None,
             needs_scan: true,
             next_inspection: Instant::now(),
             initial_conntrack_addresses: None,
             pod_with_foreign_plugin: None,
+            refusals: 0,
         })
     }
 
@@ -140,18 +134,21 @@ impl Enforcer {
         // - While the API is still listing the objects of this kind. If this event completes the list, the pods' rules
         //   can be written, which requires a search for the pods' interfaces.
         self.needs_scan |= kind == Kind::Policy || !self.listed_kinds.contains(&kind);
-        self.watch_errors.remove(&kind);
         match event {
             ObjectEvent::Changed(object) => self.cluster.set(kind, &ObjectName::of(&object), Some(&object)),
             ObjectEvent::Deleted(name) => self.cluster.set(kind, &name, None),
             ObjectEvent::Listed(names) => {
                 self.cluster.retain(kind, &names);
                 self.listed_kinds.insert(kind);
+                self.outages.remove(&kind);
             }
             ObjectEvent::Failed(error) => {
-                self.watch_errors.insert(kind, error);
+                let outage = Outage::after_failure(self.outages.remove(&kind), error);
+                self.outages.insert(kind, outage);
             }
-            ObjectEvent::Recovered => {}
+            ObjectEvent::CaughtUp => {
+                self.outages.remove(&kind);
+            }
         }
     }
 
@@ -203,7 +200,7 @@ impl Enforcer {
         for kind in [Kind::Pod, Kind::Namespace] {
             self.cluster.retain(kind, &BTreeSet::new());
             self.listed_kinds.remove(&kind);
-            self.watch_errors.remove(&kind);
+            self.outages.remove(&kind);
         }
         self.cluster.set_sandboxes(BTreeMap::new());
         self.cluster.released.clear();
@@ -294,7 +291,7 @@ impl Enforcer {
         }
 
         ensure!(self.needs_pods() && self.has_all_objects(), "cnm is still loading the NetworkPolicies and pods");
-        ensure!(!self.watch_errors.contains_key(&Kind::Policy), "cnm's pod cannot read the policies from the API");
+        ensure!(!self.outages.contains_key(&Kind::Policy), "cnm's pod cannot read the policies from the API");
         let sandbox = self.cluster.sandbox(link).context(
             "cnm's pod does not see the plugin's files in /run/cnm; delete cnm's pod, so that it mounts the \
              node's directory again",
@@ -328,62 +325,5 @@ impl Enforcer {
             self.delete_old_connections()?;
         }
         Ok(())
-    }
-
-    /// Returns the warning that policies exist but have no effect.
-    #[must_use]
-    pub fn unenforced_policies(&self) -> Option<Problem> {
-        let advice = match self.enforcement {
-            Enforcement::Undecided | Enforcement::On => return None,
-            Enforcement::Off => {
-                "if no other network policy controller enforces them, set NETWORK_POLICY (in the chart: \
-                 networkPolicy) to true"
-            }
-            Enforcement::Unsupported => "to have cnm enforce them, set MODE to vxlan, direct or wireguard",
-        };
-        let namespace = self.cluster.namespaces_with_policies().next()?;
-        let msg = format!("cnm does not enforce the cluster's NetworkPolicies, for example in namespace {namespace}");
-        Some(Problem::warning(msg, advice))
-    }
-
-    /// Returns the problems and counters of the policy enforcement, for `cnm status` and the metrics.
-    pub fn report(&mut self) -> Report {
-        let policies = self.cluster.policy_count();
-        if self.enforcement != Enforcement::On {
-            return Report { problems: Vec::from_iter(self.unenforced_policies()), policies, ..Report::default() };
-        }
-
-        let mut problems = Vec::new();
-        if let Some(error) = self.error.as_ref().or(self.watch_errors.values().next()) {
-            let advice = if self.error.is_none() {
-                "cnm tries again by itself; if the API server denies access, apply the whole manifest of this \
-                 cnm version to update cnm's permissions"
-            } else {
-                "cnm tries again by itself; until it succeeds, new pods do not start in namespaces with a policy"
-            };
-            problems.push(Problem::critical(format!("NetworkPolicies are not up to date: {error}"), advice));
-        } else if !self.has_all_objects() {
-            problems.push(Problem::critical(
-                "cnm has not received the NetworkPolicies and their pods from the API server yet",
-                "wait: this is normal after cnm's pod starts; if it lasts, check that this node reaches the API server",
-            ));
-        }
-        let is_applied = problems.is_empty();
-
-        problems.extend(self.cluster.policy_errors().map(|error| Problem::warning(error, "correct the policy")));
-        if let Some(ObjectName { namespace, name }) = &self.pod_with_foreign_plugin {
-            let msg = format!(
-                "pod {namespace}/{name} got its network from another project's `ptp` plugin instead of cnm's; such \
-                 pods start before their NetworkPolicies apply, and can forge their source address"
-            );
-            problems.push(Problem::error(
-                msg,
-                format!(
-                    "delete cnm's pod on this node, so that it reinstalls cnm's plugins; then delete pod \
-                     {namespace}/{name}"
-                ),
-            ));
-        }
-        Report { problems, policies, is_applied, refusals: self.table.refused_count().unwrap_or_default() }
     }
 }

@@ -29,6 +29,7 @@ use super::{plugins, preceding_file};
 use crate::conflist::{parse_overlay_settings, valid_subnets};
 use crate::daemon::run_command;
 use crate::node_api::{Connectivity, NodeEvent, NodePatch};
+use crate::outage::Outage;
 use crate::policy::Enforcement;
 use crate::settings::Settings;
 use crate::{files, network_file};
@@ -64,8 +65,8 @@ pub struct RoutedNode {
     has_nodes: bool,
     /// Whether `run_round` has written the node's CNI configuration.
     has_network: bool,
-    /// The error from watching the Kubernetes nodes. The next successful event clears it.
-    api_error: Option<String>,
+    /// Set while the watch of the nodes is behind the Kubernetes API.
+    outage: Option<Outage>,
     /// The periodic check and correction of all routes in the kernel.
     route_comparison: PeriodicStep,
     pods: Pods,
@@ -90,7 +91,7 @@ impl RoutedNode {
             enforcement: Enforcement::Undecided,
             has_nodes: false,
             has_network: false,
-            api_error: None,
+            outage: None,
             route_comparison: PeriodicStep::due_now(),
             pods: Pods::default(),
             pod_visit: PeriodicStep::due_now(),
@@ -101,7 +102,6 @@ impl RoutedNode {
 
     /// Applies a change of the Kubernetes nodes. If the result is [`Update::NeedsFullSync`], call `run_round` soon.
     pub fn handle(&mut self, event: anyhow::Result<NodeEvent>) -> Update {
-        self.api_error = event.as_ref().err().map(ToString::to_string);
         match event {
             Ok(NodeEvent::All(nodes)) => {
                 if !self.has_nodes {
@@ -113,19 +113,18 @@ impl RoutedNode {
                 }
                 self.router.set_nodes(nodes);
                 self.has_nodes = true;
+                self.outage = None;
                 Update::NeedsFullSync
             }
             Ok(NodeEvent::One(name, node)) => self.router.update(&name, node),
-            Err(_) => Update::Done,
-        }
-    }
-
-    /// Finds out whether the Kubernetes API is back after the Node watch has failed, and if so, clears the error.
-    /// `is_api_reachable` must send a test request to the API. The watch itself does not show the recovery, because it
-    /// delivers no event until a node changes.
-    pub async fn recheck_api(&mut self, is_api_reachable: impl AsyncFnOnce() -> bool) {
-        if self.has_nodes && self.api_error.is_some() && is_api_reachable().await {
-            self.api_error = None;
+            Ok(NodeEvent::CaughtUp) => {
+                self.outage = None;
+                Update::Done
+            }
+            Err(error) => {
+                self.outage = Some(Outage::after_failure(self.outage.take(), error.to_string()));
+                Update::Done
+            }
         }
     }
 
@@ -136,14 +135,17 @@ impl RoutedNode {
         patch_node: impl AsyncFnOnce(NodePatch<'_>) -> anyhow::Result<()>,
     ) -> Vec<Problem> {
         if !self.has_nodes {
-            let msg = self.api_error.as_deref().unwrap_or("the Kubernetes API has not listed the nodes yet");
+            let error = self.outage.as_ref().map(|outage| outage.error.as_str());
+            let msg = error.unwrap_or("the Kubernetes API has not listed the nodes yet");
             return vec![Problem::critical(msg, API_ADVICE)];
         }
 
         let mut problems = self.connect().await.unwrap_or_else(|error| vec![critical(&error)]);
-        if let Some(error) = &self.api_error {
+        if let Some(outage) = &self.outage {
+            let error = &outage.error;
             let msg = format!("requests to the Kubernetes API fail, so this node does not learn of new nodes: {error}");
-            problems.push(Problem::critical(msg, API_ADVICE));
+            let advice = format!("cnm tries again by itself; if the API server works, {API_ADVICE}");
+            problems.push(Problem::new(outage.severity(), msg, advice));
         }
         let (Some(wiring), Some(node)) = (self.router.wiring(), self.router.nodes().get(&self.settings.node)) else {
             return problems;

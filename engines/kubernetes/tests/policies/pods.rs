@@ -1,11 +1,13 @@
 //! How pods begin and end.
 
+use cnm_kubernetes::policy::{Kind, ObjectEvent};
 use cnm_tests::eventually;
 use model::pod_admission::{RECORD_PREFIX, RECORDS};
 use serde_json::json;
 
 use crate::cluster::{Machine, node_addresses, pod_addresses};
-use crate::shop::{PORT, Shop, assert_access, pod};
+use crate::daemon::parse;
+use crate::shop::{PORT, Shop, assert_access, ingress_policy, pod};
 
 fn count_records(machine: &Machine) -> usize {
     machine.host.list_directory(RECORDS).iter().filter(|name| name.starts_with(RECORD_PREFIX)).count()
@@ -50,6 +52,29 @@ fn add_waits_for_the_daemon_and_the_rules_hold_before_the_api_has_the_address() 
     shop.cluster.restart_daemon(0);
     add.finish().succeeds();
     shop.assert_access([true, false]);
+}
+
+#[test]
+fn a_node_that_is_behind_the_api_says_so_and_admits_no_pod() {
+    let shop = Shop::new(1);
+    let machine = &shop.cluster.nodes[0];
+    let link = model::Owner::new(pod_routes::NETWORK, shop.server.sandbox.name(), "eth0").host_link();
+    let request = format!("prepare {link}");
+    machine.with_enforcer(|enforcer| {
+        enforcer.handle(Kind::Policy, ObjectEvent::Failed("status 429".into()));
+        // One change does not show that all changes have arrived.
+        enforcer.handle(Kind::Policy, ObjectEvent::Changed(parse(&ingress_policy("client", json!([])))));
+        let report = enforcer.report();
+        assert!(!report.is_applied && report.problems[0].is_warning(), "{report:?}");
+        assert!(report.problems[0].msg.contains("not up to date: status 429"), "{report:?}");
+        assert!(enforcer.answer(&request).contains("cannot read the policies"));
+        eventually("the node becomes unready", || {
+            if enforcer.report().problems[0].is_critical() { Ok(()) } else { Err("it is ready".into()) }
+        });
+
+        enforcer.handle(Kind::Policy, ObjectEvent::CaughtUp);
+        assert_eq!(enforcer.answer(&request), "done");
+    });
 }
 
 #[test]

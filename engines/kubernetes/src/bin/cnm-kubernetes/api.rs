@@ -6,81 +6,77 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Context;
+use cnm_kubernetes::api_watch::{self, ApiEvent};
 use cnm_kubernetes::node_api::{NodeEvent, NodePatch};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Patch, PatchParams};
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Config, ResourceExt};
 use pod_routes::{Node, Nodes, TUNNEL_ADDRESS_ANNOTATION};
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// The name of the annotation that tells other nodes how to reach a node's pods: for example through VXLAN, and at
 /// which UDP port. Its value is a [`pod_routes::Advertisement`] as JSON.
 const ANNOTATION: &str = "cnm.dev/pod-network";
 /// The page size for listing nodes. Node objects are large, so small pages limit the memory usage.
 const PAGE_SIZE: u32 = 50;
-/// The timeout of a watch request, in seconds. The API server ends the request after this time, so a connection that
-/// stays silent for longer has failed.
-const WATCH_SECONDS: u32 = 50;
-/// The timeout for patching a node. It also limits connecting to the API, and the test request in `is_reachable`.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of a request that changes an object.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The changes of the Node objects, as the API delivers them.
+pub(crate) type NodeObjects = BoxStream<'static, ApiEvent<core::Node>>;
 
 /// Creates the client of the Kubernetes API.
 ///
 /// # Errors
 /// If the pod has no service account.
 pub(crate) fn connect() -> anyhow::Result<Client> {
-    let mut config = Config::incluster().context(
+    let config = Config::incluster().context(
         "cannot read the service account of the pod; cnm-kubernetes must run in a pod that mounts its token",
     )?;
-    config.connect_timeout = Some(REQUEST_TIMEOUT);
-    // Wait longer than a watch request lasts, so that a watch without events does not time out.
-    config.read_timeout = Some(Duration::from_secs((WATCH_SECONDS + 10).into()));
-    Client::try_from(config).context("cannot create the Kubernetes API client")
-}
-
-/// Returns the configuration to watch the object `name`, or all objects if `name` is `None`.
-pub(crate) fn watch_config(name: Option<&str>) -> watcher::Config {
-    let config = watcher::Config::default().page_size(PAGE_SIZE).timeout(WATCH_SECONDS);
-    watcher::Config { field_selector: name.map(|name| format!("metadata.name={name}")), ..config }
+    api_watch::create_client(config).context("cannot create the Kubernetes API client")
 }
 
 /// Lists all nodes, or only the node `name`, and then reports each change. The stream continues after an error.
 pub(crate) fn watch_nodes(client: &Client, name: Option<&str>) -> BoxStream<'static, anyhow::Result<NodeEvent>> {
-    // The watcher delivers a full list as `Init`, one `InitApply` per node, and `InitDone`. Collect these events into
-    // one `NodeEvent::All`.
+    parse_nodes(watch_node_objects(client, name))
+}
+
+/// Like [`watch_nodes`], but delivers the whole objects.
+pub(crate) fn watch_node_objects(client: &Client, name: Option<&str>) -> NodeObjects {
+    api_watch::watch(Api::all(client.clone()), name, Some(PAGE_SIZE))
+}
+
+/// Reduces Node objects to the fields that the pod network needs, and collects each list into one event.
+pub(crate) fn parse_nodes(objects: NodeObjects) -> BoxStream<'static, anyhow::Result<NodeEvent>> {
     let mut listed = Nodes::new();
-    let translate = move |event: Result<Event<core::Node>, watcher::Error>| {
+    let translate = move |event: ApiEvent<core::Node>| {
         std::future::ready(match event {
-            Ok(Event::Init) => {
+            ApiEvent::ListStarted => {
                 listed.clear();
                 None
             }
-            Ok(Event::InitApply(node)) => {
+            ApiEvent::Listed(node) => {
                 listed.insert(node.name_any(), parse_node(node));
                 None
             }
-            Ok(Event::InitDone) => Some(Ok(NodeEvent::All(std::mem::take(&mut listed)))),
-            Ok(Event::Apply(node)) => Some(Ok(NodeEvent::One(node.name_any(), Some(parse_node(node))))),
-            Ok(Event::Delete(node)) => Some(Ok(NodeEvent::One(node.name_any(), None))),
-            Err(error) => Some(Err(anyhow::anyhow!("cannot watch the nodes: {error}"))),
+            ApiEvent::ListComplete => Some(Ok(NodeEvent::All(std::mem::take(&mut listed)))),
+            ApiEvent::Changed(node) => Some(Ok(NodeEvent::One(node.name_any(), Some(parse_node(node))))),
+            ApiEvent::Deleted(node) => Some(Ok(NodeEvent::One(node.name_any(), None))),
+            ApiEvent::Failed(error) => Some(Err(anyhow::anyhow!("cannot watch the nodes: {error}"))),
+            ApiEvent::CaughtUp => Some(Ok(NodeEvent::CaughtUp)),
         })
     };
-    watcher(Api::all(client.clone()), watch_config(name)).default_backoff().filter_map(translate).boxed()
-}
-
-/// Whether the API answers a request for the node `name`.
-pub(crate) async fn is_reachable(client: &Client, name: &str) -> bool {
-    matches!(tokio::time::timeout(REQUEST_TIMEOUT, watch_nodes(client, Some(name)).next()).await, Ok(Some(Ok(_))))
+    objects.filter_map(translate).boxed()
 }
 
 fn parse_node(node: core::Node) -> Node {
     let advertisement = node.annotations().get(ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
     let tunnel_address = node.annotations().get(TUNNEL_ADDRESS_ANNOTATION).cloned();
+    let pod_cidrs = pod_cidrs(&node);
     let status = node.status.unwrap_or_default();
 
     let mut addresses = addresses_of_type(&status, "InternalIP");
@@ -88,15 +84,20 @@ fn parse_node(node: core::Node) -> Node {
         addresses = addresses_of_type(&status, "ExternalIP");
     }
 
-    let pod_cidrs = node.spec.and_then(|spec| spec.pod_cidrs).unwrap_or_default();
     Node {
         addresses,
         tunnel_address,
-        pod_cidrs: pod_cidrs.iter().filter_map(|pod_cidr| pod_cidr.parse().ok()).collect(),
+        pod_cidrs,
         advertisement,
         is_ready: has_condition(&status, "Ready"),
         is_network_unavailable: has_condition(&status, "NetworkUnavailable"),
     }
+}
+
+/// Returns a node's `spec.podCIDRs`.
+pub(crate) fn pod_cidrs(node: &core::Node) -> Vec<IpNet> {
+    let pod_cidrs = node.spec.iter().flat_map(|spec| &spec.pod_cidrs).flatten();
+    pod_cidrs.filter_map(|pod_cidr| pod_cidr.parse().ok()).collect()
 }
 
 fn addresses_of_type(status: &core::NodeStatus, address_type: &str) -> Vec<IpAddr> {
@@ -118,7 +119,12 @@ pub(crate) async fn patch_node(client: &Client, name: &str, change: NodePatch<'_
             "lastHeartbeatTime": now, "lastTransitionTime": now,
         }]});
     }
+    send_node_patch(client, name, patch).await
+}
 
+/// Applies a strategic merge patch to the node `name`. cnm may patch only the subresource `status`, which includes the
+/// annotations.
+pub(crate) async fn send_node_patch(client: &Client, name: &str, patch: Value) -> anyhow::Result<()> {
     let api = Api::<core::Node>::all(client.clone());
     tokio::time::timeout(REQUEST_TIMEOUT, api.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)))
         .await

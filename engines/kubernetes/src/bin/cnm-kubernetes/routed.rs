@@ -31,9 +31,6 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// How long to wait when a Node event requires a full reconciliation. The delay lets one reconciliation handle a burst
 /// of events.
 const SETTLING_TIME: Duration = Duration::from_millis(50);
-/// After this time without a Node event, the daemon sends a test request to the API. If the network silently drops
-/// packets, the watch alone needs more than a minute to notice.
-const MAX_API_SILENCE: Duration = Duration::from_secs(25);
 
 /// Watches the Kubernetes nodes and reconciles this node's pod network, until SIGTERM.
 pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Signal) -> anyhow::Result<()> {
@@ -51,7 +48,6 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
     let mut events = api::watch_nodes(client, None);
     let policies = PolicyThread::start(settings)?;
     let mut reporter = Reporter::default();
-    let mut last_contact = Instant::now();
     let mut previous_address = None;
     let mut next_round = Instant::now() + INTERVAL;
 
@@ -60,7 +56,6 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
             _ = terminate.recv() => break,
             error = repairer.failure() => return Err(error),
             Some(event) = events.next() => {
-                last_contact = Instant::now();
                 let lists_all_nodes = matches!(event, Ok(NodeEvent::All(_)));
                 // `handle` applies most Node events to the kernel at once. The other events need a full reconciliation
                 // (a round), so start the next one early.
@@ -80,15 +75,6 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
         // `/var/lib/kubelet/cnm` is bind-mounted from the node into this container. Exit if the directory was deleted
         // on the node, because only a restart of the container renews the mount.
         network_file::check_stamp_directory()?;
-        let api_answers = async || api::is_reachable(client, &settings.node).await;
-        if last_contact.elapsed() > MAX_API_SILENCE {
-            last_contact = Instant::now();
-            if !api_answers().await {
-                node.handle(Err(anyhow::anyhow!("the API server does not answer")));
-            }
-        }
-        // Clear an earlier error of the watch if the API answers again.
-        node.recheck_api(api_answers).await;
         let mut problems = node.run_round(async |patch| api::patch_node(client, &settings.node, patch).await).await;
         if node.has_network()
             && let Err(error) = repairer.start()

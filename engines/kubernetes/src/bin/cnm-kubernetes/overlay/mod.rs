@@ -155,12 +155,16 @@ async fn advertise(client: Client, name: String, advertisement: Advertisement) {
             Ok(NodeEvent::All(mut nodes)) => nodes.remove(&name),
             Ok(NodeEvent::One(_, node)) => node,
             // Ignore the error: the process `agent` also watches the nodes, and logs API errors.
-            Err(_) => None,
+            Ok(NodeEvent::CaughtUp) | Err(_) => None,
         };
-        if let Some(node) = node
-            && let Some(patch) = NodePatch::needed(&node, &advertisement, Connectivity::Connected)
-        {
-            failure.ok_or_log(api::patch_node(&client, &name, patch).await);
+        let Some(node) = node else { continue };
+
+        // Retry until the write succeeds, because the Node may not change again for minutes.
+        while let Some(patch) = NodePatch::needed(&node, &advertisement, Connectivity::Connected) {
+            if failure.ok_or_log(api::patch_node(&client, &name, patch).await).is_some() {
+                break;
+            }
+            sleep(RETRY_PAUSE).await;
         }
     }
 }

@@ -1,17 +1,16 @@
 //! Watches the Kubernetes nodes, and the Secret with the cluster key of `overlay-agent`. While the API server is down,
 //! the last received values stay in use.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::Context;
+use cnm_kubernetes::api_watch::{self, ApiEvent};
 use cnm_kubernetes::daemon::{LastFailure, run_command};
 use cnm_kubernetes::files;
 use cnm_kubernetes::node_api::NodeEvent;
 use futures_util::StreamExt;
 use k8s_openapi::api::core::v1 as core;
 use kube::api::{ListParams, Patch, PatchParams};
-use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, ResourceExt};
 use pod_routes::{Node, Nodes};
 use serde_json::json;
@@ -68,6 +67,7 @@ async fn follow_nodes(client: Client, objects: watch::Sender<Objects>) {
             },
             // Ignore a change of a single node until the list of all nodes has arrived.
             (NodeEvent::One(..), None) => false,
+            (NodeEvent::CaughtUp, _) => false,
         });
     }
 }
@@ -91,10 +91,15 @@ fn key_of(secret: &core::Secret) -> Option<String> {
 
 /// Publishes the Secret's key in `objects` whenever the Secret changes. Writes a key to the Secret if it is empty.
 async fn follow_key(api: Api<core::Secret>, objects: watch::Sender<Objects>) {
-    let mut secrets = pin!(watcher(api.clone(), api::watch_config(Some(SECRET))).default_backoff().applied_objects());
+    let mut events = api_watch::watch(api.clone(), Some(SECRET), None);
     let mut failure = LastFailure::default();
-    while let Some(secret) = secrets.next().await {
-        let Some(secret) = failure.ok_or_log(secret.context("cannot watch the Secret")) else { continue };
+    while let Some(event) = events.next().await {
+        let secret = match event {
+            ApiEvent::Listed(secret) | ApiEvent::Changed(secret) => Ok(secret),
+            ApiEvent::Failed(error) => Err(anyhow::anyhow!("cannot watch the Secret: {error}")),
+            _ => continue,
+        };
+        let Some(secret) = failure.ok_or_log(secret) else { continue };
 
         if let Some(key) = key_of(&secret) {
             objects.send_modify(|objects| objects.key = Some(key));

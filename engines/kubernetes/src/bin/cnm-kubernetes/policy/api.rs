@@ -5,46 +5,26 @@
 //! image much larger.
 
 use std::collections::BTreeSet;
+use std::future::ready;
 use std::mem::take;
-use std::time::Duration;
 
+use cnm_kubernetes::api_watch::{self, ApiEvent};
 use cnm_kubernetes::policy::{Kind, ObjectEvent, ObjectName};
 use cnm_kubernetes::settings::Settings;
 use futures_util::StreamExt;
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream::BoxStream;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{ApiResource, DynamicObject, ListParams, PostParams};
-use kube::runtime::watcher::{self, Event, watcher};
+use kube::api::{ApiResource, DynamicObject, PostParams};
 use kube::{Api, Client};
 use serde_json::json;
 use system::log;
-use tokio::time::sleep;
-
-use crate::api::watch_config;
 
 /// The number of pods or namespaces that one list request fetches.
 const PAGE_SIZE: u32 = 200;
-/// The pause before a failed watch is retried. There is no exponential backoff: after an API outage, the node would
-/// learn of new policies late, and new pods would be unprotected meanwhile.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The interval at which `wait_for_answer` polls the API after a watch has failed, to find out whether the API works
-/// again.
-const RECOVERY_TIME: Duration = Duration::from_secs(5);
 
 pub(super) type Events = BoxStream<'static, (Kind, ObjectEvent)>;
-
-/// A watch of one kind of Kubernetes object, such as pods.
-struct Watch {
-    api: Api<DynamicObject>,
-    events: BoxStream<'static, watcher::Result<Event<DynamicObject>>>,
-    /// The names of the objects that the current listing has delivered so far. When the listing is complete, the names
-    /// are passed on in `ObjectEvent::Listed`, so that the receiver can forget all other objects.
-    listed: BTreeSet<ObjectName>,
-    /// Whether the watch has reported an error, and the API has not answered since.
-    has_failed: bool,
-}
 
 /// Lists all objects of a kind, and then reports each change. The stream continues after an error.
 pub(super) fn watch(client: &Client, kind: Kind) -> Events {
@@ -55,62 +35,30 @@ pub(super) fn watch(client: &Client, kind: Kind) -> Events {
     };
     // Fetch all policies in a single page. cnm updates the firewall whenever objects arrive, so with several pages it
     // would enforce a mixture of old and new policies until the last page has arrived.
-    let config = watcher::Config { page_size: (kind != Kind::Policy).then_some(PAGE_SIZE), ..watch_config(None) };
-    let api = Api::all_with(client.clone(), &resource);
-    let events = watcher(api.clone(), config).boxed();
-    let watch = Watch { api, events, listed: BTreeSet::new(), has_failed: false };
-    stream::unfold(watch, move |mut watch| async move { Some(((kind, watch.next().await?), watch)) }).boxed()
-}
+    let page_size = (kind != Kind::Policy).then_some(PAGE_SIZE);
+    let api = Api::<DynamicObject>::all_with(client.clone(), &resource);
 
-impl Watch {
-    /// Waits for the next event of the watch.
-    ///
-    /// A watch that has reconnected after a failure stays silent until an object changes. So after a failure, this
-    /// function also polls the API, and returns `ObjectEvent::Recovered` if the API answers before the next event
-    /// arrives.
-    async fn next(&mut self) -> Option<ObjectEvent> {
-        if self.has_failed {
-            sleep(RETRY_PAUSE).await;
-        }
-        loop {
-            let event = tokio::select! {
-                event = self.events.next() => event?,
-                () = wait_for_answer(&self.api), if self.has_failed => {
-                    self.has_failed = false;
-                    return Some(ObjectEvent::Recovered);
-                }
-            };
-            // `Init` comes before each attempt to list, so it does not show that the API works.
-            if !matches!(event, Ok(Event::Init)) {
-                self.has_failed = event.is_err();
+    // The names in the current list. With them, the receiver can forget all other objects.
+    let mut listed = BTreeSet::new();
+    let translate = move |event: ApiEvent<DynamicObject>| {
+        let event = match event {
+            ApiEvent::ListStarted => {
+                listed.clear();
+                return ready(None);
             }
-            return Some(match event {
-                Ok(Event::Init) => {
-                    self.listed.clear();
-                    continue;
-                }
-                Ok(Event::InitApply(object)) => {
-                    self.listed.insert(ObjectName::of(&object));
-                    ObjectEvent::Changed(object.into())
-                }
-                Ok(Event::InitDone) => ObjectEvent::Listed(take(&mut self.listed)),
-                Ok(Event::Apply(object)) => ObjectEvent::Changed(object.into()),
-                Ok(Event::Delete(object)) => ObjectEvent::Deleted(ObjectName::of(&object)),
-                Err(error) => ObjectEvent::Failed(error.to_string()),
-            });
-        }
-    }
-}
-
-/// Polls the API until a request succeeds. The watch itself does not show that the API is back, because it delivers no
-/// event until an object changes.
-async fn wait_for_answer(api: &Api<DynamicObject>) {
-    loop {
-        sleep(RECOVERY_TIME).await;
-        if api.list(&ListParams::default().limit(1)).await.is_ok() {
-            return;
-        }
-    }
+            ApiEvent::Listed(object) => {
+                listed.insert(ObjectName::of(&object));
+                ObjectEvent::Changed(object.into())
+            }
+            ApiEvent::ListComplete => ObjectEvent::Listed(take(&mut listed)),
+            ApiEvent::Changed(object) => ObjectEvent::Changed(object.into()),
+            ApiEvent::Deleted(object) => ObjectEvent::Deleted(ObjectName::of(&object)),
+            ApiEvent::Failed(error) => ObjectEvent::Failed(error),
+            ApiEvent::CaughtUp => ObjectEvent::CaughtUp,
+        };
+        ready(Some((kind, event)))
+    };
+    api_watch::watch(api, None, page_size).filter_map(translate).boxed()
 }
 
 /// Attaches a Kubernetes Event to cnm's pod, with the warning that NetworkPolicies are not enforced.
