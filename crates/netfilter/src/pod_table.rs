@@ -19,6 +19,7 @@ use model::interface::first_address;
 use model::{Family, KernelError, Protocol};
 
 use crate::nftables::definition::{Chain, set};
+use crate::nftables::modules::commit_on_node;
 use crate::wire::{
     DataType, Element, Expression, FIRST_REGISTER, Hook, HookPoint, Key, MAX_STEPS, Nft, Operator, Request, Rule,
     Selector, Set, Step, Table, TableFamily, Verdict, octets,
@@ -151,7 +152,7 @@ impl PodTable {
         let unused = self.nft.sets(TABLE)?.into_iter().filter(|(name, _)| sets.iter().all(|set| set.name != name));
         steps.extend(unused.map(|(name, _)| Step::DeleteSet(TABLE, name)));
         steps.extend(chains.iter().flat_map(Chain::create));
-        self.nft.commit(&steps)?;
+        commit_on_node(&mut self.nft, &steps)?;
         self.written = Some(rules.clone());
         // Rewriting all chains counts as one change.
         Ok(count + 1)

@@ -170,6 +170,11 @@ pub(crate) fn create(kernel: &mut Linux, mode: Mode, address: IpAddr, port: u16,
             "the kernel lacks {}; load that module on the node, or set MODE to vxlan, which does not encrypt",
             KernelFeature::Wireguard
         );
+        ensure!(
+            !is_unsupported,
+            "the kernel lacks {}; run `modprobe vxlan` on the node, or boot a kernel that has it",
+            KernelFeature::Vxlan
+        );
         created?;
     }
 

@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 use model::errno::{EINVAL, ENOENT};
 use model::{Family, KernelError, Protocol};
 
-use netlink::{self, Attributes, Batch, Message, flags};
+use netlink::{self, Attributes, Batch, Message, Refusal, flags};
 use system::trace::Trace;
 
 pub use self::single::Connection;
@@ -162,7 +162,7 @@ impl Conntrack {
         };
         let collect =
             |selected: &mut Vec<T>, message: Message<'_>| selected.extend(parse_flow(&message).and_then(&select));
-        self.socket.dump(write_request, collect).map_err(|refusal| refused("list the tracked connections", refusal))
+        self.socket.dump(write_request, collect).map_err(explain_failed_dump)
     }
 
     /// Deletes connections. Ignores connections that have ended meanwhile.
@@ -192,6 +192,17 @@ impl Conntrack {
         }
         Ok(())
     }
+}
+
+/// Converts the kernel's refusal to list all connections to an error.
+fn explain_failed_dump(refusal: Refusal) -> KernelError {
+    const WHAT: &str = "list the tracked connections";
+    if refusal.errno != EINVAL {
+        return refused(WHAT, refusal);
+    }
+    let message = "this kernel lacks the module nf_conntrack_netlink; run `modprobe nf_conntrack_netlink` on the \
+                   node, or boot a kernel that has it";
+    KernelError::other(WHAT, message)
 }
 
 /// Parses one entry of a conntrack dump. Returns `None` for a protocol without ports, such as ICMP.

@@ -17,11 +17,34 @@ pub(crate) const REQUESTS: [Request<'static>; 2] =
 
 /// Fails with the name of the first missing kernel module. The test is a dry run that takes about 10 ms.
 pub(crate) fn check_available(nft: &mut Nft) -> Result<(), KernelError> {
+    let Some(module) = find_missing(nft, None)? else { return Ok(()) };
+    let message = format!("this kernel lacks the module {module}: install it, or use the iptables backend");
+    Err(KernelError::new("use nftables", ENOENT, message))
+}
+
+/// Commits a transaction for the tables of a Kubernetes node, which have no iptables backend. If the transaction fails
+/// for lack of a kernel module, the error names the module.
+pub(crate) fn commit_on_node(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
+    let error = match nft.commit(steps) {
+        Err(error) if error.errno == ENOENT => error,
+        outcome => return outcome,
+    };
+    // Counters are a module of their own before Linux 5.17.
+    let counter = ("nft_counter", Rule::default().then([Expression::Counter]));
+    let Ok(Some(module)) = find_missing(nft, Some(counter)) else { return Err(error) };
+    let message = format!(
+        "this kernel lacks the module {module}; run `modprobe {module}` on the node, or boot a kernel that has it"
+    );
+    Err(KernelError::other("use nftables", message))
+}
+
+/// Returns the first missing module. `further` is one more module to test, with a rule that needs it.
+fn find_missing(nft: &mut Nft, further: Option<(&'static str, Rule)>) -> Result<Option<&'static str>, KernelError> {
     let chain = |name: &str, point| Step::AddChain(INET, name.into(), Some(Hook::nat(point, 0)));
     let rule = |chain: &str, rule| Step::AddRule(INET, chain.into(), rule);
     // The DNAT target (address and port) is all zeros. It does not matter, because the rule is never committed.
     let dnat = Rule::default().then([Expression::Immediate(vec![0; 8]), Expression::Dnat { family: Family::V4 }]);
-    let (modules, steps): (Vec<&str>, Vec<Step>) = [
+    let (modules, steps): (Vec<&'static str>, Vec<Step>) = [
         ("nf_tables_inet", Step::AddTable(INET, "")),
         ("nft_chain_nat", chain("try-prerouting", HookPoint::Prerouting)),
         ("nft_chain_nat", chain("try-postrouting", HookPoint::Postrouting)),
@@ -31,14 +54,11 @@ pub(crate) fn check_available(nft: &mut Nft) -> Result<(), KernelError> {
         ("nft_masq", rule("try-postrouting", Rule::default().then([Expression::Masquerade]))),
     ]
     .into_iter()
+    .chain(further.map(|(module, test)| (module, rule("try-postrouting", test))))
     .unzip();
     match nft.dry_run(&steps)? {
-        Some((step, ENOENT)) => {
-            let module = modules[step];
-            let message = format!("this kernel lacks the module {module}: install it, or use the iptables backend");
-            Err(KernelError::new("use nftables", ENOENT, message))
-        }
+        Some((step, ENOENT)) => Ok(Some(modules[step])),
         // Ignore other errors: the real transaction reports them with more context.
-        _ => Ok(()),
+        _ => Ok(None),
     }
 }

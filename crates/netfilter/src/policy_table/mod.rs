@@ -32,6 +32,7 @@ pub use self::filter::Decision;
 use self::layout::{LINK_SETS, REFUSE, TABLE};
 use self::sets::ConditionSets;
 use crate::nftables::definition::Chain;
+use crate::nftables::modules::commit_on_node;
 use crate::wire::attributes::NFTA_COUNTER_PACKETS;
 use crate::wire::{Element, Nft, Reply, Request, Step, expressions};
 
@@ -100,7 +101,7 @@ impl PolicyTable {
     }
 
     fn commit(&mut self, steps: &[Step]) -> Result<(), KernelError> {
-        if steps.is_empty() { Ok(()) } else { self.nft.commit(steps) }
+        if steps.is_empty() { Ok(()) } else { commit_on_node(&mut self.nft, steps) }
     }
 
     fn look_up_table(&mut self) -> Result<Reply, KernelError> {

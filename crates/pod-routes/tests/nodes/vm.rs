@@ -1,12 +1,13 @@
-//! The mode `wireguard`, which needs its kernel module.
+//! The mode `wireguard`, which needs its kernel module, and a kernel that lacks a module.
 
 use std::net::UdpSocket;
 
-use cnm_tests::{Feature, require_features};
+use cnm_tests::{Feature, Host, Lan, eventually, require_features};
 use pod_routes::Mode::{Vxlan, Wireguard};
+use pod_routes::{Nodes, Router, Settings};
 
 use crate::clear_text::{assert_nothing_leaks, leaks};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, node};
 
 #[test]
 fn wireguard_encrypts_all_packets_of_pods_or_drops_them() {
@@ -84,4 +85,32 @@ fn wireguard_drops_packets_of_pods_that_bypass_the_tunnel() {
     machine.host.run("nft delete table inet cnm-pods");
     assert_eq!(sources.map(arrives), [true; 4]);
     assert_eq!(leaks(&cluster.lan, &machine.pod, 2), [true; 2]);
+}
+
+/// This test removes modules from the kernel of the virtual machine, which runs one test at a time.
+#[test]
+fn a_missing_kernel_module_is_named() {
+    const MODPROBE_SETTINGS: &str = "/etc/modprobe.d/cnm-test.conf";
+    for module in ["nft_fib_inet", "nft_masq", "vxlan"] {
+        let owner = Host::new();
+        let lan = Lan::new(&owner);
+        let host = Host::new();
+        lan.connect(&host, 101);
+        // The rules and links of earlier tests disappear a moment after them.
+        eventually("the module is unused", || {
+            let removed = host.try_run(&format!("modprobe --remove {module}"));
+            if removed.status.success() { Ok(()) } else { Err(removed.error_text()) }
+        });
+        let settings = Settings { node: "node1".into(), ..Settings::default() };
+        let nodes = Nodes::from([("node1".to_owned(), node(1, false))]);
+        let mut router = host.enter(|| Router::new(settings, nodes)).unwrap();
+
+        std::fs::write(MODPROBE_SETTINGS, format!("install {module} /bin/false\n")).unwrap();
+        let outcome = host.enter(|| router.synchronize());
+        std::fs::remove_file(MODPROBE_SETTINGS).unwrap();
+
+        let error = format!("{:#}", outcome.unwrap_err());
+        assert!(error.contains(&format!("modprobe {module}")), "{error}");
+        host.enter(|| router.synchronize()).unwrap();
+    }
 }
