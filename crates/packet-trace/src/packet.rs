@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use netfilter::policy_table::PROBE_TTL;
 use smoltcp::phy::ChecksumCapabilities;
 use smoltcp::wire::{Icmpv4Packet, Icmpv6Packet, IpRepr, TcpPacket, UdpPacket};
 
@@ -12,7 +13,6 @@ pub(crate) const UDP: u8 = 17;
 pub(crate) const ICMPV6: u8 = 58;
 
 pub(crate) const UDP_HEADER_LENGTH: u16 = 8;
-const HOP_LIMIT: u8 = 64;
 
 /// Builds an IP packet with a UDP datagram.
 pub(crate) fn udp_packet(source: SocketAddr, destination: SocketAddr, data: &[u8]) -> Vec<u8> {
@@ -26,7 +26,7 @@ pub(crate) fn udp_packet(source: SocketAddr, destination: SocketAddr, data: &[u8
 /// Builds an IP packet that must not be fragmented, and fills in the checksum of its TCP, UDP or ICMP `payload`. Both
 /// addresses must have the same family.
 pub(crate) fn ip_packet(source: IpAddr, destination: IpAddr, protocol: u8, mut payload: Vec<u8>) -> Vec<u8> {
-    let header = IpRepr::new(source.into(), destination.into(), protocol.into(), payload.len(), HOP_LIMIT);
+    let header = IpRepr::new(source.into(), destination.into(), protocol.into(), payload.len(), PROBE_TTL);
     match (protocol, &header) {
         (TCP, _) => TcpPacket::new_unchecked(&mut payload).fill_checksum(&source.into(), &destination.into()),
         (UDP, _) => UdpPacket::new_unchecked(&mut payload).fill_checksum(&source.into(), &destination.into()),

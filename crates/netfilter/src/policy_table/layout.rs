@@ -14,12 +14,16 @@ use model::pod_policy::Direction;
 
 use crate::nftables::definition::{Chain, map, set};
 use crate::wire::{
-    DataType, Element, Expression, Hook, HookPoint, Key, Rule, Selector, Set, Table, TableFamily, Verdict,
+    DataType, Element, Expression, Hook, HookPoint, Key, NETWORK_HEADER, Rule, Selector, Set, Table, TableFamily,
+    Verdict,
 };
 
 pub(super) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-policy" };
 /// The chain that counts and drops what no policy allows.
 pub(super) const REFUSE: &str = "refuse";
+/// The TTL or hop limit with which cnm sends its test packets, so that the metrics need not count them. Other packets
+/// start with 64, 128 or 255. A packet mark would not survive the way from a pod to its node.
+pub const PROBE_TTL: u8 = 77;
 
 /// Maps the host-side interface of a pod to the chain with the ingress rules of the pod's NetworkPolicies.
 ///
@@ -60,11 +64,12 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
     // If the packet comes from a pod (the client) that has egress rules, jump to those rules.
     let egress = rule().lookup(&[Selector::IIFNAME], &EGRESS).comment("the client's policies");
 
-    let refuse = vec![
+    let mut refuse = drop_probes();
+    refuse.extend([
         // Count the refused connections. cnm reports this counter as a metric.
         rule().new_connection().then([Expression::Counter]).comment("for the metrics"),
         rule().verdict(Verdict::Drop).comment("no NetworkPolicy allows it"),
-    ];
+    ]);
 
     // A pod's source address is forged if the node's route to that address does not lead back to the pod's interface.
     let forged = rule().is(Selector::IIFGROUP, link_group.to_ne_bytes()).not_by_reverse_path();
@@ -101,4 +106,19 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
         // Policies match the client's own address, so run before source NAT (priority 100) changes it.
         chain("postrouting", Some(Hook::filter(HookPoint::Postrouting, 90)), postrouting),
     ]
+}
+
+/// Returns the rules that drop cnm's test packets before they reach the counter of refused connections.
+fn drop_probes() -> Vec<Rule> {
+    let mut rules = Vec::new();
+    for family in Family::BOTH {
+        let offset = if family.is_v6() { 7 } else { 8 };
+        let ttl = Selector::Payload { base: NETWORK_HEADER, offset, length: 1 };
+        // A packet is forwarded at most by the client's node and by the server's node.
+        for hops in 0..=2 {
+            let probe = Rule::default().family(family).is(ttl, [PROBE_TTL - hops]);
+            rules.push(probe.verdict(Verdict::Drop).comment("no NetworkPolicy allows this test packet of cnm"));
+        }
+    }
+    rules
 }

@@ -29,6 +29,7 @@ use model::KernelError;
 use model::pod_policy::{Changes, Condition, Filter, Ruleset};
 
 pub use self::filter::Decision;
+pub use self::layout::PROBE_TTL;
 use self::layout::{LINK_SETS, REFUSE, TABLE};
 use self::sets::ConditionSets;
 use crate::nftables::definition::Chain;

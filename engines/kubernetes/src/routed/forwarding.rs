@@ -8,12 +8,13 @@ use std::iter::once;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::anyhow;
 use linux::Sandbox;
 use problem::Problem;
 use serde::Deserialize;
+use serde_json::Value;
 use system::process::{self, Call};
-use system::{log, programs};
+use system::programs;
 
 use super::ping::{NO_PADDING, ping_all};
 
@@ -38,9 +39,9 @@ pub(crate) struct Forwarding {
     /// The index of the pod that sends the next ping, modulo the number of pods. A pod that gets a reply is used again
     /// in the next check. After a failed ping, the index moves on to the next pod.
     cursor: usize,
-    /// When `cnm trace` last ran. Reset to `None` as soon as the pings stop failing.
+    /// When `cnm trace` last succeeded. Reset to `None` as soon as the pings stop failing.
     traced_at: Option<Instant>,
-    /// The problem to report, if `cnm trace` has found that the firewall drops the pings.
+    /// The problem to report, if `cnm trace` has found that the firewall drops the pings, or has failed.
     pub(crate) problem: Option<Problem>,
 }
 
@@ -70,14 +71,28 @@ impl Forwarding {
             return;
         };
         if self.traced_at.is_none_or(|time| time.elapsed() >= TRACE_INTERVAL) {
-            self.problem = match trace(pod, destination) {
-                Ok(report) => report.cause.and_then(blame_firewall),
-                Err(error) => {
-                    log::warn(format!("cannot find out why the pings of pod {} get no reply: {error:#}", pod.address));
-                    None
-                }
-            };
-            self.traced_at = Some(Instant::now());
+            self.record_trace(pod.address, trace(pod, destination));
+        }
+    }
+
+    /// Sets `self.problem` from the outcome of tracing a ping of the pod with this `address`.
+    fn record_trace(&mut self, address: IpAddr, outcome: anyhow::Result<TraceReport>) {
+        match outcome {
+            Ok(report) => {
+                self.problem = report.cause.and_then(blame_firewall);
+                self.traced_at = Some(Instant::now());
+            }
+            // A failed trace does not show that the firewall has stopped dropping the pings.
+            Err(_) if self.problem.as_ref().is_some_and(Problem::is_critical) => {}
+            Err(error) => {
+                let family = if address.is_ipv6() { "IPv6" } else { "IPv4" };
+                let msg = format!(
+                    "the {family} pings of pods get no reply, and cnm cannot test this node's firewall: {error:#}"
+                );
+                let advice = "unless NetworkPolicies refuse these pings, check that the node's forward chains accept \
+                              packets from and to the pods' subnet (--cluster-cidr)";
+                self.problem = Some(Problem::warning(msg, advice));
+            }
         }
     }
 }
@@ -111,8 +126,18 @@ fn trace(pod: &PodAddress, destination: IpAddr) -> anyhow::Result<TraceReport> {
     let program = programs::find("cnm", "cnm")?;
     let arguments = ["trace", "--json", &pod.netns, &destination.to_string()];
     let output = process::run(&Call { arguments: &arguments, ..Call::new(&program) })?;
-    serde_json::from_slice(&output.stdout)
-        .with_context(|| format!("`cnm trace` has failed: {}", String::from_utf8_lossy(&output.stderr).trim()))
+    parse_trace(&output.stdout, &output.stderr)
+}
+
+/// Parses the output of `cnm trace --json`, which is either a report on stdout or a CNI error on stderr.
+fn parse_trace(stdout: &[u8], stderr: &[u8]) -> anyhow::Result<TraceReport> {
+    serde_json::from_slice(stdout).map_err(|_| {
+        let error: Value = serde_json::from_slice(stderr).unwrap_or_default();
+        match error["msg"].as_str() {
+            Some(msg) => anyhow!("{msg}"),
+            None => anyhow!("`cnm trace` has failed: {}", String::from_utf8_lossy(stderr).trim()),
+        }
+    })
 }
 
 /// Returns a problem if a forward chain of this node has dropped the packet for a reason other than a NetworkPolicy.
@@ -122,4 +147,34 @@ fn blame_firewall(cause: DropCause) -> Option<Problem> {
     }
     let msg = format!("a forward chain of this node drops the packets of pods: {}", cause.text);
     Some(Problem::critical(msg, "in that chain, accept packets from and to the pods' subnet (--cluster-cidr)"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD_KERNEL: &[u8] = br#"{"code": 999, "msg": "trace packets: tracing needs Linux 5.12 or later"}"#;
+
+    fn record(forwarding: &mut Forwarding, stdout: &[u8], stderr: &[u8]) -> Option<Problem> {
+        forwarding.record_trace([10, 244, 0, 2].into(), parse_trace(stdout, stderr));
+        forwarding.problem.clone()
+    }
+
+    #[test]
+    fn a_node_that_cannot_trace_says_that_it_cannot_test_its_firewall() {
+        let mut forwarding = Forwarding::default();
+        let problem = record(&mut forwarding, b"", OLD_KERNEL).unwrap();
+        assert!(problem.is_warning());
+        assert!(problem.msg.ends_with("firewall: trace packets: tracing needs Linux 5.12 or later"), "{problem}");
+        assert_eq!(record(&mut forwarding, br#"{"cause": null}"#, b""), None);
+    }
+
+    #[test]
+    fn a_failed_trace_does_not_clear_a_firewall_that_drops() {
+        let mut forwarding = Forwarding::default();
+        let dropped = br#"{"cause": {"text": "policy drop", "forwardHook": true, "networkPolicy": false}}"#;
+        let problem = record(&mut forwarding, dropped, b"").unwrap();
+        assert!(problem.is_critical());
+        assert_eq!(record(&mut forwarding, b"", b"killed"), Some(problem));
+    }
 }

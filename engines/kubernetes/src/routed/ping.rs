@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use model::Family;
 use monitoring::echo;
+use netfilter::policy_table::PROBE_TTL;
 use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
 
@@ -62,6 +63,11 @@ fn open_icmp_socket(source: IpAddr) -> io::Result<UdpSocket> {
         IpAddr::V4(_) => Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4))?,
         IpAddr::V6(_) => Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?,
     };
+    if source.is_ipv6() {
+        socket.set_unicast_hops_v6(PROBE_TTL.into())?;
+    } else {
+        socket.set_ttl_v4(PROBE_TTL.into())?;
+    }
     // Enlarge the socket's buffers, so that they can hold many pings with jumbo frames. Ignore errors: for fewer or
     // smaller pings, the default size is enough.
     let _ = setsockopt(&socket, sockopt::RcvBufForce, &BUFFER_BYTES);

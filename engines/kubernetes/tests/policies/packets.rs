@@ -91,6 +91,37 @@ fn a_reused_address_inherits_no_flow_if_its_node_missed_the_deletion() {
 }
 
 #[test]
+fn the_metrics_count_refused_packets_but_not_the_test_packets_of_cnm() {
+    let mut shop = Shop::new(1);
+    let count = |shop: &Shop| -> u64 {
+        shop.cluster.nodes.iter().map(|machine| machine.with_enforcer(|enforcer| enforcer.report().refusals)).sum()
+    };
+    let trace = |shop: &Shop, server: IpAddr| {
+        let host = &shop.cluster.nodes[1].host;
+        let command =
+            format!("{} trace {} {server}", host.plugins().program("cnm").display(), shop.stranger.sandbox.path());
+        host.try_run(&command).text()
+    };
+
+    // The server's node refuses these packets, and after the egress policy the client's node.
+    for server in shop.server.addresses {
+        trace(&shop, server);
+    }
+    shop.cluster.apply(&egress_policy("stranger", json!([peer("nobody")])));
+    for server in shop.server.addresses {
+        let output = trace(&shop, server);
+        assert!(output.contains("the client is isolated"), "{output}");
+    }
+    assert_eq!(count(&shop), 0);
+
+    for family in 0..2 {
+        let [server, stranger] = [&shop.server, &shop.stranger].map(|pod| bind(pod, pod.addresses[family]));
+        assert_dropped(&stranger, &server, b"refused");
+    }
+    assert_eq!(count(&shop), 2);
+}
+
+#[test]
 fn fragments_are_judged_by_the_port_of_their_datagram() {
     let mut shop = Shop::new(1);
     shop.cluster.apply(&egress_policy("client", json!([peer("server")])));
