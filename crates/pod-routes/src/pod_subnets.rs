@@ -132,8 +132,12 @@ pub(crate) fn synchronize(kernel: &mut Linux, subnets: &[IpNet], main_routes: &[
 }
 
 /// Reads the subnets that [`save`] has written. They include the `podCIDRs` of deleted nodes.
-pub(crate) fn load() -> Vec<IpNet> {
-    fs::read_to_string(FILE).unwrap_or_default().lines().filter_map(|line| line.parse().ok()).collect()
+pub(crate) fn load() -> io::Result<Vec<IpNet>> {
+    let content = match fs::read(FILE) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        content => content?,
+    };
+    Ok(String::from_utf8_lossy(&content).lines().filter_map(|line| line.parse().ok()).collect())
 }
 
 /// Writes the subnets to [`FILE`], unless the file is already up to date.

@@ -50,9 +50,8 @@ pub fn mark_outdated() -> std::io::Result<()> {
 }
 
 /// Whether the list of namespaces with NetworkPolicies exists, which shows that this node has been enforcing policies.
-#[must_use]
-pub fn has_namespace_list() -> bool {
-    Path::new(NAMESPACES).exists()
+pub fn has_namespace_list() -> anyhow::Result<bool> {
+    Path::new(NAMESPACES).try_exists().with_context(|| format!("cannot examine {NAMESPACES}"))
 }
 
 /// Whether the list of Kubernetes namespaces with NetworkPolicies is up to date: it was written after the last call of
@@ -64,7 +63,7 @@ pub fn is_list_current() -> bool {
 
 /// Deletes the firewall rules of all NetworkPolicies, and the list of Kubernetes namespaces that have policies.
 pub fn remove() -> anyhow::Result<()> {
-    if Path::new(NAMESPACES).exists() {
+    if has_namespace_list()? {
         fs::remove_dir_all(NAMESPACES).with_context(|| format!("delete {NAMESPACES}"))?;
     }
     Ok(PolicyTable::open(network_group(NETWORK))?.delete()?)

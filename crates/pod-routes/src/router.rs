@@ -96,13 +96,13 @@ impl Router {
     /// Creates a router. It changes nothing in the kernel before [`Router::synchronize`].
     ///
     /// # Errors
-    /// If the kernel has no nf_tables.
+    /// If the kernel has no nf_tables, or the saved pod subnets cannot be read.
     pub fn new(settings: Settings, nodes: Nodes) -> anyhow::Result<Self> {
         Ok(Self {
             settings,
             nodes,
             table: PodTable::open()?,
-            pod_subnets: pod_subnets::load(),
+            pod_subnets: pod_subnets::load().with_context(|| format!("cannot read {}", pod_subnets::FILE))?,
             installed_pod_cidrs: Vec::new(),
             wiring: None,
             changes: 0,

@@ -1,14 +1,16 @@
 //! Reads and writes the status file, in which the daemon `cnm-kubernetes` passes its node's problems to `cnm status`.
 
+use std::fs::File;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
-use std::{fs, io};
 
 use problem::{Problem, Severity};
 use serde::{Deserialize, Serialize};
 use system::file::{Access, Durability};
 
-pub(crate) const FILE: &str = "/run/cnm/pod-network.json";
+/// The path of the status file.
+pub const FILE: &str = "/run/cnm/pod-network.json";
 /// If the status file is older than this, the daemon counts as stopped. A running daemon rewrites the file every few
 /// seconds.
 const MAX_AGE: Duration = Duration::from_secs(30);
@@ -36,13 +38,15 @@ pub fn write(problems: &[Problem]) -> io::Result<()> {
 }
 
 /// Reads the problems in the status file, the worst first. `None` if the daemon does not run.
-#[must_use]
-pub fn read() -> Option<Vec<Problem>> {
-    let modified = fs::metadata(FILE).and_then(|metadata| metadata.modified()).ok()?;
-    if modified.elapsed().is_ok_and(|age| age >= MAX_AGE) {
-        return None;
+pub fn read() -> io::Result<Option<Vec<Problem>>> {
+    let file = match File::open(FILE) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        file => file?,
+    };
+    if file.metadata()?.modified()?.elapsed().is_ok_and(|age| age >= MAX_AGE) {
+        return Ok(None);
     }
-    decode(&fs::read(FILE).ok()?).ok()
+    Ok(Some(decode(io::read_to_string(file)?.as_bytes())?))
 }
 
 fn encode(problems: &[Problem]) -> serde_json::Result<Vec<u8>> {

@@ -6,6 +6,7 @@
 //! that mode, the pod also runs the daemon `overlay-agent`.
 
 use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -34,9 +35,9 @@ pub const INSTALLED_CONFLIST: &str = "/etc/cni/net.d/10-cnm.conflist";
 /// because a healthy daemon may wait that long for a lock.
 const MAX_SILENCE: Duration = Duration::from_secs(45);
 
-/// Reads the node's CNI configuration. `None` if the file is missing or broken.
-pub fn read_installed_conflist() -> Option<Value> {
-    serde_json::from_str(&read(INSTALLED_CONFLIST)?).ok()
+/// Reads the node's CNI configuration. `None` if the file is missing, or is not JSON.
+pub fn read_installed_conflist() -> anyhow::Result<Option<Value>> {
+    Ok(read(INSTALLED_CONFLIST)?.and_then(|text| serde_json::from_str(&text).ok()))
 }
 
 /// Updates the state file for kubelet's probes. Its content is `unready_reason`, the reason why the node is not ready.
@@ -49,7 +50,7 @@ pub fn report_readiness(unready_reason: Option<&str>) -> anyhow::Result<()> {
 /// The readiness probe. It fails with the reason why the node is not ready, which kubelet shows as a Kubernetes Event.
 pub fn check_ready() -> anyhow::Result<()> {
     let unready_reason =
-        read(STATE).context("the daemon has not started yet; if this lasts, see the log of cnm's pod")?;
+        read(STATE)?.context("the daemon has not started yet; if this lasts, see the log of cnm's pod")?;
     ensure!(unready_reason.is_empty(), unready_reason);
     Ok(())
 }
@@ -65,14 +66,18 @@ pub fn check_alive() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Reads a file. `None` if it cannot be read.
-pub fn read(path: &str) -> Option<String> {
-    fs::read_to_string(path).ok()
+/// Reads a file. `None` if it does not exist.
+pub fn read(path: &str) -> anyhow::Result<Option<String>> {
+    match fs::read(path) {
+        Ok(content) => Ok(Some(String::from_utf8_lossy(&content).into_owned())),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("cannot read {path}")),
+    }
 }
 
 /// Replaces the file at `path` atomically. Does nothing if the file already contains `content`.
 pub fn write(path: &str, content: &str, access: Access) -> anyhow::Result<()> {
-    if read(path).as_deref() == Some(content) {
+    if read(path).is_ok_and(|old| old.as_deref() == Some(content)) {
         return Ok(());
     }
     let path = Path::new(path);

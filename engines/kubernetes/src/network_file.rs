@@ -12,6 +12,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use anyhow::Context;
 use serde_json::Value;
 use system::file::{self, Access};
 
@@ -28,7 +29,7 @@ const STAMP_DIRECTORY: &str = "/var/lib/kubelet/cnm";
 /// Writes the settings in `wanted` to the node's CNI configuration file. Keeps the keys and plugins that other programs
 /// have added to the file. Does not write the file if nothing changes.
 pub fn install(mut wanted: Value) -> anyhow::Result<()> {
-    let installed = files::read_installed_conflist().unwrap_or_default();
+    let installed = files::read_installed_conflist()?.unwrap_or_default();
     let resolv_conf = conflist::resolv_conf(&installed);
     let has_foreign_resolv_conf = resolv_conf.is_some_and(|path| !path.starts_with(STAMP_DIRECTORY));
 
@@ -41,7 +42,9 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     // - COMPAT(0.3.0): `STAMP_DIRECTORY` is missing. The manifests of 0.3.0 and earlier do not mount it.
     // - COMPAT(0.3.0): the network is an overlay. After a rollback to 0.3.0, that release would mistake the added
     //   `resolvConf` for a change of the podCIDR.
-    if Path::new(STAMP_DIRECTORY).is_dir() && !has_foreign_resolv_conf && parse_overlay_settings(&wanted).is_none() {
+    let has_stamp_directory =
+        Path::new(STAMP_DIRECTORY).try_exists().with_context(|| format!("cannot examine {STAMP_DIRECTORY}"))?;
+    if has_stamp_directory && !has_foreign_resolv_conf && parse_overlay_settings(&wanted).is_none() {
         let name = stamp_name(&conflist::subnets(&wanted).unwrap_or_default());
         let stamp = format!("{STAMP_DIRECTORY}/{name}");
         files::write(&stamp, "", Access::Public)?;
@@ -91,7 +94,8 @@ fn stamp_name(subnets: &[&str]) -> String {
 }
 
 fn remove_stamps_except(current: &str) -> anyhow::Result<()> {
-    let names = file::file_names(Path::new(STAMP_DIRECTORY)).unwrap_or_default();
+    let names =
+        file::file_names(Path::new(STAMP_DIRECTORY)).with_context(|| format!("cannot list {STAMP_DIRECTORY}"))?;
     names
         .iter()
         .filter(|name| *name != current)

@@ -5,10 +5,11 @@
 use std::fs;
 
 use anyhow::anyhow;
-use cnm_kubernetes::files;
 use cnm_kubernetes::node_api::NodeEvent;
+use cnm_kubernetes::policy::Enforcement;
 use cnm_kubernetes::routed::RoutedNode;
 use cnm_kubernetes::settings::Settings;
+use cnm_kubernetes::{files, network_file};
 use cnm_tests::{Host, Lan, eventually};
 use futures_util::FutureExt;
 use pod_routes::{Node, Nodes, Update};
@@ -175,6 +176,65 @@ fn the_network_file_returns_until_the_node_is_deleted() {
     node.send(NodeEvent::One(node.name.clone(), None));
     assert_unready(&node.run_round(), "is not in the API");
     assert_eq!(node.network_file(), None);
+}
+
+/// Makes each read of `path` fail with ELOOP, while the file can still be replaced.
+fn make_unreadable(host: &Host, path: &str) {
+    host.enter(|| {
+        system::file::remove(path.as_ref()).unwrap();
+        std::os::unix::fs::symlink(path, path).unwrap();
+    });
+}
+
+#[test]
+fn an_unreadable_network_file_is_reported_and_not_replaced() {
+    let lan_host = Host::new();
+    let lan = Lan::new(&lan_host);
+    let mut node = TestNode::listed(&lan, 1);
+    node.run_round();
+    let original = node.network_file().unwrap();
+
+    make_unreadable(&node.host, files::INSTALLED_CONFLIST);
+    assert_unready(&node.run_round(), "cannot read /etc/cni/net.d/10-cnm.conflist");
+    assert!(node.host.enter(|| network_file::install(serde_json::from_str(&original).unwrap())).is_err());
+    assert_eq!(node.network_file(), None);
+
+    node.host.run(&format!("rm {}", files::INSTALLED_CONFLIST));
+    assert_eq!(node.run_round(), []);
+    assert_eq!(node.network_file(), Some(original));
+}
+
+#[test]
+fn an_unreadable_file_does_not_decide_whether_policies_are_enforced() {
+    let lan_host = Host::new();
+    let lan = Lan::new(&lan_host);
+    let mut node = TestNode::start(&lan, 1);
+    let settings = Settings::parse(|variable| if variable.ends_with("_NAME") { "node1".into() } else { String::new() });
+    node.daemon = node.host.enter(|| RoutedNode::new(settings.unwrap())).unwrap();
+
+    make_unreadable(&node.host, files::INSTALLED_CONFLIST);
+    node.send(NodeEvent::All(Nodes::from([(node.name.clone(), node.object.clone())])));
+    assert_unready(&node.run_round(), "cannot read");
+    assert_eq!(node.daemon.enforcement(), Enforcement::Undecided);
+
+    // This is a node that has not enforced policies before its upgrade.
+    node.host.run(&format!("rm {}", files::INSTALLED_CONFLIST));
+    node.host
+        .write_file(files::INSTALLED_CONFLIST, pod_routes::configuration(&node.object.pod_cidrs, 1450).to_string());
+    node.run_round();
+    assert_eq!(node.daemon.enforcement(), Enforcement::Off);
+}
+
+#[test]
+fn unreadable_pod_subnets_and_an_unreadable_status_do_not_count_as_missing() {
+    let host = Host::new();
+    host.run("mkdir -p /var/lib/cni /run/cnm");
+    make_unreadable(&host, "/var/lib/cni/cnm-pod-subnets");
+    make_unreadable(&host, pod_routes::status::FILE);
+
+    let router = host.enter(|| pod_routes::Router::new(pod_routes::Settings::default(), Nodes::new()));
+    assert!(router.unwrap_err().to_string().contains("cannot read /var/lib/cni/cnm-pod-subnets"));
+    assert!(host.enter(pod_routes::status::read).is_err());
 }
 
 #[test]

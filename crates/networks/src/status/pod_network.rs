@@ -1,9 +1,11 @@
 //! Adds the problems of the Kubernetes pod network to `cnm status`. On each node, a daemon in cnm's pod maintains the
 //! routes to the other nodes, and writes its problems to a status file.
 
+use std::io::ErrorKind;
+
 use cni::Error;
 use libcni::configuration::NetworkConfig;
-use pod_routes::NETWORK;
+use pod_routes::{NETWORK, status};
 use problem::{Problem, Severity};
 
 use super::findings::{Findings, network_problem};
@@ -17,7 +19,19 @@ const SUBJECT: &str = "the routes to the other nodes, and pings to their gateway
 ///
 /// The file is read even if `networks` lacks the pod network, because the file may say why that network is missing.
 pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) {
-    if let Some(reported) = pod_routes::status::read() {
+    let reported = match status::read() {
+        Ok(reported) => reported,
+        // Most hosts are no Kubernetes nodes, and a user without root may lack access to the file's directory.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied && !networks.iter().any(has_pod_routes) => return,
+        Err(error) => {
+            let msg = format!("the state of the pod network is unknown: cannot read {}: {error}", status::FILE);
+            findings.add(in_pod_network(Problem::warning(msg, "run `cnm status` again, as root")));
+            findings.not_examined.push(SUBJECT.into());
+            return;
+        }
+    };
+
+    if let Some(reported) = reported {
         for problem in reported {
             findings.add(in_pod_network(problem));
         }

@@ -22,7 +22,7 @@ const DIRECTORY: &str = "/opt/cni/bin";
 
 /// Reports replaced or missing plugin binaries. `configuration` is the CNI configuration that cnm generates, without
 /// the plugins that other programs have added to the installed file.
-pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> Vec<Problem> {
+pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> anyhow::Result<Vec<Problem>> {
     let mut runtime = Runtime::from_environment();
     runtime.path = DIRECTORY.into();
     let generated_types = plugin_types(configuration);
@@ -44,7 +44,7 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
 
     // Check that each plugin that another program has added to the configuration has a binary in /opt/cni/bin. A
     // missing binary is only a warning, because the runtime may find it in another directory.
-    for name in plugin_types(&files::read_installed_conflist().unwrap_or_default()) {
+    for name in plugin_types(&files::read_installed_conflist()?.unwrap_or_default()) {
         if !generated_types.contains(&name) && !runtime.has_plugin(name) {
             let msg = format!(
                 "{INSTALLED_CONFLIST} names the plugin {name}, whose binary was not found; new pods \
@@ -57,5 +57,5 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
             ));
         }
     }
-    problems
+    Ok(problems)
 }

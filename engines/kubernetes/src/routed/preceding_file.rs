@@ -18,7 +18,7 @@ use problem::Problem;
 use serde_json::Value;
 
 use crate::conflist;
-use crate::files::INSTALLED_CONFLIST;
+use crate::files::{self, INSTALLED_CONFLIST};
 
 const COPY_ADVICE: &str = "on this node, restart the pod that writes that file (for example, the Multus pod)";
 
@@ -28,7 +28,9 @@ const COPY_ADVICE: &str = "on this node, restart the pod that writes that file (
 pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> {
     let own_file = Path::new(INSTALLED_CONFLIST);
     let Some(file) = first_file(&own_file.with_file_name(""))?.filter(|file| file != own_file) else { return Ok(None) };
-    let content: Value = serde_json::from_slice(&fs::read(&file).unwrap_or_default()).unwrap_or_default();
+    // If the file was deleted meanwhile, the next round examines the remaining files.
+    let Some(text) = files::read(&file.to_string_lossy())? else { return Ok(None) };
+    let content: Value = serde_json::from_str(&text).unwrap_or_default();
 
     // Find out whether the other file delegates to cnm's network. The best evidence is a running pod that was set up
     // with that file: either the pod is in cnm's network or it is not. Without such a pod, guess from the file's text.
@@ -86,9 +88,9 @@ fn examine_recent_pods(file: &Path, network: &str) -> anyhow::Result<RecentPods>
     // - The host has a veth with the name that cnm's `ptp` plugin derives for the pod.
     // - The CNI cache has a result for the pod in cnm's network. This sign is needed because the installed `ptp` may be
     //   another project's plugin, which names veths differently.
-    let delegated = cache.read_network(NETWORK).unwrap_or_default().attachments;
+    let delegated = cache.read_network(NETWORK)?.attachments;
     let mut recent_pods = RecentPods::NoneRunning;
-    for pod in cache.read_network(network).unwrap_or_default().attachments {
+    for pod in cache.read_network(network)?.attachments {
         // Skip a pod that was set up before the file last changed, or whose network namespace is gone.
         if cache.saved_at(&pod) < changed_at || !Path::new(&pod.netns).exists() {
             continue;

@@ -104,16 +104,11 @@ impl RoutedNode {
     pub fn handle(&mut self, event: anyhow::Result<NodeEvent>) -> Update {
         match event {
             Ok(NodeEvent::All(nodes)) => {
-                if !self.has_nodes {
-                    let mode = self.settings.mode_among(&nodes);
-                    log::info(format!("routing pod traffic in the mode {mode}"));
-                    let network_policy = self.settings.network_policy_among(&nodes).unwrap_or_else(is_new_or_enforcing);
-                    self.enforcement = if network_policy { Enforcement::On } else { Enforcement::Off };
-                    self.router.set_settings(pod_routes::Settings { mode, network_policy, ..self.settings.routed() });
-                }
                 self.router.set_nodes(nodes);
                 self.has_nodes = true;
                 self.outage = None;
+                // Ignore errors: the next round tries again, and reports them.
+                let _ = self.complete_settings();
                 Update::NeedsFullSync
             }
             Ok(NodeEvent::One(name, node)) => self.router.update(&name, node),
@@ -126,6 +121,24 @@ impl RoutedNode {
                 Update::Done
             }
         }
+    }
+
+    /// Chooses the mode and whether to enforce NetworkPolicies, unless that is already decided. The API must have
+    /// listed the nodes.
+    fn complete_settings(&mut self) -> anyhow::Result<()> {
+        if self.enforcement != Enforcement::Undecided {
+            return Ok(());
+        }
+        let mode = self.settings.mode_among(self.router.nodes());
+        let network_policy = match self.settings.network_policy_among(self.router.nodes()) {
+            Some(network_policy) => network_policy,
+            None => is_new_or_enforcing()?,
+        };
+
+        log::info(format!("routing pod traffic in the mode {mode}"));
+        self.enforcement = if network_policy { Enforcement::On } else { Enforcement::Off };
+        self.router.set_settings(pod_routes::Settings { mode, network_policy, ..self.settings.routed() });
+        Ok(())
     }
 
     /// Reconciles the node once, and returns its problems. `patch_node` must send the given patch for this node's Node
@@ -177,9 +190,11 @@ impl RoutedNode {
 
     /// Gives the node its routes and its CNI configuration.
     async fn connect(&mut self) -> anyhow::Result<Vec<Problem>> {
+        self.complete_settings()?;
+
         // If the administrator has just switched from the mode `overlay` to a routed mode, the installed CNI
         // configuration still describes the overlay network. Remove that network first.
-        let has_overlay = files::read_installed_conflist().as_ref().and_then(parse_overlay_settings).is_some();
+        let has_overlay = files::read_installed_conflist()?.as_ref().and_then(parse_overlay_settings).is_some();
         if has_overlay {
             run_command("cnm", &["network", "rm", "--force", NETWORK]).await.context("cannot remove the overlay")?;
             log::warn("removed the overlay; its pods have lost their network, so delete them to have them recreated");
@@ -195,7 +210,7 @@ impl RoutedNode {
             // COMPAT(0.3.0): let the router know which podCIDRs this node already uses. `synchronize` normally refuses
             // a podCIDR that lies inside the subnet of the node's LAN. But 0.3.0 accepted such a podCIDR. So if the
             // installed CNI configuration already has that podCIDR, `synchronize` merely warns.
-            let installed = files::read_installed_conflist().unwrap_or_default();
+            let installed = files::read_installed_conflist()?.unwrap_or_default();
             self.router.set_installed_pod_cidrs(valid_subnets(&installed).unwrap_or_default());
             let outcome = self.router.synchronize();
             if outcome.as_ref().is_err_and(anyhow::Error::is::<PodCidrOverlap>) {
@@ -225,7 +240,7 @@ impl RoutedNode {
 
         if start >= self.pod_visit.due {
             let mut problems = self.pods.visit(&wiring.pod_cidrs, wiring.mtu)?;
-            problems.extend(plugins::examine(&configuration, &wiring.advertisement));
+            problems.extend(plugins::examine(&configuration, &wiring.advertisement)?);
             problems.extend(self.check_forwarding());
             self.pod_visit = PeriodicStep { problems, due: Instant::now() + PODS_INTERVAL };
         }
@@ -299,8 +314,8 @@ impl RoutedNode {
 ///
 /// The result decides whether the node enforces policies, unless the variable `NETWORK_POLICY` or a Node annotation has
 /// already decided that.
-fn is_new_or_enforcing() -> bool {
-    files::read_installed_conflist().is_none() || policies::has_namespace_list()
+fn is_new_or_enforcing() -> anyhow::Result<bool> {
+    Ok(files::read_installed_conflist()?.is_none() || policies::has_namespace_list()?)
 }
 
 fn critical(error: &anyhow::Error) -> Problem {

@@ -94,7 +94,8 @@ fn prepare() -> anyhow::Result<()> {
     // - It mounts the node's directory of namespaces. Then there is nothing to do.
     // - It mounts the node's /proc/1 at /node-init. Then make /run/netns a symlink to /node-init/root/run/netns, unless
     //   the symlink remains from before a restart of the container.
-    if Path::new("/node-init").exists() && fs::symlink_metadata(named_netns::DIRECTORY).is_err() {
+    let has_node_init = Path::new("/node-init").try_exists().context("cannot examine /node-init")?;
+    if has_node_init && fs::symlink_metadata(named_netns::DIRECTORY).is_err() {
         symlink(named_netns::DIRECTORY_OF_NODE, named_netns::DIRECTORY)
             .context("cannot create the symlink to the pods' network namespaces")?;
     }

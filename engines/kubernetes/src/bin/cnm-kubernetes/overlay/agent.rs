@@ -3,6 +3,8 @@
 //! This is the command `cnm-kubernetes agent`, which runs only in the mode `overlay`. `overlay-agent` is the daemon
 //! that exchanges the pods' addresses with the other nodes. The cluster key is the shared secret of all agents.
 
+use std::time::Duration;
+
 use anyhow::{Context, bail};
 use caps::{CapSet, Capability};
 use cnm_kubernetes::daemon::{Daemon, LastFailure, run_command};
@@ -19,6 +21,8 @@ use super::stale_hosts;
 use crate::api;
 
 const COMMAND: &[&str] = &["overlay-agent", "--config", files::AGENT_CONFIG, "--socket", OVERLAY_AGENT_POD_SOCKET];
+/// The pause before another attempt to configure the agent.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// Runs `overlay-agent`, and keeps its configuration up to date, until SIGTERM arrives. The agent's FDB and neighbour
 /// entries stay in the kernel afterwards, so the pods remain connected.
@@ -31,7 +35,7 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
     tokio::spawn(stale_hosts::forget_continually(objects.clone()));
 
     let mut agent = Daemon::new(COMMAND);
-    if files::read(files::AGENT_CONFIG).is_some() {
+    if files::read(files::AGENT_CONFIG)?.is_some() {
         // The agent's configuration is left from before a restart of this container. Start the agent with it, without
         // waiting for the API server, which may be down.
         agent.start()?;
@@ -45,6 +49,7 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
             _ = terminate.recv() => break,
             error = agent.failure() => return Err(error),
             changed = objects.changed() => changed.context("cannot watch the API")?,
+            () = tokio::time::sleep(RETRY_PAUSE), if failure.message().is_some() => {}
         }
         let current = objects.borrow_and_update().clone();
         failure.ok_or_log(configure(settings, current, &mut agent).await);
@@ -87,7 +92,7 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
         .context("POD_SUBNETS is not set; set it to the cluster's --cluster-cidr in cnm's DaemonSet")?;
     let network = network::configuration(&settings.node, &overlay, &node.pod_cidrs)?;
     let new_config = nodes::agent_configuration(&nodes, &settings.node, &key, settings.metrics)?;
-    let old_config = files::read(files::AGENT_CONFIG).unwrap_or_default();
+    let old_config = files::read(files::AGENT_CONFIG)?.unwrap_or_default();
     if old_config != new_config {
         // Validate the new configuration before using it. If the cluster key from the Secret is invalid, the agent
         // would exit, and this container would end with it. Then nothing would watch the Secret for a corrected key.

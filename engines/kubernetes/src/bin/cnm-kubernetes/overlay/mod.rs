@@ -62,7 +62,7 @@ async fn find_overlay_settings(settings: &Settings, client: &Client) -> anyhow::
     if !matches!(settings.mode, None | Some(Mode::Overlay)) {
         return Ok(None);
     }
-    let installed = files::read_installed_conflist();
+    let installed = files::read_installed_conflist()?;
     // If the node's installed CNI configuration is for the mode `overlay`, stay in that mode.
     if let Some(current) = installed.as_ref().and_then(parse_overlay_settings) {
         return Ok(settings.overlay(Some(current)));

@@ -32,10 +32,12 @@ pub(crate) async fn run(configurator: Option<Daemon>) -> anyhow::Result<()> {
     // Use a placeholder without a command. It is never started, so it never fails, and stopping it does nothing.
     let mut configurator = configurator.unwrap_or_else(|| Daemon::new(&[]));
     let mut repairer = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
-    let mut applied_conflist = None;
+    let mut applied_conflist: Option<String> = None;
+    let mut read_failure = LastFailure::default();
     let mut failure = LastFailure::default();
     loop {
-        let conflist = files::read(files::DESIRED_CONFLIST);
+        // If the file cannot be read, keep the configuration that is applied.
+        let conflist = read_failure.ok_or_log(files::read(files::DESIRED_CONFLIST)).unwrap_or(applied_conflist.clone());
         // Pods cannot start without `overlay-agent`, so install the configuration only when its socket accepts
         // connections.
         let has_overlay_agent = UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).is_ok();
@@ -73,7 +75,7 @@ pub(crate) async fn run(configurator: Option<Daemon>) -> anyhow::Result<()> {
 
 /// Installs a CNI configuration, and creates the overlay's links and rules even if the node has no pod yet.
 async fn apply(conflist: &str) -> anyhow::Result<()> {
-    if let Some(installed) = files::read_installed_conflist()
+    if let Some(installed) = files::read_installed_conflist()?
         && !is_compatible(&installed, &serde_json::from_str(conflist)?)
     {
         // The new configuration is incompatible with the installed one, so remove the old network first. That fails

@@ -106,9 +106,8 @@ async fn follow_key(api: Api<core::Secret>, objects: watch::Sender<Objects>) {
             continue;
         }
 
-        let saved_key = files::read(files::KEY);
         // Retry until the write succeeds.
-        while failure.ok_or_log(fill_secret(&api, &secret, saved_key.clone()).await).is_none() {
+        while failure.ok_or_log(fill_secret(&api, &secret).await).is_none() {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
@@ -116,13 +115,13 @@ async fn follow_key(api: Api<core::Secret>, objects: watch::Sender<Objects>) {
 
 /// Writes the cluster key of `overlay-agent` into the empty Secret.
 ///
-/// `saved_key` is this pod's copy of the last valid key. If there is such a copy, it is written back, so that the
-/// cluster keeps its key. Otherwise a new key is generated.
+/// If this pod has a copy of the last valid key, that key is written back, so that the cluster keeps its key. Otherwise
+/// a new key is generated.
 ///
 /// All nodes may try this at the same time. The patch includes the Secret's `resourceVersion`, so only the first node's
 /// patch succeeds. All nodes then receive that node's key, because they watch the Secret.
-async fn fill_secret(api: &Api<core::Secret>, secret: &core::Secret, saved_key: Option<String>) -> anyhow::Result<()> {
-    let key = match saved_key {
+async fn fill_secret(api: &Api<core::Secret>, secret: &core::Secret) -> anyhow::Result<()> {
+    let key = match files::read(files::KEY)? {
         Some(key) => key,
         None => run_command("overlay-agent", &["--new-key"]).await?,
     };
