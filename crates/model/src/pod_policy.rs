@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use crate::Protocol;
@@ -32,6 +32,25 @@ impl fmt::Display for Direction {
             Self::Ingress => "ingress",
             Self::Egress => "egress",
         })
+    }
+}
+
+/// A connection as the policies see it: after destination NAT, and before source NAT.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PodConnection {
+    /// The IP protocol number. For a protocol without ports, both ports are 0.
+    pub protocol: u8,
+    /// The end that has opened the connection.
+    pub client: SocketAddr,
+    /// The other end.
+    pub server: SocketAddr,
+}
+
+impl PodConnection {
+    /// Returns the connection with the same ends, as if the server had opened it.
+    #[must_use]
+    pub const fn reversed(self) -> Self {
+        Self { protocol: self.protocol, client: self.server, server: self.client }
     }
 }
 

@@ -25,7 +25,7 @@ pub mod tracer;
 mod upgrade;
 mod wire;
 
-pub use conntrack::{Connection, Conntrack, IsOwnAddress};
+pub use conntrack::{Connection, Conntrack, IsOwnAddress, TrackedConnection};
 pub use dns_redirection::{DnsMethod, DnsRedirection, DnsTargets, tcp_socket_address};
 pub use firewall::HostFirewall;
 pub use foreign::default_drop::DefaultDropChain;

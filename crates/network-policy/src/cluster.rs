@@ -260,6 +260,12 @@ impl Cluster {
         self.likeliest_pod(address).filter(|pod| pod.is_on_this_node).map(|pod| &pod.id)
     }
 
+    /// Whether a pod of any node has `address`.
+    #[must_use]
+    pub fn is_pod_address(&self, address: IpAddr) -> bool {
+        self.owner(address).is_some()
+    }
+
     /// Returns the sandbox whose veth has the name `link` on the node.
     #[must_use]
     pub fn sandbox(&self, link: &str) -> Option<&Sandbox> {

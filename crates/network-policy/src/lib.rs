@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod cluster;
+mod evaluator;
 mod group;
 mod pod;
 mod policy;
@@ -14,5 +15,6 @@ mod ranges;
 mod translator;
 
 pub use cluster::{Cluster, Kind, Sandbox};
+pub use evaluator::Evaluator;
 pub use pod::{ObjectName, PodId};
 pub use translator::Translator;

@@ -19,6 +19,9 @@ use system::file::{self, Access, Durability};
 /// The name of the marker file that exists while the list of namespaces with NetworkPolicies is up to date. No
 /// Kubernetes namespace can have this name.
 const COMPLETE: &str = ".complete";
+/// An empty file that exists while this node should have rules for NetworkPolicies. Its modification time is when the
+/// daemon has last seen these rules in the kernel.
+pub const LAST_SEEN_FILE: &str = "/run/cnm/policies-last-seen";
 
 /// Records which Kubernetes `namespaces` have a NetworkPolicy: creates an empty file for each, and deletes the files of
 /// all other namespaces.
@@ -66,5 +69,6 @@ pub fn remove() -> anyhow::Result<()> {
     if has_namespace_list()? {
         fs::remove_dir_all(NAMESPACES).with_context(|| format!("delete {NAMESPACES}"))?;
     }
+    file::remove(Path::new(LAST_SEEN_FILE)).with_context(|| format!("delete {LAST_SEEN_FILE}"))?;
     Ok(PolicyTable::open(network_group(NETWORK))?.delete()?)
 }

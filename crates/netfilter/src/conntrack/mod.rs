@@ -20,7 +20,7 @@ use std::net::IpAddr;
 use model::{Family, KernelError, Protocol, is_ingress_address};
 
 use crate::conntrack::socket::Flow;
-pub use crate::conntrack::socket::{Connection, Conntrack};
+pub use crate::conntrack::socket::{Connection, Conntrack, TrackedConnection};
 use crate::nftables::ingress::targets::{IngressPorts, PortTargets};
 use crate::redirection::{HostPort, Redirection};
 

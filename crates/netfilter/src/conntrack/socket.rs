@@ -3,6 +3,7 @@
 //! The kernel describes a connection by two *tuples*, each with a protocol, addresses and ports. The *original* tuple
 //! matches the client's packets before NAT, and the *reply* tuple matches the server's replies.
 
+mod pods;
 mod single;
 
 use std::collections::BTreeSet;
@@ -15,6 +16,7 @@ use model::{Family, KernelError, Protocol};
 use netlink::{self, Attributes, Batch, Message, Refusal, flags};
 use system::trace::Trace;
 
+pub use self::pods::TrackedConnection;
 pub use self::single::Connection;
 use crate::errors::refused;
 use crate::socket::NetfilterSocket;
@@ -143,14 +145,14 @@ impl Conntrack {
         }
     }
 
-    /// Deletes all TCP, UDP and SCTP connections whose client or server has one of these addresses.
+    /// Deletes all connections whose client or server has one of these addresses.
     pub fn delete_connections_of(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<(), KernelError> {
         let is_wanted = |flow: &Flow| addresses.contains(&flow.source) || addresses.contains(&flow.reply_source.ip());
         let flows = self.dump_all(|flow| Some(flow).filter(is_wanted))?;
         self.delete(&flows)
     }
 
-    /// Returns the addresses of the clients and servers of all TCP, UDP and SCTP connections.
+    /// Returns the addresses of the clients and servers of all connections.
     pub fn addresses(&mut self) -> Result<BTreeSet<IpAddr>, KernelError> {
         Ok(self.dump_all(|flow| Some([flow.source, flow.reply_source.ip()]))?.into_iter().flatten().collect())
     }
@@ -205,7 +207,7 @@ fn explain_failed_dump(refusal: Refusal) -> KernelError {
     KernelError::other(WHAT, message)
 }
 
-/// Parses one entry of a conntrack dump. Returns `None` for a protocol without ports, such as ICMP.
+/// Parses one entry of a conntrack dump.
 fn parse_flow(message: &Message<'_>) -> Option<Flow> {
     let attributes = message.attributes(HEADER);
     let tuple = attributes.find(CTA_TUPLE_ORIG)?;
@@ -232,21 +234,23 @@ struct Tuple {
 }
 
 impl Tuple {
-    /// Parses `CTA_TUPLE_ORIG` or `CTA_TUPLE_REPLY`. Returns `None` for protocols without ports.
+    /// Parses `CTA_TUPLE_ORIG` or `CTA_TUPLE_REPLY`. For a protocol without ports, such as ICMP, the ports are 0.
     fn parse(bytes: &[u8]) -> Option<Self> {
         let tuple = Attributes::inside(bytes);
         let addresses = Attributes::inside(tuple.find(CTA_TUPLE_IP)?);
         let transport = Attributes::inside(tuple.find(CTA_TUPLE_PROTO)?);
         let v4 = |kind| Some(IpAddr::from(<[u8; 4]>::try_from(addresses.find(kind)?).ok()?));
         let v6 = |kind| Some(IpAddr::from(<[u8; 16]>::try_from(addresses.find(kind)?).ok()?));
-        let port = |kind| Some(u16::from_be_bytes(*transport.find(kind)?.first_chunk()?));
+        let port = |kind| {
+            transport.find(kind).and_then(|bytes| bytes.first_chunk::<2>().copied()).map_or(0, u16::from_be_bytes)
+        };
 
         let source = v4(CTA_IP_V4_SRC).or_else(|| v6(CTA_IP_V6_SRC))?;
         let destination = v4(CTA_IP_V4_DST).or_else(|| v6(CTA_IP_V6_DST))?;
         Some(Self {
             protocol: *transport.find(CTA_PROTO_NUM)?.first()?,
-            source: SocketAddr::new(source, port(CTA_PROTO_SRC_PORT)?),
-            destination: SocketAddr::new(destination, port(CTA_PROTO_DST_PORT)?),
+            source: SocketAddr::new(source, port(CTA_PROTO_SRC_PORT)),
+            destination: SocketAddr::new(destination, port(CTA_PROTO_DST_PORT)),
         })
     }
 }

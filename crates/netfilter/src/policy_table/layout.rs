@@ -21,6 +21,8 @@ use crate::wire::{
 pub(super) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-policy" };
 /// The chain that counts and drops what no policy allows.
 pub(super) const REFUSE: &str = "refuse";
+/// The chain that checks new connections from and to pods.
+pub(super) const POSTROUTING: &str = "postrouting";
 /// The TTL or hop limit with which cnm sends its test packets, so that the metrics need not count them. Other packets
 /// start with 64, 128 or 255. A packet mark would not survive the way from a pod to its node.
 pub const PROBE_TTL: u8 = 77;
@@ -104,7 +106,7 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
         // Such packets are checked in postrouting instead, where their destination is the server pod's address.
         chain("input", Some(Hook::filter(HookPoint::Input, 110)), input),
         // Policies match the client's own address, so run before source NAT (priority 100) changes it.
-        chain("postrouting", Some(Hook::filter(HookPoint::Postrouting, 90)), postrouting),
+        chain(POSTROUTING, Some(Hook::filter(HookPoint::Postrouting, 90)), postrouting),
     ]
 }
 

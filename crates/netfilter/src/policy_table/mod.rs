@@ -18,6 +18,7 @@
 //!
 //! After a restart, the process replaces the chains of the previous process in the same way.
 
+mod ended;
 mod filter;
 mod layout;
 mod sets;
@@ -28,9 +29,10 @@ use std::sync::Arc;
 use model::KernelError;
 use model::pod_policy::{Changes, Condition, Filter, Ruleset};
 
+pub use self::ended::blocking_time;
 pub use self::filter::Decision;
 pub use self::layout::PROBE_TTL;
-use self::layout::{LINK_SETS, REFUSE, TABLE};
+use self::layout::{LINK_SETS, POSTROUTING, REFUSE, TABLE};
 use self::sets::ConditionSets;
 use crate::nftables::definition::Chain;
 use crate::nftables::modules::commit_on_node;
@@ -52,14 +54,26 @@ pub struct PolicyTable {
     /// The sets and chains that this process has written. `None` if the table's content is unknown; the next
     /// [`PolicyTable::apply`] then rewrites the whole table.
     written: Option<WrittenObjects>,
+    /// The kernel's description of the table that this process has last written completely, including the table's
+    /// handle. If a later query returns a different handle, another program has replaced the table, for example by
+    /// restoring a saved ruleset.
+    table: Option<Reply>,
+}
+
+/// The result of comparing the table with what was written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Integrity {
+    /// The comparison has found no difference.
+    Intact,
+    /// Rules are missing or differ, so the policies may not be in force.
+    Damaged,
+    /// There is nothing to compare the table with.
+    Unknown,
 }
 
 /// The nftables table, sets and chains that this process has created to enforce NetworkPolicies.
 #[derive(Debug, Default)]
 struct WrittenObjects {
-    /// The kernel's description of the table, including the table's handle. If a later query returns a different
-    /// handle, another program has replaced the table, for example by restoring a saved ruleset.
-    table: Option<Reply>,
     sets: BTreeMap<Condition, ConditionSets>,
     /// Maps each `Filter` to the number in the name of its nftables chain, such as 7 for `ingress_7`.
     chains: BTreeMap<Arc<Filter>, u32>,
@@ -71,7 +85,7 @@ impl PolicyTable {
     /// `link_group` is the group number (`ip link set … group`) by which the rules recognise the pods' host-side
     /// interfaces.
     pub fn open(link_group: u32) -> Result<Self, KernelError> {
-        Ok(Self { nft: Nft::open(&[])?.0, fixed_chains: layout::fixed_chains(link_group), written: None })
+        Ok(Self { nft: Nft::open(&[])?.0, fixed_chains: layout::fixed_chains(link_group), written: None, table: None })
     }
 
     /// Makes the kernel enforce `ruleset`. `changes` is its difference from the ruleset of the previous call.
@@ -92,13 +106,21 @@ impl PolicyTable {
             }
             None => {
                 self.write_fixed_parts()?;
-                let mut written = WrittenObjects { table: Some(self.look_up_table()?), ..WrittenObjects::default() };
+                let table = self.look_up_table()?;
+                let mut written = WrittenObjects::default();
                 self.replace_filters(&mut written, ruleset, Vec::new())?;
+                self.table = Some(table);
                 written
             }
         };
         self.written = Some(written);
         Ok(())
+    }
+
+    /// Whether the last [`PolicyTable::apply`] has succeeded, and no check has failed since.
+    #[must_use]
+    pub const fn is_written(&self) -> bool {
+        self.written.is_some()
     }
 
     fn commit(&mut self, steps: &[Step]) -> Result<(), KernelError> {
@@ -111,10 +133,18 @@ impl PolicyTable {
 
     /// Writes the parts that do not depend on the policies: the table itself, `LINK_SETS` and the fixed chains.
     fn write_fixed_parts(&mut self) -> Result<(), KernelError> {
-        let existing = self.nft.chains(Some(TABLE))?;
         let mut steps = vec![Step::AddTable(TABLE, "the NetworkPolicies of Kubernetes; made by cnm")];
         steps.extend(LINK_SETS.map(Step::AddSet));
-        for chain in &self.fixed_chains {
+        let chains = self.fixed_chains.clone();
+        steps.extend(self.plan_chains(&chains)?);
+        self.commit(&steps)
+    }
+
+    /// Returns the steps that create `chains`, or replace their rules.
+    fn plan_chains(&mut self, chains: &[Chain]) -> Result<Vec<Step>, KernelError> {
+        let existing = self.nft.chains(Some(TABLE))?;
+        let mut steps = Vec::new();
+        for chain in chains {
             if existing.iter().any(|other| other.name == chain.name) {
                 steps.push(Step::FlushChain(TABLE, chain.name.clone()));
                 steps.extend(chain.add_rules());
@@ -122,7 +152,7 @@ impl PolicyTable {
                 steps.extend(chain.create());
             }
         }
-        self.commit(&steps)
+        Ok(steps)
     }
 
     /// Creates the missing chains for the filters in `ruleset`, switches the pods to these chains, and then deletes the
@@ -215,28 +245,35 @@ impl PolicyTable {
 
     /// Quickly finds out whether another program has deleted, flushed or replaced the table. If so, the next
     /// [`PolicyTable::apply`] writes everything.
-    pub fn check_quickly(&mut self) -> Result<(), KernelError> {
+    pub fn check_quickly(&mut self) -> Result<Integrity, KernelError> {
+        let Some(table) = self.table.clone() else {
+            // An earlier process may have written the table, with the rules of another version.
+            let is_empty = self.nft.rules(TABLE, POSTROUTING)?.is_empty();
+            return Ok(if is_empty { Integrity::Damaged } else { Integrity::Intact });
+        };
+
         // `self.written` is put back only if all checks pass. While it is `None`, `apply` rewrites the whole table.
-        let Some(written) = self.written.take() else { return Ok(()) };
+        let written = self.written.take();
         for chain in &self.fixed_chains {
             if !has_rules(&mut self.nft, chain)? {
-                return Ok(());
+                return Ok(Integrity::Damaged);
             }
         }
-        if written.table == Some(self.look_up_table()?) {
-            self.written = Some(written);
+        if table != self.look_up_table()? {
+            return Ok(Integrity::Damaged);
         }
-        Ok(())
+        self.written = written;
+        Ok(Integrity::Intact)
     }
 
     /// Compares the kernel's chains and set elements with `ruleset`, which must be the last applied ruleset. After a
     /// mismatch, the next [`PolicyTable::apply`] rewrites the whole table.
-    pub fn check_thoroughly(&mut self, ruleset: &Ruleset) -> Result<(), KernelError> {
-        let Some(written) = self.written.take() else { return Ok(()) };
+    pub fn check_thoroughly(&mut self, ruleset: &Ruleset) -> Result<Integrity, KernelError> {
+        let Some(written) = self.written.take() else { return Ok(Integrity::Unknown) };
         // On a mismatch, return without putting `self.written` back. The next `apply` then rewrites the whole table.
         for (filter, number) in &written.chains {
             if !has_rules(&mut self.nft, &filter::chain(filter, *number, &written.sets))? {
-                return Ok(());
+                return Ok(Integrity::Damaged);
             }
         }
         for (condition, sets) in &written.sets {
@@ -244,13 +281,14 @@ impl PolicyTable {
                 BTreeSet::from_iter(self.nft.elements(sets.all())?.into_iter().map(|element| element.key));
             let has_all = sets.elements(condition, ruleset).all(|element| existing.remove(&element.key));
             if !has_all || !existing.is_empty() {
-                return Ok(());
+                return Ok(Integrity::Damaged);
             }
         }
-        if self.plan_links(&written, ruleset)?.is_empty() {
-            self.written = Some(written);
+        if !self.plan_links(&written, ruleset)?.is_empty() {
+            return Ok(Integrity::Damaged);
         }
-        Ok(())
+        self.written = Some(written);
+        Ok(Integrity::Intact)
     }
 
     /// Returns how many connection attempts (packets with `ct state new`) the policies have dropped. The counter
@@ -266,6 +304,7 @@ impl PolicyTable {
     /// Deletes the table if it exists.
     pub fn delete(&mut self) -> Result<(), KernelError> {
         self.written = None;
+        self.table = None;
         if self.look_up_table()?.exists() { self.commit(&[Step::DeleteTable(TABLE)]) } else { Ok(()) }
     }
 }

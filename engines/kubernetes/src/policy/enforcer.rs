@@ -15,18 +15,19 @@ mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, ensure};
 use kube::core::DynamicObject;
 use model::network_group;
 use model::pod_admission::{ADMIT, DONE, NAMESPACES, NETWORK};
 use netfilter::Conntrack;
-use netfilter::policy_table::PolicyTable;
-use network_policy::{Cluster, Kind, ObjectName, Translator};
+use netfilter::policy_table::{Integrity, PolicyTable};
+use network_policy::{Cluster, Evaluator, Kind, ObjectName, Translator};
 use pod_routes::policies;
 
 pub use self::report::Report;
+use super::gap::Gaps;
 use super::sandboxes;
 use crate::outage::Outage;
 
@@ -74,6 +75,8 @@ pub struct Enforcer {
     /// Computes the desired firewall rules from `cluster`, and caches them.
     translator: Translator,
     table: PolicyTable,
+    /// The times in which the rules were missing from the kernel.
+    gaps: Gaps,
     /// The object kinds (policies, pods, namespaces) for which the API has delivered a complete list.
     listed_kinds: BTreeSet<Kind>,
     /// The object kinds whose watch is behind the API.
@@ -106,6 +109,7 @@ impl Enforcer {
             // The pods' host-side veths are all in one link group (`IFLA_GROUP`), which is derived from the pod
             // network's name. The rules recognise these interfaces by that group.
             table: PolicyTable::open(network_group(NETWORK))?,
+            gaps: Gaps::load()?,
             listed_kinds: BTreeSet::new(),
             outages: BTreeMap::new(),
             error: None,
@@ -164,8 +168,20 @@ impl Enforcer {
     /// Writes all pending changes to the kernel. If that fails, [`Enforcer::report`] shows the error, and the next call
     /// tries again.
     pub fn synchronize(&mut self) {
+        // Check before each change. Otherwise a connection that only the old policies allow could count as part of a
+        // later gap.
+        self.check_quickly();
         self.error = self.try_synchronize().err().map(|error| format!("{error:#}"));
         self.needs_scan = self.error.is_some();
+    }
+
+    /// Finds out whether another program has flushed the table. If so, or if the check fails, the next write replaces
+    /// the whole table, and reports any error.
+    fn check_quickly(&mut self) {
+        if matches!(self.enforcement, Enforcement::Undecided | Enforcement::On) {
+            let time = SystemTime::now();
+            self.gaps.record_check(self.table.check_quickly().unwrap_or(Integrity::Unknown), time);
+        }
     }
 
     fn try_synchronize(&mut self) -> anyhow::Result<()> {
@@ -176,7 +192,10 @@ impl Enforcer {
             // Change no rule until the API has listed all policies.
             Enforcement::On if self.listed_kinds.contains(&Kind::Policy) => {}
             // Clean up after enforcement has been switched off. `configure` sets `needs_scan` when that happens.
-            Enforcement::Off | Enforcement::Unsupported if self.needs_scan => return policies::remove(),
+            Enforcement::Off | Enforcement::Unsupported if self.needs_scan => {
+                self.gaps = Gaps::default();
+                return policies::remove();
+            }
             _ => return Ok(()),
         }
 
@@ -189,6 +208,7 @@ impl Enforcer {
         }
         if !self.needs_pods() {
             self.table.delete()?;
+            self.gaps.reset()?;
         } else if self.has_all_objects() {
             self.write_rules()?;
         }
@@ -229,7 +249,11 @@ impl Enforcer {
         // would inherit the old connections.
         let has_reused_address = self.cluster.has_reused_address();
         let changes = self.translator.update(&mut self.cluster);
+        let has_new_filters = changes.have_filters_changed || !self.table.is_written();
         self.table.apply(self.translator.ruleset(), &changes)?;
+        if has_new_filters {
+            self.gaps.record_new_filters();
+        }
         if has_reused_address {
             self.delete_old_connections()?;
         }
@@ -246,22 +270,36 @@ impl Enforcer {
         Ok(())
     }
 
-    /// Restores the policies' nftables table if another program has flushed it, and runs [`Enforcer::inspect`] when it
-    /// is due. Call this several times per second.
+    /// Restores the policies' nftables table if another program has flushed it, and then ends the connections that
+    /// have got past the policies meanwhile. Also runs [`Enforcer::inspect`] when it is due. Call this several times
+    /// per second.
     pub fn maintain(&mut self) {
-        // If this check finds a difference or fails, the next `synchronize` rewrites the nftables table and reports any
-        // error. So the check's own error can be ignored.
-        let _ = self.table.check_quickly();
-        if Instant::now() >= self.next_inspection { self.inspect() } else { self.synchronize() }
+        if Instant::now() >= self.next_inspection {
+            self.inspect();
+        } else {
+            self.synchronize();
+        }
+
+        if self.gaps.is_due() && self.table.is_written() {
+            let evaluator = Evaluator::new(&self.cluster, self.translator.ruleset());
+            self.gaps.end_connections(&mut self.table, &self.cluster, &evaluator);
+        }
+    }
+
+    /// Returns a message for each time since the last call in which the policies were not in force.
+    pub fn take_gap_messages(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.gaps.messages)
     }
 
     /// Compares the policies' whole nftables table with the desired rules, and corrects it. Also deletes the conntrack
     /// entries of deleted pods.
     pub fn inspect(&mut self) {
         let start = Instant::now();
-        // If this check finds a difference or fails, the next `synchronize` rewrites the nftables table and reports any
-        // error. So the check's own error can be ignored.
-        let _ = self.table.check_thoroughly(self.translator.ruleset());
+        // The quick check comes first, because it knows more exactly when a flush has happened.
+        self.check_quickly();
+        let time = SystemTime::now();
+        let integrity = self.table.check_thoroughly(self.translator.ruleset()).unwrap_or(Integrity::Unknown);
+        self.gaps.record_inspection(integrity, time);
         self.needs_scan = true;
         self.synchronize();
         if let Err(error) = self.delete_old_connections() {
@@ -283,7 +321,6 @@ impl Enforcer {
             .trim()
             .split_once(' ')
             .context("the request names no interface, which is a bug in the CNI plugin")?;
-        self.table.check_quickly()?;
         self.needs_scan = true;
         self.synchronize();
         if let Some(error) = &self.error {

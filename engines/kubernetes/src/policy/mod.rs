@@ -5,6 +5,7 @@
 //! a new pod has its rules.
 
 mod enforcer;
+mod gap;
 mod sandboxes;
 
 pub use enforcer::{Enforcement, Enforcer, ObjectEvent, Report};

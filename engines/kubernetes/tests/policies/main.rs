@@ -4,6 +4,7 @@
 
 mod cluster;
 mod daemon;
+mod gaps;
 mod generator;
 mod packets;
 mod pods;

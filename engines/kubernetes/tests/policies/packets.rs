@@ -10,13 +10,13 @@ use crate::probes::{deliver, drain};
 use crate::shop::{PORT, Shop, assert_arrives, bind, bind_port, egress_policy, ingress_policy, peer, pod, send};
 
 #[track_caller]
-fn assert_dropped(from: &UdpSocket, to: &UdpSocket, payload: &[u8]) {
+pub(crate) fn assert_dropped(from: &UdpSocket, to: &UdpSocket, payload: &[u8]) {
     deliver(|| send(from, to, payload));
     assert!(drain(to).is_empty(), "a datagram from {from:?} reaches {to:?}");
 }
 
 #[track_caller]
-fn establish(client: &UdpSocket, server: &UdpSocket) {
+pub(crate) fn establish(client: &UdpSocket, server: &UdpSocket) {
     assert_arrives(client, server, b"request");
     assert_arrives(server, client, b"response");
 }

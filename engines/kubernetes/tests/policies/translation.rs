@@ -1,13 +1,17 @@
-//! Compares the incremental translation with one from scratch. This needs no kernel.
+//! Compares the incremental translation with one from scratch, and its evaluation with the specification. This needs no
+//! kernel.
 
 use std::collections::BTreeMap;
 
-use network_policy::{Cluster, PodId, Sandbox, Translator};
+use model::Protocol;
+use model::pod_policy::PodConnection;
+use network_policy::{Cluster, Evaluator, PodId, Sandbox, Translator};
 use serde_json::{Value, json};
 
 use crate::cluster::{node_addresses, pod_addresses};
 use crate::daemon::{kind_of, name_of, parse};
-use crate::generator::{Generator, NAMESPACES};
+use crate::generator::{Generator, NAMESPACES, PORTS, PROTOCOLS};
+use crate::specification::{Connection, Party};
 
 #[test]
 fn an_update_equals_a_new_translation_and_reports_each_change() {
@@ -37,6 +41,57 @@ fn an_update_equals_a_new_translation_and_reports_each_change() {
             }
             for (condition, members) in &previous.members {
                 assert!(ruleset.members.get(condition).is_none_or(|new| new == members), "seed {seed}, step {step}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_evaluator_allows_what_the_specification_allows() {
+    for seed in 0..100 {
+        let mut generator = Generator::new(seed);
+        let mut objects = Vec::from(NAMESPACES.map(|name| generator.namespace(name)));
+        for number in 0..4 {
+            let mut policy = generator.policy();
+            policy["metadata"]["name"] = format!("policy{number}").into();
+            objects.push(policy);
+        }
+        let mut sandboxes = BTreeMap::new();
+        let [client, server] = [2, 3].map(|last| {
+            let mut pod = generator.pod(&format!("pod{last}"));
+            pod["spec"]["nodeName"] = "node0".into();
+            let id = PodId { name: name_of(&pod), uid: String::new() };
+            sandboxes.insert(format!("veth{last}"), Sandbox { pod: id, addresses: pod_addresses(0, last).into() });
+            pod
+        });
+        let mut cluster = Cluster::new("node0");
+        for object in objects.iter().chain([&client, &server]) {
+            cluster.set(kind_of(object), &name_of(object), Some(&*parse(object)));
+        }
+        cluster.set_sandboxes(sandboxes);
+        let translator = Translator::new(&cluster);
+        let evaluator = Evaluator::new(&cluster, translator.ruleset());
+
+        for (from, to) in pod_addresses(0, 2).into_iter().zip(pod_addresses(0, 3)) {
+            for (name, protocol) in PROTOCOLS.into_iter().zip([Protocol::Tcp, Protocol::Udp, Protocol::Sctp]) {
+                for port in PORTS {
+                    let expected = Connection {
+                        client: Party { pod: Some(&client), addresses: vec![from] },
+                        server: Party { pod: Some(&server), addresses: vec![to] },
+                        protocol: name,
+                        port,
+                    };
+                    let connection = PodConnection {
+                        protocol: protocol.number(),
+                        client: (from, 1).into(),
+                        server: (to, port).into(),
+                    };
+                    assert_eq!(
+                        evaluator.allows(connection),
+                        expected.is_allowed(&objects),
+                        "seed {seed}: {connection:?}"
+                    );
+                }
             }
         }
     }

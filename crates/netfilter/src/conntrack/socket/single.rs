@@ -11,19 +11,19 @@ use netlink::{Batch, flags};
 use super::*;
 
 /// The type of the netlink message that creates a conntrack entry (`IPCTNL_MSG_CT_NEW`).
-const NEW: u16 = SUBSYSTEM << 8;
+pub(super) const NEW: u16 = SUBSYSTEM << 8;
 // The `CTA_*`, `TCP_*` and `IPS_*` constants have the same names and values as in the kernel's netfilter headers.
-const CTA_PROTOINFO: u16 = 4;
+pub(super) const CTA_PROTOINFO: u16 = 4;
 const CTA_NAT_SRC: u16 = 6;
-const CTA_TIMEOUT: u16 = 7;
-const CTA_PROTOINFO_TCP: u16 = 1;
-const CTA_PROTOINFO_TCP_STATE: u16 = 1;
+pub(super) const CTA_TIMEOUT: u16 = 7;
+pub(super) const CTA_PROTOINFO_TCP: u16 = 1;
+pub(super) const CTA_PROTOINFO_TCP_STATE: u16 = 1;
 const CTA_NAT_V4_MINIP: u16 = 1;
 const CTA_NAT_V6_MINIP: u16 = 4;
 const CTA_NAT_PROTO: u16 = 3;
 const CTA_PROTONAT_PORT_MIN: u16 = 1;
 const TCP_CONNTRACK_SYN_SENT: u8 = 1;
-const IPS_CONFIRMED: u32 = 1 << 3;
+pub(super) const IPS_CONFIRMED: u32 = 1 << 3;
 /// Packets do not extend the timeout of a connection with this status.
 const IPS_FIXED_TIMEOUT: u32 = 1 << 10;
 /// The timeout of a conntrack entry that [`Conntrack::create_tcp`] creates.
@@ -73,7 +73,7 @@ impl Conntrack {
         self.send_one(&batch, "delete a tracked connection")
     }
 
-    fn send_one(&mut self, batch: &Batch, what: &str) -> Result<(), KernelError> {
+    pub(super) fn send_one(&mut self, batch: &Batch, what: &str) -> Result<(), KernelError> {
         let replies = self.socket.exchange(batch, |_| {}).map_err(|error| KernelError::io(what, &error))?;
         replies.into_iter().try_for_each(|reply| reply.map_err(|refusal| refused(what, refusal)))
     }
@@ -81,7 +81,7 @@ impl Conntrack {
 
 /// Writes a connection's addresses, protocol and ports as a conntrack tuple. `attribute` selects the direction:
 /// `CTA_TUPLE_ORIG` or `CTA_TUPLE_REPLY`.
-fn write_tuple(batch: &mut Batch, attribute: u16, Connection { protocol, source, destination }: Connection) {
+pub(super) fn write_tuple(batch: &mut Batch, attribute: u16, Connection { protocol, source, destination }: Connection) {
     batch.nest(attribute, |tuple| {
         tuple.nest(CTA_TUPLE_IP, |addresses| {
             addresses.ip(if source.is_ipv6() { CTA_IP_V6_SRC } else { CTA_IP_V4_SRC }, source.ip());

@@ -35,6 +35,10 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// If NetworkPolicies are not enforced, cnm warns with a Kubernetes Event. It repeats the Event at this interval,
 /// because the API server deletes Events after an hour.
 const EVENT_INTERVAL: Duration = Duration::from_secs(50 * 60);
+/// The reason of the Event that warns of policies that have no effect.
+const NOT_ENFORCED: &str = "NetworkPolicyNotEnforced";
+/// The reason of the Event that says that the policies' rules were missing for a while.
+const INTERRUPTED: &str = "NetworkPolicyInterrupted";
 /// How long the policy thread waits for the request after the CNI plugin has connected to the Unix socket.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// If the policy thread has not published a report for this time, the daemon exits, so that kubelet restarts it.
@@ -157,8 +161,13 @@ async fn run(
                 report.send_replace((enforcer.report(), Instant::now()));
                 next_check = Instant::now() + if enforcer.needs_pods() { CHECK_INTERVAL } else { IDLE_INTERVAL };
 
+                for message in enforcer.take_gap_messages() {
+                    log::warn(&message);
+                    tokio::spawn(api::warn_by_event(client.clone(), settings.clone(), INTERRUPTED, message));
+                }
                 if Instant::now() >= next_warning && let Some(warning) = enforcer.unenforced_policies() {
-                    tokio::spawn(api::warn_by_event(client.clone(), settings.clone(), warning.to_string()));
+                    let message = warning.to_string();
+                    tokio::spawn(api::warn_by_event(client.clone(), settings.clone(), NOT_ENFORCED, message));
                     next_warning = Instant::now() + EVENT_INTERVAL;
                 }
             }
