@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use kube_core::{DynamicObject, ResourceExt};
 
+use crate::claim::{Claim, NodeClaims};
 use crate::pod::{Labels, ObjectName, Pod, PodId};
 use crate::policy::Policy;
 
@@ -57,8 +58,10 @@ pub struct Cluster {
     /// One entry for each `podCIDR` of each node. The key is the gateway address: the first address of the `podCIDR`.
     /// The value lists the node's own IP addresses of the same family, as its kubelet reports them.
     pub(crate) gateways: BTreeMap<IpAddr, Vec<IpAddr>>,
-    /// For each address, the pods that list it in `status.podIPs`. While an address passes from an old pod to a new
-    /// one, both may list it.
+    /// The claims of the nodes that have any, by the node's name.
+    claims: BTreeMap<String, NodeClaims>,
+    /// For each address, the pods that list it in `status.podIPs`, or for which it is claimed. While an address passes
+    /// from an old pod to a new one, both may be here.
     pods_by_address: BTreeMap<IpAddr, Vec<Arc<Pod>>>,
     /// Each distinct set of pod labels. Replicas share one copy, which saves most of the memory.
     label_sets: BTreeSet<Arc<Labels>>,
@@ -125,7 +128,7 @@ impl Cluster {
         let namespace = self.namespaces.entry(name.to_owned()).or_default();
         if namespace.labels != labels {
             namespace.labels = labels;
-            self.changed_addresses.extend(namespace.pods.values().flat_map(|pod| &pod.addresses));
+            self.changed_addresses.extend(namespace.pods.values().flat_map(|pod| pod.all_addresses()));
             // A pod on this node may already have an address that the API has not reported yet, and that is therefore
             // missing from `pod.addresses`. So also mark the addresses of all local sandboxes as changed.
             self.changed_addresses.extend(self.local_addresses.keys());
@@ -133,7 +136,11 @@ impl Cluster {
     }
 
     /// Adds or replaces the pod `name`, or deletes it if `new` is `None`. Records which addresses this affects.
-    fn set_pod(&mut self, name: &ObjectName, new: Option<Pod>) {
+    fn set_pod(&mut self, name: &ObjectName, mut new: Option<Pod>) {
+        if let Some(pod) = new.as_mut().filter(|pod| !pod.is_on_this_node) {
+            let claims = self.claims.get(&*pod.node);
+            pod.claimed_addresses = claims.map(|claims| claims.addresses_of(pod)).unwrap_or_default();
+        }
         let pods = &mut self.namespaces.entry(name.namespace.clone()).or_default().pods;
         if pods.get(&name.name).map(Arc::as_ref) == new.as_ref() {
             return;
@@ -141,7 +148,7 @@ impl Cluster {
         let old = pods.remove(&name.name);
 
         for pod in old.as_deref().into_iter().chain(&new) {
-            self.changed_addresses.extend(&pod.addresses);
+            self.changed_addresses.extend(pod.all_addresses());
             if pod.is_on_this_node {
                 self.needs_new_filters = true;
                 let sandboxes = self.sandboxes.values().filter(|sandbox| sandbox.pod.name == *name);
@@ -152,8 +159,8 @@ impl Cluster {
         // conntrack entries get deleted. To detect this, compare each address's owner before and after the change. Only
         // the pods of other nodes are examined here; `set_sandboxes` releases the addresses of local pods.
         let remote_pods = old.as_deref().into_iter().chain(&new).filter(|pod| !pod.is_on_this_node);
-        let addresses = remote_pods.flat_map(|pod| &pod.addresses);
-        let owners = Vec::from_iter(addresses.filter_map(|address| Some((*address, self.owner(*address)?.id.clone()))));
+        let addresses = remote_pods.flat_map(Pod::all_addresses);
+        let owners = Vec::from_iter(addresses.filter_map(|address| Some((address, self.owner(address)?.id.clone()))));
 
         if let Some(old) = old {
             self.forget_pod(&old);
@@ -170,11 +177,11 @@ impl Cluster {
 
     /// Removes a pod from `pods_by_address` and `label_sets`. The caller has already removed it from its namespace.
     fn forget_pod(&mut self, pod: &Pod) {
-        for address in &pod.addresses {
-            let pods = self.pods_by_address.entry(*address).or_default();
+        for address in pod.all_addresses() {
+            let pods = self.pods_by_address.entry(address).or_default();
             pods.retain(|other| other.id != pod.id);
             if pods.is_empty() {
-                self.pods_by_address.remove(address);
+                self.pods_by_address.remove(&address);
             }
         }
         // Pods with equal labels share one copy in `label_sets`. Delete that copy if only `label_sets` and this pod
@@ -191,11 +198,52 @@ impl Cluster {
             self.label_sets.insert(Arc::clone(&pod.labels));
         }
         let pod = Arc::new(pod);
-        for address in &pod.addresses {
-            self.pods_by_address.entry(*address).or_default().push(Arc::clone(&pod));
+        for address in pod.all_addresses() {
+            self.pods_by_address.entry(address).or_default().push(Arc::clone(&pod));
         }
         let ObjectName { namespace, name } = pod.id.name.clone();
         self.namespaces.entry(namespace).or_default().pods.insert(name, pod);
+    }
+
+    /// Replaces the claims of the node with the name `node`. Returns whether they have changed.
+    pub fn set_claims(&mut self, node: &str, claims: NodeClaims) -> bool {
+        let new = Some(claims).filter(|new| !new.claims.is_empty());
+        if self.claims.get(node) == new.as_ref() {
+            return false;
+        }
+        let old = self.claims.remove(node);
+        let old_and_new = old.iter().chain(&new).flat_map(|node| &node.claims);
+        let pod_names = BTreeSet::from_iter(old_and_new.map(Claim::pod_name));
+        if let Some(new) = new {
+            self.claims.insert(node.to_owned(), new);
+        }
+
+        for name in pod_names {
+            if let Some(pod) = self.pod(&name).cloned() {
+                self.set_pod(&name, Some(pod));
+            }
+        }
+        true
+    }
+
+    /// Returns the claims that the API has for this node.
+    #[must_use]
+    pub fn own_claims(&self) -> &[Claim] {
+        self.claims.get(&self.this_node).map(|node| node.claims.as_slice()).unwrap_or_default()
+    }
+
+    /// Returns the local pods whose addresses kubelet has not reported, each with these addresses.
+    pub(crate) fn unreported_pods(&self) -> Vec<(&Pod, &[IpAddr])> {
+        let mut pods = Vec::new();
+        for Sandbox { pod, addresses } in self.sandboxes.values() {
+            if let Some(pod) = self.find_pod(pod)
+                && !addresses.is_empty()
+                && !addresses.iter().any(|address| pod.addresses.contains(address))
+            {
+                pods.push((pod, addresses.as_slice()));
+            }
+        }
+        pods
     }
 
     /// Replaces this node's sandboxes. The keys are the names of their interfaces on the node.
@@ -240,16 +288,22 @@ impl Cluster {
         }
     }
 
-    /// Returns the most likely user of `address` among the pods that list it in the API. A running pod wins against a
-    /// terminating pod, and then the newest pod wins.
+    /// Returns the most likely user of `address` among the pods that list it in the API. kubelet's report wins against
+    /// a claim, so that a forged claim cannot take a pod's address. Then a running pod wins against a terminating pod,
+    /// and then the newest pod wins.
     fn likeliest_pod(&self, address: IpAddr) -> Option<&Pod> {
         let pods = self.pods_by_address.get(&address)?.iter().map(Arc::as_ref);
-        pods.max_by_key(|pod| (!pod.is_terminating, pod.created_at, &pod.id.uid))
+        pods.max_by_key(|pod| (pod.addresses.contains(&address), !pod.is_terminating, pod.created_at, &pod.id.uid))
+    }
+
+    /// Returns the pod `name`, on any node.
+    pub(crate) fn pod(&self, name: &ObjectName) -> Option<&Pod> {
+        self.namespaces.get(&name.namespace)?.pods.get(&name.name).map(Arc::as_ref)
     }
 
     /// Returns the pod `id`, if the API has reported it and has assigned it to this node.
     pub(crate) fn find_pod(&self, id: &PodId) -> Option<&Pod> {
-        let pod = self.namespaces.get(&id.name.namespace)?.pods.get(&id.name.name)?;
+        let pod = self.pod(&id.name)?;
         // Old runtimes do not pass the pod's UID. The name alone must then identify the pod.
         (pod.is_on_this_node && (id.uid.is_empty() || id.uid == pod.id.uid)).then_some(pod)
     }

@@ -6,6 +6,8 @@
 
 #![forbid(unsafe_code)]
 
+mod announcer;
+mod claim;
 mod cluster;
 mod evaluator;
 mod group;
@@ -14,6 +16,8 @@ mod policy;
 mod ranges;
 mod translator;
 
+pub use announcer::Announcer;
+pub use claim::{CLAIMS_ANNOTATION, Claim, NodeClaims};
 pub use cluster::{Cluster, Kind, Sandbox};
 pub use evaluator::Evaluator;
 pub use pod::{ObjectName, PodId};

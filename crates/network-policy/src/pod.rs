@@ -41,13 +41,19 @@ pub struct PodId {
 }
 
 /// The fields of a Pod object that matter for NetworkPolicies.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pod {
     pub(crate) id: PodId,
     pub(crate) labels: Arc<Labels>,
+    /// The addresses that kubelet has reported: `status.podIPs`.
     pub(crate) addresses: Box<[IpAddr]>,
+    /// The addresses that another node claims for its pod. `Cluster` fills them in.
+    pub(crate) claimed_addresses: Box<[IpAddr]>,
     pub(crate) named_ports: Box<[(PortName, u16)]>,
+    /// The name of the node on which the pod is scheduled, or empty.
+    pub(crate) node: Box<str>,
     pub(crate) is_on_this_node: bool,
+    pub(crate) has_post_start_hook: bool,
     pub(crate) is_terminating: bool,
     /// The creation time, in seconds since 1970.
     pub(crate) created_at: i64,
@@ -74,17 +80,26 @@ impl Pod {
 
         // An init container with `restartPolicy: Always` is a sidecar. It keeps running, so its named ports count, too.
         let sidecars = items(&spec["initContainers"]).filter(|container| container["restartPolicy"] == "Always");
-        let ports = items(&spec["containers"]).chain(sidecars).flat_map(|container| items(&container["ports"]));
+        let containers = Vec::from_iter(items(&spec["containers"]).chain(sidecars));
+        let ports = containers.iter().flat_map(|container| items(&container["ports"]));
         let uid = object.annotations().get(STATIC_POD_UID).cloned().or(object.uid()).unwrap_or_default();
         Some(Self {
             id: PodId { name: ObjectName::of(object), uid },
             labels: Arc::new(object.labels().clone()),
             addresses: items(&status["podIPs"]).filter_map(|entry| entry["ip"].as_str()?.parse().ok()).collect(),
+            claimed_addresses: Box::default(),
             named_ports: ports.filter_map(parse_named_port).collect(),
+            node: spec["nodeName"].as_str().unwrap_or_default().into(),
             is_on_this_node: spec["nodeName"] == this_node,
+            has_post_start_hook: containers.iter().any(|container| container["lifecycle"]["postStart"].is_object()),
             is_terminating: object.metadata.deletion_timestamp.is_some(),
             created_at: object.creation_timestamp().map_or(0, |time| time.0.as_second()),
         })
+    }
+
+    /// Returns the reported and the claimed addresses.
+    pub(crate) fn all_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.addresses.iter().chain(self.claimed_addresses.iter()).copied()
     }
 }
 

@@ -139,7 +139,7 @@ fn find_members(cluster: &Cluster, group: &Group) -> BTreeSet<Member> {
             for (name, namespace) in &cluster.namespaces {
                 if selector.matches_namespace(name, namespace.labels.as_ref()) {
                     let pods = namespace.pods.values().filter(|pod| selector.pod_labels.matches(&pod.labels));
-                    addresses.extend(pods.flat_map(|pod| &pod.addresses));
+                    addresses.extend(pods.flat_map(|pod| pod.all_addresses()));
                 }
             }
         }

@@ -23,7 +23,7 @@ use model::network_group;
 use model::pod_admission::{ADMIT, DONE, NAMESPACES, NETWORK};
 use netfilter::Conntrack;
 use netfilter::policy_table::{Integrity, PolicyTable};
-use network_policy::{Cluster, Evaluator, Kind, ObjectName, Translator};
+use network_policy::{Announcer, Claim, Cluster, Evaluator, Kind, NodeClaims, ObjectName, Translator};
 use pod_routes::policies;
 
 pub use self::report::Report;
@@ -74,6 +74,7 @@ pub struct Enforcer {
     cluster: Cluster,
     /// Computes the desired firewall rules from `cluster`, and caches them.
     translator: Translator,
+    announcer: Announcer,
     table: PolicyTable,
     /// The times in which the rules were missing from the kernel.
     gaps: Gaps,
@@ -106,6 +107,7 @@ impl Enforcer {
             enforcement: Enforcement::Undecided,
             cluster: Cluster::new(this_node),
             translator: Translator::default(),
+            announcer: Announcer::default(),
             // The pods' host-side veths are all in one link group (`IFLA_GROUP`), which is derived from the pod
             // network's name. The rules recognise these interfaces by that group.
             table: PolicyTable::open(network_group(NETWORK))?,
@@ -154,6 +156,25 @@ impl Enforcer {
                 self.outages.remove(&kind);
             }
         }
+    }
+
+    /// Records the addresses that the node `node` claims for its new pods. If the result is true, they have changed,
+    /// and [`Enforcer::synchronize`] must follow.
+    pub fn set_claims(&mut self, node: &str, claims: NodeClaims) -> bool {
+        self.cluster.set_claims(node, claims)
+    }
+
+    /// Returns the claims that this node must publish for its new pods, or `None` if its annotation can stay as it is.
+    pub fn claims_to_publish(&mut self) -> Option<Vec<Claim>> {
+        let is_loading = self.enforcement == Enforcement::On && !self.has_all_objects();
+        if self.enforcement == Enforcement::Undecided || is_loading || self.error.is_some() {
+            return None;
+        }
+        if self.needs_pods() {
+            return self.announcer.plan(&self.cluster, Instant::now());
+        }
+        // Withdraw all claims, because this node does not follow its pods any more.
+        (!self.cluster.own_claims().is_empty()).then(Vec::new)
     }
 
     /// Whether the caller must watch pods and namespaces, because there is a policy to enforce.

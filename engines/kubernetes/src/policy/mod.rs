@@ -9,4 +9,4 @@ mod gap;
 mod sandboxes;
 
 pub use enforcer::{Enforcement, Enforcer, ObjectEvent, Report};
-pub use network_policy::{Kind, ObjectName};
+pub use network_policy::{CLAIMS_ANNOTATION, Claim, Kind, NodeClaims, ObjectName};

@@ -29,7 +29,7 @@ pub(crate) fn pod_addresses(node: usize, last: usize) -> Addresses {
     [format!("10.244.{node}.{last}"), format!("fd00:244:0:{node}::{last}")].map(|address| address.parse().unwrap())
 }
 
-fn pod_cidrs(node: usize) -> [String; 2] {
+pub(crate) fn pod_cidrs(node: usize) -> [String; 2] {
     [format!("10.244.{node}.0/24"), format!("fd00:244:0:{node}::/64")]
 }
 

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
 
+mod claims;
 mod cluster;
 mod daemon;
 mod gaps;

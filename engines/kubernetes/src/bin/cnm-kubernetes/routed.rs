@@ -45,8 +45,9 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
     // This child process restores the pods' rules if another program deletes them. It is started once the node has its
     // CNI configuration.
     let mut repairer = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
-    let mut events = api::watch_nodes(client, None);
     let policies = PolicyThread::start(settings)?;
+    let watch_nodes = || api::parse_nodes(policies.read_claims_from(api::watch_node_objects(client, None)));
+    let mut events = watch_nodes();
     let mut reporter = Reporter::default();
     let mut previous_address = None;
     let mut next_round = Instant::now() + INTERVAL;
@@ -90,7 +91,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
         if previous_address.is_some() && address != previous_address {
             // This node's IP address has changed, so restart the watch of the Node objects. The watch's TCP connection
             // may still use the old address, and would then hang until it times out.
-            events = api::watch_nodes(client, None);
+            events = watch_nodes();
         }
         previous_address = address;
 

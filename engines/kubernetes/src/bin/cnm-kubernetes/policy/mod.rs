@@ -5,17 +5,18 @@
 //!
 //! The thread passes three inputs to `Enforcer`, which writes the policies' nftables table:
 //! - changes of policies, pods and namespaces, from the Kubernetes API;
-//! - the nodes' addresses, from the daemon's main loop;
+//! - the nodes' addresses, and the addresses that the nodes claim for their new pods, from the daemon's main loop;
 //! - requests on a Unix socket from the CNI plugin, whose ADD waits until a new pod has its rules.
 
 mod api;
+mod claims;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use cnm_kubernetes::policy::{Enforcement, Enforcer, Kind, Report};
+use cnm_kubernetes::policy::{Claim, Enforcement, Enforcer, Kind, NodeClaims, Report};
 use cnm_kubernetes::settings::Settings;
 use futures_util::stream::{self, SelectAll};
 use futures_util::{FutureExt, StreamExt};
@@ -24,8 +25,10 @@ use system::log;
 use system::socket::{self, Replace};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::api::NodeObjects;
 
 /// How often the policies' nftables table is checked. After another program has flushed it, pods are unprotected for up
 /// to this time.
@@ -61,6 +64,8 @@ pub(crate) struct NodeState {
 /// The main loop's handle for the thread that enforces NetworkPolicies.
 pub(crate) struct PolicyThread {
     nodes: watch::Sender<NodeState>,
+    /// Passes the name and the claims of a changed node to the thread.
+    claims: mpsc::UnboundedSender<(String, NodeClaims)>,
     /// The latest report of the thread, and the time at which it was published.
     report: watch::Receiver<(Report, Instant)>,
 }
@@ -68,15 +73,16 @@ pub(crate) struct PolicyThread {
 impl PolicyThread {
     pub(crate) fn start(settings: &Settings) -> anyhow::Result<Self> {
         let (nodes, node_receiver) = watch::channel(NodeState::default());
+        let (claims, claim_receiver) = mpsc::unbounded_channel();
         let (report_sender, report) = watch::channel((Report::default(), Instant::now()));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let settings = settings.clone();
         std::thread::spawn(move || {
-            if let Err(error) = runtime.block_on(run(&settings, node_receiver, &report_sender)) {
+            if let Err(error) = runtime.block_on(run(&settings, node_receiver, claim_receiver, &report_sender)) {
                 log::error(format!("cannot enforce NetworkPolicies: {error:#}"));
             }
         });
-        Ok(Self { nodes, report })
+        Ok(Self { nodes, claims, report })
     }
 
     /// Passes new data about the nodes to the policy thread. Does not wake the thread if nothing has changed.
@@ -84,6 +90,19 @@ impl PolicyThread {
         if *self.nodes.borrow() != state {
             self.nodes.send_replace(state);
         }
+    }
+
+    /// Returns the same events as `objects`, and passes the claims in them to the policy thread. That saves a second
+    /// watch of all nodes.
+    pub(crate) fn read_claims_from(&self, objects: NodeObjects) -> NodeObjects {
+        let sender = self.claims.clone();
+        let objects = objects.inspect(move |event| {
+            if let Some(node_claims) = claims::read(event) {
+                // Ignore errors: `report` notices that the thread has ended.
+                let _ = sender.send(node_claims);
+            }
+        });
+        objects.boxed()
     }
 
     /// Returns the thread's latest report on the state of the enforcement, for `cnm status` and the metrics.
@@ -108,6 +127,7 @@ impl PolicyThread {
 async fn run(
     settings: &Settings,
     mut nodes: watch::Receiver<NodeState>,
+    mut node_claims: mpsc::UnboundedReceiver<(String, NodeClaims)>,
     report: &watch::Sender<(Report, Instant)>,
 ) -> anyhow::Result<()> {
     let mut client = crate::api::connect()?;
@@ -118,8 +138,15 @@ async fn run(
     let mut address = None;
     let mut next_check = Instant::now();
     let mut next_warning = Instant::now();
+    let (wanted_claims, claim_receiver) = watch::channel(None::<Vec<Claim>>);
+    tokio::spawn(claims::publish(client.clone(), settings.node.clone(), claim_receiver));
 
     loop {
+        let wanted = enforcer.claims_to_publish();
+        if *wanted_claims.borrow() != wanted {
+            wanted_claims.send_replace(wanted);
+        }
+
         // Watch pods and namespaces only while there is a policy to enforce.
         if !enforcer.needs_pods() {
             pods_and_namespaces.clear();
@@ -136,6 +163,11 @@ async fn run(
                     enforcer.handle(kind, event);
                 }
                 enforcer.synchronize();
+            }
+            Some((node, claimed)) = node_claims.recv() => {
+                if enforcer.set_claims(&node, claimed) {
+                    enforcer.synchronize();
+                }
             }
             Ok((stream, _)) = listener.accept() => {
                 // Errors can be ignored. If the CNI plugin waits for a response and gets none, it repeats its request.
