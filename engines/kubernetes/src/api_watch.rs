@@ -42,12 +42,12 @@ const HTTP_GONE: u16 = 410;
 const NO_RESPONSE: &str = "the API server does not answer";
 
 /// Creates a client of the Kubernetes API that passes each failure on.
-pub fn create_client(mut config: Config) -> kube::Result<Client> {
+pub fn create_client(mut config: Config) -> anyhow::Result<Client> {
     // By default, kube repeats a request after the statuses 429, 503 and 504, with pauses that grow to minutes.
     config.default_retry = false;
     config.connect_timeout = Some(CONNECT_TIMEOUT);
     config.read_timeout = Some(READ_TIMEOUT);
-    Client::try_from(config)
+    Client::try_from(config).context("cannot create the Kubernetes API client")
 }
 
 /// What [`watch`] delivers.

@@ -37,7 +37,7 @@ pub(crate) fn connect() -> anyhow::Result<Client> {
     let config = Config::incluster().context(
         "cannot read the service account of the pod; cnm-kubernetes must run in a pod that mounts its token",
     )?;
-    api_watch::create_client(config).context("cannot create the Kubernetes API client")
+    api_watch::create_client(config)
 }
 
 /// Lists all nodes, or only the node `name`, and then reports each change. The stream continues after an error.
