@@ -19,6 +19,9 @@ use system::file::{self, Access, Durability};
 /// The name of the marker file that exists while the list of namespaces with NetworkPolicies is up to date. No
 /// Kubernetes namespace can have this name.
 const COMPLETE: &str = ".complete";
+/// An empty file that exists while this node should have rules for NetworkPolicies. Its modification time is when the
+/// daemon has last seen these rules in the kernel.
+pub const LAST_SEEN_FILE: &str = "/run/cnm/policies-last-seen";
 
 /// Records which Kubernetes `namespaces` have a NetworkPolicy: creates an empty file for each, and deletes the files of
 /// all other namespaces.
@@ -50,9 +53,8 @@ pub fn mark_outdated() -> std::io::Result<()> {
 }
 
 /// Whether the list of namespaces with NetworkPolicies exists, which shows that this node has been enforcing policies.
-#[must_use]
-pub fn has_namespace_list() -> bool {
-    Path::new(NAMESPACES).exists()
+pub fn has_namespace_list() -> anyhow::Result<bool> {
+    Path::new(NAMESPACES).try_exists().with_context(|| format!("cannot examine {NAMESPACES}"))
 }
 
 /// Whether the list of Kubernetes namespaces with NetworkPolicies is up to date: it was written after the last call of
@@ -64,8 +66,9 @@ pub fn is_list_current() -> bool {
 
 /// Deletes the firewall rules of all NetworkPolicies, and the list of Kubernetes namespaces that have policies.
 pub fn remove() -> anyhow::Result<()> {
-    if Path::new(NAMESPACES).exists() {
+    if has_namespace_list()? {
         fs::remove_dir_all(NAMESPACES).with_context(|| format!("delete {NAMESPACES}"))?;
     }
+    file::remove(Path::new(LAST_SEEN_FILE)).with_context(|| format!("delete {LAST_SEEN_FILE}"))?;
     Ok(PolicyTable::open(network_group(NETWORK))?.delete()?)
 }

@@ -11,21 +11,25 @@
 //!
 //! A *sandbox* is the network namespace of a pod on this node. The enforcer identifies it by the pod's host-side veth.
 
+mod report;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, ensure};
 use kube::core::DynamicObject;
 use model::network_group;
 use model::pod_admission::{ADMIT, DONE, NAMESPACES, NETWORK};
 use netfilter::Conntrack;
-use netfilter::policy_table::PolicyTable;
-use network_policy::{Cluster, Kind, ObjectName, Translator};
+use netfilter::policy_table::{Integrity, PolicyTable};
+use network_policy::{Announcer, Claim, Cluster, Evaluator, Kind, NodeClaims, ObjectName, Translator};
 use pod_routes::policies;
-use problem::Problem;
 
+pub use self::report::Report;
+use super::gap::Gaps;
 use super::sandboxes;
+use crate::outage::Outage;
 
 /// The pause between two full checks of the policies' nftables table, as a multiple of the last check's duration. The
 /// factor 100 limits the checks to 1 % of the time.
@@ -57,23 +61,10 @@ pub enum ObjectEvent {
     Deleted(ObjectName),
     /// The API has finished listing all objects of the kind. Any object that is not named here was deleted.
     Listed(BTreeSet<ObjectName>),
-    /// The watch has failed, and is being retried.
+    /// The watch has failed, and is being retried. The node is behind the API until `Listed` or `CaughtUp`.
     Failed(String),
-    /// The API answers again after a failure.
-    Recovered,
-}
-
-/// The state of the enforcement, for `cnm status` and the metrics.
-#[derive(Debug, Clone, Default)]
-pub struct Report {
-    /// What keeps policies from being enforced.
-    pub problems: Vec<Problem>,
-    /// The number of policies in the cluster.
-    pub policies: usize,
-    /// Whether the firewall rules reflect all changes that the Kubernetes API has reported, and all watches work.
-    pub is_applied: bool,
-    /// How many connection attempts the policies' firewall rules have refused.
-    pub refusals: u64,
+    /// The watch has delivered all changes since its last failure.
+    CaughtUp,
 }
 
 /// Enforces the policies in the network namespace of the calling thread.
@@ -83,10 +74,14 @@ pub struct Enforcer {
     cluster: Cluster,
     /// Computes the desired firewall rules from `cluster`, and caches them.
     translator: Translator,
+    announcer: Announcer,
     table: PolicyTable,
+    /// The times in which the rules were missing from the kernel.
+    gaps: Gaps,
     /// The object kinds (policies, pods, namespaces) for which the API has delivered a complete list.
     listed_kinds: BTreeSet<Kind>,
-    watch_errors: BTreeMap<Kind, String>,
+    /// The object kinds whose watch is behind the API.
+    outages: BTreeMap<Kind, Outage>,
     /// The error of the last [`Enforcer::synchronize`] or [`Enforcer::inspect`].
     error: Option<String>,
     /// Whether the next `synchronize` must also search the node for pods' interfaces, and update the files from which
@@ -101,6 +96,8 @@ pub struct Enforcer {
     /// One of the pods that were connected by another project's `ptp` plugin instead of cnm's, if there are any.
     /// [`Enforcer::report`] names this pod in an error message.
     pod_with_foreign_plugin: Option<ObjectName>,
+    /// The last value that was read from the table's counter of refused connections.
+    refusals: u64,
 }
 
 impl Enforcer {
@@ -110,16 +107,19 @@ impl Enforcer {
             enforcement: Enforcement::Undecided,
             cluster: Cluster::new(this_node),
             translator: Translator::default(),
+            announcer: Announcer::default(),
             // The pods' host-side veths are all in one link group (`IFLA_GROUP`), which is derived from the pod
             // network's name. The rules recognise these interfaces by that group.
             table: PolicyTable::open(network_group(NETWORK))?,
+            gaps: Gaps::load()?,
             listed_kinds: BTreeSet::new(),
-            watch_errors: BTreeMap::new(),
+            outages: BTreeMap::new(),
             error: None,
             needs_scan: true,
             next_inspection: Instant::now(),
             initial_conntrack_addresses: None,
             pod_with_foreign_plugin: None,
+            refusals: 0,
         })
     }
 
@@ -140,19 +140,41 @@ impl Enforcer {
         // - While the API is still listing the objects of this kind. If this event completes the list, the pods' rules
         //   can be written, which requires a search for the pods' interfaces.
         self.needs_scan |= kind == Kind::Policy || !self.listed_kinds.contains(&kind);
-        self.watch_errors.remove(&kind);
         match event {
             ObjectEvent::Changed(object) => self.cluster.set(kind, &ObjectName::of(&object), Some(&object)),
             ObjectEvent::Deleted(name) => self.cluster.set(kind, &name, None),
             ObjectEvent::Listed(names) => {
                 self.cluster.retain(kind, &names);
                 self.listed_kinds.insert(kind);
+                self.outages.remove(&kind);
             }
             ObjectEvent::Failed(error) => {
-                self.watch_errors.insert(kind, error);
+                let outage = Outage::after_failure(self.outages.remove(&kind), error);
+                self.outages.insert(kind, outage);
             }
-            ObjectEvent::Recovered => {}
+            ObjectEvent::CaughtUp => {
+                self.outages.remove(&kind);
+            }
         }
+    }
+
+    /// Records the addresses that the node `node` claims for its new pods. If the result is true, they have changed,
+    /// and [`Enforcer::synchronize`] must follow.
+    pub fn set_claims(&mut self, node: &str, claims: NodeClaims) -> bool {
+        self.cluster.set_claims(node, claims)
+    }
+
+    /// Returns the claims that this node must publish for its new pods, or `None` if its annotation can stay as it is.
+    pub fn claims_to_publish(&mut self) -> Option<Vec<Claim>> {
+        let is_loading = self.enforcement == Enforcement::On && !self.has_all_objects();
+        if self.enforcement == Enforcement::Undecided || is_loading || self.error.is_some() {
+            return None;
+        }
+        if self.needs_pods() {
+            return self.announcer.plan(&self.cluster, Instant::now());
+        }
+        // Withdraw all claims, because this node does not follow its pods any more.
+        (!self.cluster.own_claims().is_empty()).then(Vec::new)
     }
 
     /// Whether the caller must watch pods and namespaces, because there is a policy to enforce.
@@ -167,8 +189,20 @@ impl Enforcer {
     /// Writes all pending changes to the kernel. If that fails, [`Enforcer::report`] shows the error, and the next call
     /// tries again.
     pub fn synchronize(&mut self) {
+        // Check before each change. Otherwise a connection that only the old policies allow could count as part of a
+        // later gap.
+        self.check_quickly();
         self.error = self.try_synchronize().err().map(|error| format!("{error:#}"));
         self.needs_scan = self.error.is_some();
+    }
+
+    /// Finds out whether another program has flushed the table. If so, or if the check fails, the next write replaces
+    /// the whole table, and reports any error.
+    fn check_quickly(&mut self) {
+        if matches!(self.enforcement, Enforcement::Undecided | Enforcement::On) {
+            let time = SystemTime::now();
+            self.gaps.record_check(self.table.check_quickly().unwrap_or(Integrity::Unknown), time);
+        }
     }
 
     fn try_synchronize(&mut self) -> anyhow::Result<()> {
@@ -179,7 +213,10 @@ impl Enforcer {
             // Change no rule until the API has listed all policies.
             Enforcement::On if self.listed_kinds.contains(&Kind::Policy) => {}
             // Clean up after enforcement has been switched off. `configure` sets `needs_scan` when that happens.
-            Enforcement::Off | Enforcement::Unsupported if self.needs_scan => return policies::remove(),
+            Enforcement::Off | Enforcement::Unsupported if self.needs_scan => {
+                self.gaps = Gaps::default();
+                return policies::remove();
+            }
             _ => return Ok(()),
         }
 
@@ -192,6 +229,7 @@ impl Enforcer {
         }
         if !self.needs_pods() {
             self.table.delete()?;
+            self.gaps.reset()?;
         } else if self.has_all_objects() {
             self.write_rules()?;
         }
@@ -203,7 +241,7 @@ impl Enforcer {
         for kind in [Kind::Pod, Kind::Namespace] {
             self.cluster.retain(kind, &BTreeSet::new());
             self.listed_kinds.remove(&kind);
-            self.watch_errors.remove(&kind);
+            self.outages.remove(&kind);
         }
         self.cluster.set_sandboxes(BTreeMap::new());
         self.cluster.released.clear();
@@ -232,7 +270,11 @@ impl Enforcer {
         // would inherit the old connections.
         let has_reused_address = self.cluster.has_reused_address();
         let changes = self.translator.update(&mut self.cluster);
+        let has_new_filters = changes.have_filters_changed || !self.table.is_written();
         self.table.apply(self.translator.ruleset(), &changes)?;
+        if has_new_filters {
+            self.gaps.record_new_filters();
+        }
         if has_reused_address {
             self.delete_old_connections()?;
         }
@@ -249,22 +291,36 @@ impl Enforcer {
         Ok(())
     }
 
-    /// Restores the policies' nftables table if another program has flushed it, and runs [`Enforcer::inspect`] when it
-    /// is due. Call this several times per second.
+    /// Restores the policies' nftables table if another program has flushed it, and then ends the connections that
+    /// have got past the policies meanwhile. Also runs [`Enforcer::inspect`] when it is due. Call this several times
+    /// per second.
     pub fn maintain(&mut self) {
-        // If this check finds a difference or fails, the next `synchronize` rewrites the nftables table and reports any
-        // error. So the check's own error can be ignored.
-        let _ = self.table.check_quickly();
-        if Instant::now() >= self.next_inspection { self.inspect() } else { self.synchronize() }
+        if Instant::now() >= self.next_inspection {
+            self.inspect();
+        } else {
+            self.synchronize();
+        }
+
+        if self.gaps.is_due() && self.table.is_written() {
+            let evaluator = Evaluator::new(&self.cluster, self.translator.ruleset());
+            self.gaps.end_connections(&mut self.table, &self.cluster, &evaluator);
+        }
+    }
+
+    /// Returns a message for each time since the last call in which the policies were not in force.
+    pub fn take_gap_messages(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.gaps.messages)
     }
 
     /// Compares the policies' whole nftables table with the desired rules, and corrects it. Also deletes the conntrack
     /// entries of deleted pods.
     pub fn inspect(&mut self) {
         let start = Instant::now();
-        // If this check finds a difference or fails, the next `synchronize` rewrites the nftables table and reports any
-        // error. So the check's own error can be ignored.
-        let _ = self.table.check_thoroughly(self.translator.ruleset());
+        // The quick check comes first, because it knows more exactly when a flush has happened.
+        self.check_quickly();
+        let time = SystemTime::now();
+        let integrity = self.table.check_thoroughly(self.translator.ruleset()).unwrap_or(Integrity::Unknown);
+        self.gaps.record_inspection(integrity, time);
         self.needs_scan = true;
         self.synchronize();
         if let Err(error) = self.delete_old_connections() {
@@ -286,7 +342,6 @@ impl Enforcer {
             .trim()
             .split_once(' ')
             .context("the request names no interface, which is a bug in the CNI plugin")?;
-        self.table.check_quickly()?;
         self.needs_scan = true;
         self.synchronize();
         if let Some(error) = &self.error {
@@ -294,7 +349,7 @@ impl Enforcer {
         }
 
         ensure!(self.needs_pods() && self.has_all_objects(), "cnm is still loading the NetworkPolicies and pods");
-        ensure!(!self.watch_errors.contains_key(&Kind::Policy), "cnm's pod cannot read the policies from the API");
+        ensure!(!self.outages.contains_key(&Kind::Policy), "cnm's pod cannot read the policies from the API");
         let sandbox = self.cluster.sandbox(link).context(
             "cnm's pod does not see the plugin's files in /run/cnm; delete cnm's pod, so that it mounts the \
              node's directory again",
@@ -328,62 +383,5 @@ impl Enforcer {
             self.delete_old_connections()?;
         }
         Ok(())
-    }
-
-    /// Returns the warning that policies exist but have no effect.
-    #[must_use]
-    pub fn unenforced_policies(&self) -> Option<Problem> {
-        let advice = match self.enforcement {
-            Enforcement::Undecided | Enforcement::On => return None,
-            Enforcement::Off => {
-                "if no other network policy controller enforces them, set NETWORK_POLICY (in the chart: \
-                 networkPolicy) to true"
-            }
-            Enforcement::Unsupported => "to have cnm enforce them, set MODE to vxlan, direct or wireguard",
-        };
-        let namespace = self.cluster.namespaces_with_policies().next()?;
-        let msg = format!("cnm does not enforce the cluster's NetworkPolicies, for example in namespace {namespace}");
-        Some(Problem::warning(msg, advice))
-    }
-
-    /// Returns the problems and counters of the policy enforcement, for `cnm status` and the metrics.
-    pub fn report(&mut self) -> Report {
-        let policies = self.cluster.policy_count();
-        if self.enforcement != Enforcement::On {
-            return Report { problems: Vec::from_iter(self.unenforced_policies()), policies, ..Report::default() };
-        }
-
-        let mut problems = Vec::new();
-        if let Some(error) = self.error.as_ref().or(self.watch_errors.values().next()) {
-            let advice = if self.error.is_none() {
-                "cnm tries again by itself; if the API server denies access, apply the whole manifest of this \
-                 cnm version to update cnm's permissions"
-            } else {
-                "cnm tries again by itself; until it succeeds, new pods do not start in namespaces with a policy"
-            };
-            problems.push(Problem::critical(format!("NetworkPolicies are not up to date: {error}"), advice));
-        } else if !self.has_all_objects() {
-            problems.push(Problem::critical(
-                "cnm has not received the NetworkPolicies and their pods from the API server yet",
-                "wait: this is normal after cnm's pod starts; if it lasts, check that this node reaches the API server",
-            ));
-        }
-        let is_applied = problems.is_empty();
-
-        problems.extend(self.cluster.policy_errors().map(|error| Problem::warning(error, "correct the policy")));
-        if let Some(ObjectName { namespace, name }) = &self.pod_with_foreign_plugin {
-            let msg = format!(
-                "pod {namespace}/{name} got its network from another project's `ptp` plugin instead of cnm's; such \
-                 pods start before their NetworkPolicies apply, and can forge their source address"
-            );
-            problems.push(Problem::error(
-                msg,
-                format!(
-                    "delete cnm's pod on this node, so that it reinstalls cnm's plugins; then delete pod \
-                     {namespace}/{name}"
-                ),
-            ));
-        }
-        Report { problems, policies, is_applied, refusals: self.table.refused_count().unwrap_or_default() }
     }
 }

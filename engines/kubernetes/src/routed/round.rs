@@ -29,6 +29,7 @@ use super::{plugins, preceding_file};
 use crate::conflist::{parse_overlay_settings, valid_subnets};
 use crate::daemon::run_command;
 use crate::node_api::{Connectivity, NodeEvent, NodePatch};
+use crate::outage::Outage;
 use crate::policy::Enforcement;
 use crate::settings::Settings;
 use crate::{files, network_file};
@@ -64,8 +65,8 @@ pub struct RoutedNode {
     has_nodes: bool,
     /// Whether `run_round` has written the node's CNI configuration.
     has_network: bool,
-    /// The error from watching the Kubernetes nodes. The next successful event clears it.
-    api_error: Option<String>,
+    /// Set while the watch of the nodes is behind the Kubernetes API.
+    outage: Option<Outage>,
     /// The periodic check and correction of all routes in the kernel.
     route_comparison: PeriodicStep,
     pods: Pods,
@@ -90,7 +91,7 @@ impl RoutedNode {
             enforcement: Enforcement::Undecided,
             has_nodes: false,
             has_network: false,
-            api_error: None,
+            outage: None,
             route_comparison: PeriodicStep::due_now(),
             pods: Pods::default(),
             pod_visit: PeriodicStep::due_now(),
@@ -101,32 +102,43 @@ impl RoutedNode {
 
     /// Applies a change of the Kubernetes nodes. If the result is [`Update::NeedsFullSync`], call `run_round` soon.
     pub fn handle(&mut self, event: anyhow::Result<NodeEvent>) -> Update {
-        self.api_error = event.as_ref().err().map(ToString::to_string);
         match event {
             Ok(NodeEvent::All(nodes)) => {
-                if !self.has_nodes {
-                    let mode = self.settings.mode_among(&nodes);
-                    log::info(format!("routing pod traffic in the mode {mode}"));
-                    let network_policy = self.settings.network_policy_among(&nodes).unwrap_or_else(is_new_or_enforcing);
-                    self.enforcement = if network_policy { Enforcement::On } else { Enforcement::Off };
-                    self.router.set_settings(pod_routes::Settings { mode, network_policy, ..self.settings.routed() });
-                }
                 self.router.set_nodes(nodes);
                 self.has_nodes = true;
+                self.outage = None;
+                // Ignore errors: the next round tries again, and reports them.
+                let _ = self.complete_settings();
                 Update::NeedsFullSync
             }
             Ok(NodeEvent::One(name, node)) => self.router.update(&name, node),
-            Err(_) => Update::Done,
+            Ok(NodeEvent::CaughtUp) => {
+                self.outage = None;
+                Update::Done
+            }
+            Err(error) => {
+                self.outage = Some(Outage::after_failure(self.outage.take(), error.to_string()));
+                Update::Done
+            }
         }
     }
 
-    /// Finds out whether the Kubernetes API is back after the Node watch has failed, and if so, clears the error.
-    /// `is_api_reachable` must send a test request to the API. The watch itself does not show the recovery, because it
-    /// delivers no event until a node changes.
-    pub async fn recheck_api(&mut self, is_api_reachable: impl AsyncFnOnce() -> bool) {
-        if self.has_nodes && self.api_error.is_some() && is_api_reachable().await {
-            self.api_error = None;
+    /// Chooses the mode and whether to enforce NetworkPolicies, unless that is already decided. The API must have
+    /// listed the nodes.
+    fn complete_settings(&mut self) -> anyhow::Result<()> {
+        if self.enforcement != Enforcement::Undecided {
+            return Ok(());
         }
+        let mode = self.settings.mode_among(self.router.nodes());
+        let network_policy = match self.settings.network_policy_among(self.router.nodes()) {
+            Some(network_policy) => network_policy,
+            None => is_new_or_enforcing()?,
+        };
+
+        log::info(format!("routing pod traffic in the mode {mode}"));
+        self.enforcement = if network_policy { Enforcement::On } else { Enforcement::Off };
+        self.router.set_settings(pod_routes::Settings { mode, network_policy, ..self.settings.routed() });
+        Ok(())
     }
 
     /// Reconciles the node once, and returns its problems. `patch_node` must send the given patch for this node's Node
@@ -136,14 +148,17 @@ impl RoutedNode {
         patch_node: impl AsyncFnOnce(NodePatch<'_>) -> anyhow::Result<()>,
     ) -> Vec<Problem> {
         if !self.has_nodes {
-            let msg = self.api_error.as_deref().unwrap_or("the Kubernetes API has not listed the nodes yet");
+            let error = self.outage.as_ref().map(|outage| outage.error.as_str());
+            let msg = error.unwrap_or("the Kubernetes API has not listed the nodes yet");
             return vec![Problem::critical(msg, API_ADVICE)];
         }
 
         let mut problems = self.connect().await.unwrap_or_else(|error| vec![critical(&error)]);
-        if let Some(error) = &self.api_error {
+        if let Some(outage) = &self.outage {
+            let error = &outage.error;
             let msg = format!("requests to the Kubernetes API fail, so this node does not learn of new nodes: {error}");
-            problems.push(Problem::critical(msg, API_ADVICE));
+            let advice = format!("cnm tries again by itself; if the API server works, {API_ADVICE}");
+            problems.push(Problem::new(outage.severity(), msg, advice));
         }
         let (Some(wiring), Some(node)) = (self.router.wiring(), self.router.nodes().get(&self.settings.node)) else {
             return problems;
@@ -175,9 +190,11 @@ impl RoutedNode {
 
     /// Gives the node its routes and its CNI configuration.
     async fn connect(&mut self) -> anyhow::Result<Vec<Problem>> {
+        self.complete_settings()?;
+
         // If the administrator has just switched from the mode `overlay` to a routed mode, the installed CNI
         // configuration still describes the overlay network. Remove that network first.
-        let has_overlay = files::read_installed_conflist().as_ref().and_then(parse_overlay_settings).is_some();
+        let has_overlay = files::read_installed_conflist()?.as_ref().and_then(parse_overlay_settings).is_some();
         if has_overlay {
             run_command("cnm", &["network", "rm", "--force", NETWORK]).await.context("cannot remove the overlay")?;
             log::warn("removed the overlay; its pods have lost their network, so delete them to have them recreated");
@@ -193,7 +210,7 @@ impl RoutedNode {
             // COMPAT(0.3.0): let the router know which podCIDRs this node already uses. `synchronize` normally refuses
             // a podCIDR that lies inside the subnet of the node's LAN. But 0.3.0 accepted such a podCIDR. So if the
             // installed CNI configuration already has that podCIDR, `synchronize` merely warns.
-            let installed = files::read_installed_conflist().unwrap_or_default();
+            let installed = files::read_installed_conflist()?.unwrap_or_default();
             self.router.set_installed_pod_cidrs(valid_subnets(&installed).unwrap_or_default());
             let outcome = self.router.synchronize();
             if outcome.as_ref().is_err_and(anyhow::Error::is::<PodCidrOverlap>) {
@@ -223,7 +240,7 @@ impl RoutedNode {
 
         if start >= self.pod_visit.due {
             let mut problems = self.pods.visit(&wiring.pod_cidrs, wiring.mtu)?;
-            problems.extend(plugins::examine(&configuration, &wiring.advertisement));
+            problems.extend(plugins::examine(&configuration, &wiring.advertisement)?);
             problems.extend(self.check_forwarding());
             self.pod_visit = PeriodicStep { problems, due: Instant::now() + PODS_INTERVAL };
         }
@@ -297,8 +314,8 @@ impl RoutedNode {
 ///
 /// The result decides whether the node enforces policies, unless the variable `NETWORK_POLICY` or a Node annotation has
 /// already decided that.
-fn is_new_or_enforcing() -> bool {
-    files::read_installed_conflist().is_none() || policies::has_namespace_list()
+fn is_new_or_enforcing() -> anyhow::Result<bool> {
+    Ok(files::read_installed_conflist()?.is_none() || policies::has_namespace_list()?)
 }
 
 fn critical(error: &anyhow::Error) -> Problem {

@@ -2,8 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]
 
+mod claims;
 mod cluster;
 mod daemon;
+mod gaps;
 mod generator;
 mod packets;
 mod pods;

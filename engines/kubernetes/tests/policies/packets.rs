@@ -10,13 +10,13 @@ use crate::probes::{deliver, drain};
 use crate::shop::{PORT, Shop, assert_arrives, bind, bind_port, egress_policy, ingress_policy, peer, pod, send};
 
 #[track_caller]
-fn assert_dropped(from: &UdpSocket, to: &UdpSocket, payload: &[u8]) {
+pub(crate) fn assert_dropped(from: &UdpSocket, to: &UdpSocket, payload: &[u8]) {
     deliver(|| send(from, to, payload));
     assert!(drain(to).is_empty(), "a datagram from {from:?} reaches {to:?}");
 }
 
 #[track_caller]
-fn establish(client: &UdpSocket, server: &UdpSocket) {
+pub(crate) fn establish(client: &UdpSocket, server: &UdpSocket) {
     assert_arrives(client, server, b"request");
     assert_arrives(server, client, b"response");
 }
@@ -88,6 +88,37 @@ fn a_reused_address_inherits_no_flow_between_nodes() {
 #[test]
 fn a_reused_address_inherits_no_flow_if_its_node_missed_the_deletion() {
     assert_successor_inherits_no_flow(0, Some(0));
+}
+
+#[test]
+fn the_metrics_count_refused_packets_but_not_the_test_packets_of_cnm() {
+    let mut shop = Shop::new(1);
+    let count = |shop: &Shop| -> u64 {
+        shop.cluster.nodes.iter().map(|machine| machine.with_enforcer(|enforcer| enforcer.report().refusals)).sum()
+    };
+    let trace = |shop: &Shop, server: IpAddr| {
+        let host = &shop.cluster.nodes[1].host;
+        let command =
+            format!("{} trace {} {server}", host.plugins().program("cnm").display(), shop.stranger.sandbox.path());
+        host.try_run(&command).text()
+    };
+
+    // The server's node refuses these packets, and after the egress policy the client's node.
+    for server in shop.server.addresses {
+        trace(&shop, server);
+    }
+    shop.cluster.apply(&egress_policy("stranger", json!([peer("nobody")])));
+    for server in shop.server.addresses {
+        let output = trace(&shop, server);
+        assert!(output.contains("the client is isolated"), "{output}");
+    }
+    assert_eq!(count(&shop), 0);
+
+    for family in 0..2 {
+        let [server, stranger] = [&shop.server, &shop.stranger].map(|pod| bind(pod, pod.addresses[family]));
+        assert_dropped(&stranger, &server, b"refused");
+    }
+    assert_eq!(count(&shop), 2);
 }
 
 #[test]
