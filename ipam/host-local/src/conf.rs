@@ -13,10 +13,7 @@ use crate::OCCUPIED;
 use crate::address::Address;
 use crate::allocate::NextSearch;
 use crate::range::{RangeConf, RangeSet, overlapping};
-use crate::store::{FindLanUser, Paths};
-
-/// The default of `dataDir`, as in the reference plugin.
-pub(crate) const DATA_DIR: &str = "/var/lib/cni/networks";
+use crate::store::{DATA_DIR, FindLanUser, Paths};
 
 /// The settings that ADD, CHECK and STATUS need.
 #[derive(Debug, Clone)]

@@ -1,8 +1,9 @@
 //! Remembers which container had each address last, so that a restarted or replaced container gets its address back.
 //!
-//! That container is the address's *holder*. The file `<dataDir>/.<network>.ips` lists the holders, and only decides
-//! which free address ADD prefers. It reserves nothing, so a missing or damaged file never makes a CNI call fail.
+//! That container is the address's *holder*. The file `.<network>.ips` lists the holders, and only decides which free
+//! address ADD prefers. It reserves nothing, so a missing or damaged file never makes a CNI call fail.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -139,6 +140,8 @@ pub(crate) struct Holders {
     /// The released addresses with their last containers, ordered from the oldest release to the newest.
     pub(crate) released: Vec<Holder>,
     reserved: Vec<Holder>,
+    /// Whether the file could not be read. It may then have other holders, and must not be replaced.
+    is_incomplete: bool,
 }
 
 impl Holders {
@@ -147,9 +150,20 @@ impl Holders {
     /// A reboot or GC frees addresses without updating this file, so the file may list a free address as reserved. Such
     /// addresses are treated as the most recently released ones.
     pub(crate) fn read<F: FileSystem>(store: &mut LockedStore<'_, F>) -> Self {
-        let content = store.read_holders().unwrap_or_default();
-        let (released, reserved) = content.lines().filter_map(Holder::parse).partition(|holder| holder.is_released);
-        let mut holders = Self { released, reserved };
+        let content = match store.read_holders() {
+            Ok(content) => content,
+            Err(error) => {
+                eprintln!("warning: the container may not get its earlier address back: {error}");
+                return Self { is_incomplete: true, ..Self::default() };
+            }
+        };
+
+        // Use only the last line of each address.
+        let mut addresses = HashSet::new();
+        let mut newest_first: Vec<Holder> = content.lines().rev().filter_map(Holder::parse).collect();
+        newest_first.retain(|holder| addresses.insert(holder.address));
+        let (released, reserved) = newest_first.into_iter().rev().partition(|holder| holder.is_released);
+        let mut holders = Self { released, reserved, is_incomplete: false };
 
         let freed = holders.reserved.extract_if(.., |holder| store.is_free(holder.address.into()));
         holders.released.extend(freed.map(|holder| Holder { is_released: true, ..holder }));
@@ -192,6 +206,9 @@ impl Holders {
     /// Writes the network's `.ips` file. It lists all reserved addresses and the [`MAX_RELEASED`] most recently
     /// released ones, each with the container that has it or had it last.
     pub(crate) fn write<F: FileSystem>(&self, store: &mut LockedStore<'_, F>) {
+        if self.is_incomplete {
+            return;
+        }
         let released = &self.released[self.released.len().saturating_sub(MAX_RELEASED)..];
         let content: String = released.iter().chain(&self.reserved).map(Holder::to_string).collect();
         // Ignore a write error: at worst, a restarted container gets a different address.

@@ -23,6 +23,7 @@ mod boot;
 mod conf;
 mod error;
 mod file_system;
+mod holder_files;
 mod holders;
 mod index;
 mod locked_store;
@@ -39,16 +40,17 @@ use std::time::Duration;
 use std::{fs, io};
 
 use cni::{AddResult, Attachment, Code, Dns, Error, Ip, Plugin, Request};
+use system::file::file_names;
 
 use crate::address::Address;
 use crate::allocate::{Preferences, allocate};
-use crate::boot::Boot;
-use crate::conf::{Conf, DATA_DIR, has_stable_addresses, paths};
+use crate::conf::{Conf, has_stable_addresses, paths};
 use crate::file_system::HostFiles;
+use crate::holder_files::delete_persistent_holders;
 use crate::holders::Holders;
 use crate::locked_store::LockedStore;
 use crate::owner::{Owner, Reservation};
-use crate::store::{Paths, Store};
+use crate::store::{DATA_DIR, Paths, Store};
 
 /// Deletes all reservations of a network. The caller must have disconnected its containers. `data_dir` is the value of
 /// the key `dataDir`.
@@ -58,6 +60,7 @@ pub fn delete_network(data_dir: Option<&str>, network: &str) -> Result<(), Error
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io("delete", path, error)),
         _ => Ok(()),
     };
+    delete_persistent_holders(&paths)?;
     ignore_missing(&paths.holders, fs::remove_file(&paths.holders))?;
     ignore_missing(&paths.index, fs::remove_file(&paths.index))?;
     ignore_missing(&paths.directory, fs::remove_dir_all(&paths.directory))
@@ -74,24 +77,29 @@ pub fn find_container(network: &str, address: IpAddr) -> Result<Option<String>, 
 }
 
 /// Returns the ids of the containers whose reservation in a network is younger than `time`.
-#[must_use]
-pub fn recent_containers(network: &str, time: Duration) -> Vec<String> {
-    let Some(paths) = Paths::new(Path::new(DATA_DIR), network) else { return Vec::new() };
-    let is_recent = |entry: &fs::DirEntry| {
-        entry
-            .metadata()
-            .and_then(|file| file.modified())
-            .is_ok_and(|written| written.elapsed().is_ok_and(|age| age < time))
-    };
-    let recent = fs::read_dir(&paths.directory).into_iter().flatten().flatten().filter(is_recent);
-    recent.filter_map(|entry| find_container(network, entry.file_name().to_str()?.parse().ok()?).ok()?).collect()
+pub fn recent_containers(network: &str, time: Duration) -> Result<Vec<String>, Error> {
+    let Some(Paths { directory, .. }) = Paths::new(Path::new(DATA_DIR), network) else { return Ok(Vec::new()) };
+    let mut containers = Vec::new();
+    for name in file_names(&directory).map_err(|error| Error::io("list", &directory, error))? {
+        let Ok(address) = name.parse::<IpAddr>() else { continue };
+        let path = directory.join(name);
+        let written = match fs::metadata(&path).and_then(|file| file.modified()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            written => written.map_err(|error| Error::io("read", &path, error))?,
+        };
+        if written.elapsed().is_ok_and(|age| age < time) {
+            containers.extend(find_container(network, address)?);
+        }
+    }
+    Ok(containers)
 }
 
 /// Returns a network's released addresses that are still free, each with its last container. The most recently released
 /// address comes first.
 pub fn earlier_holders(network: &str) -> Result<Vec<Holder>, Error> {
     let Some(store) = open_default(network) else { return Ok(Vec::new()) };
-    let Some(mut store) = store.lock_existing()? else { return Ok(Vec::new()) };
+    // Not `lock_existing`: a reboot may have deleted the network's directory, but not its holders.
+    let mut store = store.lock()?;
     let released = Holders::read(&mut store).released;
     Ok(released.into_iter().rev().filter(|holder| store.is_free(holder.address.into())).collect())
 }
@@ -110,7 +118,7 @@ pub fn set_holder(network: &str, addresses: impl Iterator<Item = IpAddr>, identi
 /// Makes these stopped containers get new IPv6 addresses at their next start, instead of their earlier ones.
 pub fn forget_ipv6_holders(network: &str, containers: &[&Identity]) -> Result<(), Error> {
     let Some(store) = open_default(network) else { return Ok(()) };
-    let Some(mut store) = store.lock_existing()? else { return Ok(()) };
+    let mut store = store.lock()?;
     let mut holders = Holders::read(&mut store);
     for holder in &mut holders.released {
         if holder.address.is_ipv6() && containers.iter().any(|container| container.matches(&holder.identity)) {
@@ -156,6 +164,7 @@ fn add_with(
 }
 
 pub use error::{BROKEN_STORE, DRIFT, DUPLICATE, OCCUPIED, OUT_OF_RANGE};
+pub use holder_files::{delete_all_holders, delete_stale_holders, take_over_holders};
 pub use holders::{Holder, Identity, RequestKind};
 
 /// The IPAM plugin `host-local`.
@@ -313,16 +322,12 @@ impl Plugin for HostLocal {
 
 /// Returns the `Store` with the address reservations of a CNI request's network.
 fn open(request: &Request) -> Result<Store<HostFiles>, Error> {
-    // `find_lan_user` checks whether the host or its router uses an address, so that no container gets that address.
-    // Only ADD and STATUS need this check, and they set the field themselves. For the other commands, a stub that finds
-    // nothing is enough.
-    Ok(Store { files: HostFiles, paths: paths(request)?, boot: Boot::of_this_host(), find_lan_user: |_| Ok(None) })
+    Ok(Store::on_host(paths(request)?))
 }
 
 /// Opens a network's store in the default `dataDir`. Returns `None` if the network's name is invalid.
 fn open_default(network: &str) -> Option<Store<HostFiles>> {
-    let paths = Paths::new(Path::new(DATA_DIR), network)?;
-    Some(Store { files: HostFiles, paths, boot: Boot::of_this_host(), find_lan_user: |_| Ok(None) })
+    Paths::new(Path::new(DATA_DIR), network).map(Store::on_host)
 }
 
 /// Returns all errors as one, or success if there are none.

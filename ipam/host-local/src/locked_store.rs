@@ -13,7 +13,7 @@
 //! A *range set* is one entry of `ipam.ranges`. A container gets one address from each range set.
 
 use std::fs::File;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
 use crate::address::Address;
@@ -269,25 +269,58 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         self.index.next_free(address, address).is_some()
     }
 
-    /// Reads the file that says which container had each address last.
-    pub(crate) fn read_holders(&self) -> io::Result<String> {
-        io::read_to_string(self.store.files.open(&self.store.paths.holders)?)
+    /// Reads the lines that say which container had each address last. If an address has several lines, the last one is
+    /// the newest.
+    pub(crate) fn read_holders(&self) -> Result<String, Error> {
+        let Store { files, paths, .. } = self.store;
+        let mut content = Vec::new();
+        // `write_holders` deletes the file in `dataDir`. So if both files exist, the file in `dataDir` is newer.
+        for path in paths.persistent_holders.iter().map(|holders| &holders.path).chain([&paths.holders]) {
+            match files.open(path).and_then(|mut file| file.read_to_end(&mut content)) {
+                Ok(_) => content.push(b'\n'),
+                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => {}
+                Err(error) => return Err(Error::io("read", path, error)),
+            }
+        }
+        Ok(String::from_utf8_lossy(&content).into_owned())
     }
 
-    /// Replaces the file that says which container had each address last.
-    pub(crate) fn write_holders(&mut self, content: &str) -> io::Result<()> {
+    /// Replaces the lines that say which container had each address last.
+    pub(crate) fn write_holders(&mut self, content: &str) -> Result<(), Error> {
+        let Store { files, paths, .. } = self.store;
+        if let Some(holders) = &paths.persistent_holders {
+            match self.replace_through(&holders.path, &holders.temporary, content) {
+                Ok(()) => {
+                    return match files.delete(&paths.holders) {
+                        Err(error) if error.kind() != ErrorKind::NotFound => {
+                            Err(Error::io("delete", &paths.holders, error))
+                        }
+                        Ok(()) | Err(_) => Ok(()),
+                    };
+                }
+                // On some hosts, only `dataDir` is writable.
+                Err(error) if matches!(error.kind(), ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied) => {}
+                Err(error) => return Err(Error::io("write", &holders.path, error)),
+            }
+        }
+
         // `replace` changes the modification time of the network's directory, which invalidates the saved index (the
         // cache of the reservation files). Mark the index as changed, so that `drop` saves it with the new time.
         self.index.is_changed = true;
-        self.replace(&self.store.paths.holders, content)
+        self.replace(&paths.holders, content).map_err(|error| Error::io("write", &paths.holders, error))
     }
 
-    /// Replaces a file atomically, so that a killed process never leaves a partial file.
+    /// Replaces a file in `dataDir` atomically.
     fn replace(&self, path: &Path, content: &str) -> io::Result<()> {
-        let Store { files, paths, .. } = self.store;
-        let file = files.create(&paths.temporary)?;
-        files.write(&file, content.as_bytes()).and_then(|()| files.rename(&paths.temporary, path)).inspect_err(|_| {
-            let _unfinished = files.delete(&paths.temporary);
+        self.replace_through(path, &self.store.paths.temporary, content)
+    }
+
+    /// Writes `temporary` and renames it to `path`, so that a killed process never leaves a partial file.
+    fn replace_through(&self, path: &Path, temporary: &Path, content: &str) -> io::Result<()> {
+        let files = &self.store.files;
+        let file = files.create(temporary)?;
+        files.write(&file, content.as_bytes()).and_then(|()| files.rename(temporary, path)).inspect_err(|_| {
+            let _unfinished = files.delete(temporary);
         })
     }
 }

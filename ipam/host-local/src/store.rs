@@ -6,8 +6,8 @@
 //! - `last_reserved_ip.<N>` for each range set (an entry of the configuration's `ranges`).
 //! - The file `lock`.
 //!
-//! cnm keeps two more files beside that directory: an index of the reservations, and a list of the containers that last
-//! had each address.
+//! cnm keeps two more files outside of that directory: an index of the reservations, and a list of the containers that
+//! last had each address.
 //!
 //! Reservations are not synced to the disk: after a power failure no container is running, so none of them is needed.
 
@@ -19,9 +19,14 @@ use std::path::{Component, Path, PathBuf};
 use crate::address::Address;
 use crate::boot::Boot;
 use crate::error::Error;
-use crate::file_system::FileSystem;
+use crate::file_system::{FileSystem, HostFiles};
 use crate::index::Index;
 use crate::owner::Reservation;
+
+/// The default of `dataDir`, as in the reference plugin.
+pub(crate) const DATA_DIR: &str = "/var/lib/cni/networks";
+/// The directory for the files that must survive a reboot. podman's `tmpfiles.d` empties [`DATA_DIR`] at each boot.
+pub(crate) const PERSISTENT_DIR: &str = "/var/lib/cni";
 
 /// The errno of open(2) on a Unix socket.
 const ENXIO: i32 = 6;
@@ -40,9 +45,19 @@ pub(crate) struct Paths {
     /// The index file, a cache that saves reading all reservations. It is outside of the network's directory, because
     /// the reference plugin reads every file in that directory.
     pub(crate) index: PathBuf,
-    /// The file that says which container had each address last.
+    /// The file in `dataDir` that says which container had each address last.
     pub(crate) holders: PathBuf,
+    /// With the default `dataDir`, the file in [`PERSISTENT_DIR`] that takes the place of `holders`.
+    pub(crate) persistent_holders: Option<PersistentFile>,
     /// The temporary file for atomic writes: new content is written here, and the file is then renamed to its target.
+    pub(crate) temporary: PathBuf,
+}
+
+/// A file outside of `dataDir`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PersistentFile {
+    pub(crate) path: PathBuf,
+    /// The temporary file for atomic writes. It is beside `path`, because `dataDir` may be another file system.
     pub(crate) temporary: PathBuf,
 }
 
@@ -56,11 +71,17 @@ impl Paths {
         if !is_name || network.contains('\0') {
             return None;
         }
+
         let directory = data_dir.join(network);
+        let persistent_holders = (data_dir == Path::new(DATA_DIR)).then(|| PersistentFile {
+            path: Path::new(PERSISTENT_DIR).join(format!(".{network}.ips")),
+            temporary: Path::new(PERSISTENT_DIR).join(format!(".{network}.new")),
+        });
         Some(Self {
             lock: directory.join("lock"),
             index: data_dir.join(format!(".{network}.idx")),
             holders: data_dir.join(format!(".{network}.ips")),
+            persistent_holders,
             temporary: directory.join(".new"),
             directory,
         })
@@ -89,6 +110,14 @@ pub(crate) struct Store<F> {
     /// The host's last boot. Reservations from before that boot are stale.
     pub(crate) boot: Boot,
     pub(crate) find_lan_user: FindLanUser,
+}
+
+impl Store<HostFiles> {
+    /// Returns the store at `paths` on this host. It does not look for the addresses of the host and its router: only
+    /// ADD and STATUS need that, and they set `find_lan_user` themselves.
+    pub(crate) fn on_host(paths: Paths) -> Self {
+        Self { files: HostFiles, paths, boot: Boot::of_this_host(), find_lan_user: |_| Ok(None) }
+    }
 }
 
 impl<F: FileSystem> Store<F> {

@@ -132,5 +132,10 @@ pub fn prune_all(
         }
     }
     results.extend(multus_networks.iter().map(|name| prune(runtime, name, options)));
+    if !options.dry_run
+        && let Err(error) = store::holders::delete_stale(runtime)
+    {
+        results.push(Err(error));
+    }
     Ok(results)
 }

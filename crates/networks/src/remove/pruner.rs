@@ -174,9 +174,9 @@ impl<'a> Pruner<'a> {
         // While Docker starts or stops a container in an overlay, the container's address is reserved under a dummy
         // container id (a placeholder). List these ids as valid, so that GC keeps their addresses.
         if definitions::is_agent_overlay(network) || network.metadata.origin == Origin::Docker {
-            valid_attachments.extend(
-                recent_placeholders(&network.name).map(|id| json!({"containerID": id, "ifname": PLACEHOLDER_IFNAME})),
-            );
+            for id in recent_placeholders(&network.name)? {
+                valid_attachments.push(json!({"containerID": id, "ifname": PLACEHOLDER_IFNAME}));
+            }
         }
 
         errors.extend(self.call_gc(network, &valid_attachments, &mut report));

@@ -173,6 +173,7 @@ pub fn clear_host(runtime: &Runtime) -> Result<Cleared, Error> {
     }
 
     let resolver = dns::Directory::unlocked();
+    host_local::delete_all_holders()?;
     OWN_STATE.iter().chain(&LOCK_FILES).map(Path::new).chain([resolver.path()]).try_for_each(delete_path)?;
     Ok(Cleared { networks, has_left_cluster })
 }

@@ -167,6 +167,12 @@ fn uninstall_refuses_while_podman_has_a_network_with_a_driver_of_cnm() {
     let error = host.try_run("/usr/local/bin/cnm uninstall").error_text();
     assert!(error.contains("podman network rm shop"), "{error}");
     host.run("test -e /usr/local/libexec/netavark/cnm-bridge");
+
+    // `podman network rm` leaves the file in which the network remembers its containers.
+    host.write_file("/var/lib/cni/.shop.ips", "10.89.0.2 released named 1 web\n");
+    host.run("rm /etc/containers/networks/shop.json");
+    host.run("/usr/local/bin/cnm uninstall");
+    assert_eq!(host.read_file("/var/lib/cni/.shop.ips"), None);
 }
 
 #[test]

@@ -165,3 +165,63 @@ fn del_works_with_ranges_that_add_refuses() {
     call(&host, "DEL", &pool().range_set(json!([{ "subnet": "10.1.2.7/24" }])), "a").succeeds_silently();
     assert_eq!(host.reserved_addresses("pool"), Vec::<String>::new());
 }
+
+/// The file in which the network of [`stable_network`] remembers its containers.
+const HOLDERS: &str = "/var/lib/cni/.pool.ips";
+/// The place of that file in 0.4.0.
+const HOLDERS_IN_DATA_DIR: &str = "/var/lib/cni/networks/.pool.ips";
+
+fn stable_network() -> Conf {
+    network().ipam("args", json!({"stableAddresses": true}))
+}
+
+/// Connects containers to [`stable_network`] in this order, and returns their addresses.
+fn add_stable<const N: usize>(host: &Host, containers: [&str; N]) -> [String; N] {
+    containers.map(|container| add(host, &stable_network(), container).ip().to_string())
+}
+
+#[test]
+fn stable_addresses_survive_a_boot_that_empties_the_data_directory() {
+    let host = Host::new();
+    host.run("mkdir -p /var/lib/cni/networks");
+    host.run("mount -t tmpfs none /var/lib/cni/networks");
+    assert_eq!(add_stable(&host, ["stopped", "running"]), ["10.1.2.2", "10.1.2.3"]);
+    call(&host, "DEL", &stable_network(), "stopped").succeeds_silently();
+
+    host.run("find /var/lib/cni/networks -mindepth 1 -delete");
+    assert_eq!(add_stable(&host, ["new", "running", "stopped"]), ["10.1.2.4", "10.1.2.3", "10.1.2.2"]);
+}
+
+#[test]
+fn the_holders_of_an_earlier_release_are_merged_and_win() {
+    let host = Host::new();
+    host.write_file(HOLDERS, "10.1.2.7 released named kept \n10.1.2.8 released named outdated \n");
+    host.write_file(HOLDERS_IN_DATA_DIR, "10.1.2.8 released named newer \n");
+
+    assert_eq!(add_stable(&host, ["outdated", "newer", "kept"]), ["10.1.2.2", "10.1.2.8", "10.1.2.7"]);
+    assert_eq!(host.read_file(HOLDERS_IN_DATA_DIR), None);
+}
+
+#[test]
+fn stable_addresses_need_no_writable_directory_but_the_data_directory() {
+    let host = Host::new();
+    host.run("mkdir -p /var/lib/cni/networks");
+    host.run("mount -t tmpfs none /var/lib/cni/networks");
+    host.run("mount -o remount,bind,ro /var/lib/cni");
+
+    let earlier = add_stable(&host, ["api"]);
+    call(&host, "DEL", &stable_network(), "api").succeeds_silently();
+    assert_eq!(add_stable(&host, ["api"]), earlier);
+}
+
+#[test]
+fn holders_that_cannot_be_read_are_not_replaced() {
+    let host = Host::new();
+    host.write_file(HOLDERS, "10.1.2.7 released named api \n");
+    let strace = format!("strace -qq -o /dev/null -P {HOLDERS} -e inject=?open,openat:error=EIO");
+    let conf = stable_network();
+    let call = host.call_plugin("host-local", "ADD").conf(&conf).container("other").ifname("eth0");
+    call.netns("/run/netns/none").with_wrapper(&strace).run().succeeds();
+
+    assert_eq!(add_stable(&host, ["api"]), ["10.1.2.7"]);
+}

@@ -49,6 +49,8 @@ fn a_container_gets_its_addresses_back_and_no_other_container_takes_them() {
     docker.command("update --restart always api");
     docker.cnm("repair");
     docker.stop_daemon("TERM");
+    // podman's `tmpfiles.d` does this at each boot.
+    docker.shell("find /var/lib/cni/networks -mindepth 1 -delete");
     docker.start_daemon("");
     eventually("the container returns with Docker", || match addresses("api") {
         addresses if addresses == earlier[1] => Ok(()),

@@ -1,0 +1,57 @@
+//! Moves and deletes the files in which the networks of the default `dataDir` remember each address's last container.
+
+use std::path::Path;
+
+use cni::Error;
+use system::file::{self, file_names};
+
+use crate::store::{DATA_DIR, PERSISTENT_DIR, Paths, Store};
+
+/// Moves each network's file out of the default `dataDir`, so that the next boot does not delete it.
+// COMPAT(0.4.0): that release keeps the file in `dataDir`. ADD and DEL move it, too, but none may precede the boot.
+pub fn take_over_holders() -> Result<(), Error> {
+    for paths in list_networks(DATA_DIR)? {
+        let store = Store::on_host(paths);
+        let Some(mut store) = store.lock_existing()? else { continue };
+        let content = store.read_holders()?;
+        store.write_holders(&content)?;
+    }
+    Ok(())
+}
+
+/// Deletes the files of the networks that were removed without cnm's knowledge: the network is not among `networks`,
+/// and its directory with the reservations is gone.
+pub fn delete_stale_holders(networks: &[&str]) -> Result<(), Error> {
+    for paths in list_networks(PERSISTENT_DIR)? {
+        let directory = &paths.directory;
+        let is_listed = networks.iter().any(|network| directory.ends_with(network));
+        if !is_listed && !directory.try_exists().map_err(|error| Error::io("read", directory, error))? {
+            delete_persistent_holders(&paths)?;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the files of all networks, for `cnm uninstall`.
+pub fn delete_all_holders() -> Result<(), Error> {
+    list_networks(PERSISTENT_DIR)?.iter().try_for_each(delete_persistent_holders)
+}
+
+/// Deletes a network's file outside of `dataDir`, and the temporary file that a killed process may have left.
+pub(crate) fn delete_persistent_holders(paths: &Paths) -> Result<(), Error> {
+    let Some(holders) = &paths.persistent_holders else { return Ok(()) };
+    for path in [&holders.temporary, &holders.path] {
+        // On a read-only file system, even the deletion of a missing file fails.
+        if !matches!(path.try_exists(), Ok(false)) {
+            file::remove(path).map_err(|error| Error::io("delete", path, error))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the paths of each network that has a file `.NETWORK.ips` in `directory`.
+fn list_networks(directory: &str) -> Result<Vec<Paths>, Error> {
+    let names = file_names(Path::new(directory)).map_err(|error| Error::io("list", directory, error))?;
+    let networks = names.iter().filter_map(|name| name.strip_prefix('.')?.strip_suffix(".ips"));
+    Ok(networks.filter_map(|network| Paths::new(Path::new(DATA_DIR), network)).collect())
+}
