@@ -18,7 +18,8 @@ use system::running::RunningProcess;
 use system::socket::{self, Framing};
 
 use crate::protocol::DaemonRequest;
-use crate::socket::{leases_directory, lock, log_file};
+use crate::socket::{lock, log_file};
+use crate::store;
 
 /// How long the plugin waits for the daemon's response. This is longer than the daemon's default DHCP timeouts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(240);
@@ -72,8 +73,7 @@ impl DaemonClient<'_> {
 
     /// Whether any lease may exist: the daemon is running, or has left a lease file.
     pub(crate) fn may_have_leases(&self) -> bool {
-        UnixStream::connect(self.socket).is_ok()
-            || fs::read_dir(leases_directory(self.socket)).is_ok_and(|mut entries| entries.next().is_some())
+        UnixStream::connect(self.socket).is_ok() || store::may_have_leases(self.socket)
     }
 
     /// Connects to the daemon. Starts it if it does not run.

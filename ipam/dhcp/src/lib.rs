@@ -35,7 +35,7 @@ mod socket;
 mod store;
 
 use cni::json::{Json, Node};
-use cni::{AddResult, Attachment, Error, Ip, Plugin, Request, Version};
+use cni::{AddResult, Attachment, Code, Error, Ip, Plugin, Request, Version};
 use ipnet::IpNet;
 use model::Owner;
 use model::interface::addresses_of;
@@ -52,11 +52,10 @@ pub use conf::default_socket;
 /// A request without side effects that the DHCP daemons of all releases understand.
 pub const PING: &str = r#"{"command":"STATUS"}"#;
 
-/// Whether the daemon at the default socket has saved any lease.
+/// Whether the daemon at the default socket has saved any lease. True if that is unknown.
 #[must_use]
 pub fn has_leases() -> bool {
-    let directory = socket::leases_directory(&default_socket());
-    std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some())
+    store::may_have_leases(&default_socket())
 }
 
 /// The IPAM plugin `dhcp`.
@@ -113,12 +112,17 @@ fn compare_address(response: &Json, recorded: &[Ip], ifname: &str) -> Result<(),
 ///
 /// `socket` is the path of the daemon's socket (`daemonSocketPath` in the IPAM configuration), or `None` for the
 /// default. This path determines where the daemon saves its lease files.
-#[must_use]
-pub fn read_changed_lease(socket: Option<&str>, owner: Owner) -> Option<AddResult> {
+///
+/// # Errors
+/// If reading the lease's file fails. A damaged file is no error, because REPAIR replaces it.
+pub fn read_changed_lease(socket: Option<&str>, owner: Owner) -> Result<Option<AddResult>, Error> {
     let attachment = lease::LeaseOwner { network: owner.network, container: owner.container, ifname: owner.ifname };
     let socket = socket.map_or_else(default_socket, Into::into);
-    let lease = store::read(&store::path(&socket, &attachment)).ok()??;
-    lease.has_changed.then(|| lease.binding.result(lease.priority))
+    match store::read(&store::path(&socket, &attachment)) {
+        Ok(Some(lease)) if lease.has_changed => Ok(Some(lease.binding.result(lease.priority))),
+        Err(error) if error.code == Code::TryAgain => Err(error),
+        Ok(_) | Err(_) => Ok(None),
+    }
 }
 
 impl Plugin for Dhcp {

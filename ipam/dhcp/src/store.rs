@@ -6,8 +6,8 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use cni::Error;
-use system::file::{self, Access, Durability};
+use cni::{Code, Error};
+use system::file::{self, Access, Durability, is_failed_read};
 use system::log;
 
 use crate::lease::{Lease, LeaseOwner};
@@ -26,11 +26,23 @@ fn file_error(verb: &str, path: &Path, error: impl Display) -> Error {
 }
 
 /// Reads a lease file. Returns `None` if it does not exist.
+///
+/// # Errors
+/// [`Code::TryAgain`] if the file may be intact, and [`Code::Io`] if it is damaged.
 pub(crate) fn read(path: &Path) -> Result<Option<Lease>, Error> {
     match fs::read(path) {
         Ok(text) => Lease::parse(&text).map(Some).map_err(|error| file_error("read", path, error)),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        Err(error) if is_failed_read(&error) => Err(Error { code: Code::TryAgain, ..file_error("read", path, error) }),
         Err(error) => Err(file_error("read", path, error)),
+    }
+}
+
+/// Whether the daemon at `socket` has saved any lease. True if that is unknown.
+pub(crate) fn may_have_leases(socket: &Path) -> bool {
+    match fs::read_dir(leases_directory(socket)) {
+        Ok(mut entries) => entries.next().is_some(),
+        Err(error) => is_failed_read(&error),
     }
 }
 

@@ -32,17 +32,37 @@ pub fn descriptions(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
 /// If a different engine has also created the overlay `network` on this host, returns that engine's name: "podman",
 /// "Docker" or "cnm". For example, if `network` comes from Docker, and podman has created the same overlay, the result
 /// is "podman".
+///
+/// # Errors
+/// If that is unknown, because another engine's file for a network of this name is invalid.
 pub fn other_engine(runtime: &Runtime, network: &NetworkConfig) -> Result<Option<&'static str>, Error> {
     if !definitions::is_agent_overlay(network) {
         return Ok(None);
     }
     let networks = descriptions(runtime)?;
     let mut of_other_engines = networks.iter().filter(|other| other.metadata.origin != network.metadata.origin);
-    Ok(of_other_engines.find(|other| is_same_overlay(other, network)).map(|other| match other.metadata.origin {
+    let Some(other) = of_other_engines.find(|other| is_same_overlay(other, network)) else {
+        return check_other_engines_files(runtime, network).map(|()| None);
+    };
+    Ok(Some(match other.metadata.origin {
         Origin::Podman => "podman",
         Origin::Docker => "Docker",
         Origin::Cnm | Origin::Other => "cnm",
     }))
+}
+
+/// Fails if another engine has an invalid file that may describe the overlay `network`.
+fn check_other_engines_files(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
+    let name = &network.name;
+    for (file, reason) in store::read_networks(runtime)?.invalid_files {
+        // Each engine has its own directory.
+        if file.parent() != network.file.parent() && store::guess_network_names(&file).contains(name) {
+            let file = file.display();
+            return Err(Error::config(format!("{file} may also describe network {name}, but is invalid: {reason}"))
+                .with_details(format!("correct or delete that file, and run `cnm network rm {name}`")));
+        }
+    }
+    Ok(())
 }
 
 /// Whether `engine` may create a network with the same name as the existing `network`, and so share it. This is allowed

@@ -7,14 +7,15 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cni::Error;
+use cni::{Code, Error};
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::Origin;
 use libcni::runtime::{Runtime, is_rootless_podman};
-use system::file::{self, Access, Durability};
+use system::file::{self, Access, Durability, is_failed_read};
 
 use crate::cluster::definitions;
 use crate::engines::multi_engine;
+use crate::store::podman;
 
 /// The directory in which cnm keeps a copy of the CNI configuration of each overlay network that was created with
 /// podman. Each file is named after its network.
@@ -24,9 +25,10 @@ fn path(network: &str) -> PathBuf {
     Path::new(DIRECTORY).join(network)
 }
 
-/// Whether cnm has saved a copy of a podman network, and so will notice when podman removes the network.
+/// Whether cnm has saved a copy of a podman network, and so will notice when podman removes the network. True if
+/// that is unknown, because callers delete the links of a network that has no copy.
 pub fn has_copy(network: &str) -> bool {
-    path(network).exists()
+    path(network).try_exists().unwrap_or_else(|error| is_failed_read(&error))
 }
 
 /// Returns the overlay networks that were created with podman and that use the daemon `overlay-agent`.
@@ -38,23 +40,41 @@ pub fn overlays(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
 
 /// Finds the overlay networks that podman has removed, or recreated with other settings. Returns cnm's saved copies of
 /// their old configurations. `overlays` lists the overlay networks that podman has at present.
-pub(crate) fn outdated(runtime: &Runtime, overlays: &[NetworkConfig]) -> Vec<NetworkConfig> {
+pub(crate) fn outdated(runtime: &Runtime, overlays: &[NetworkConfig]) -> Result<Vec<NetworkConfig>, Error> {
     // The copies in `DIRECTORY` describe the networks of rootful podman. Rootless podman does not see these networks,
     // so they would all seem to be removed.
     if is_rootless_podman() {
-        return Vec::new();
+        return Ok(Vec::new());
     }
 
     let mut copies = Vec::new();
-    for entry in fs::read_dir(DIRECTORY).into_iter().flatten().flatten() {
-        let file = entry.path();
-        let Ok(bytes) = fs::read(&file) else { continue };
+    for name in file::file_names(Path::new(DIRECTORY)).map_err(|error| Error::io("list", DIRECTORY, error))? {
+        let file = path(&name);
+        let bytes = match fs::read(&file) {
+            Ok(bytes) => bytes,
+            Err(error) if is_failed_read(&error) => return Err(Error::io("read", &file, error)),
+            Err(_) => continue,
+        };
         let Ok(copy) = NetworkConfig::from_saved(&bytes, &runtime.config_dir) else { continue };
-        if overlays.iter().all(|network| definitions::definition(network) != definitions::definition(&copy)) {
+        if !overlays.iter().any(|network| has_same_definition(network, &copy)) && is_removed(runtime, &copy)? {
             copies.push(NetworkConfig { file, ..copy });
         }
     }
-    copies
+    Ok(copies)
+}
+
+/// Whether podman's file confirms that the network of a copy was removed, or recreated with other settings. A network
+/// whose file is invalid is not removed: it returns when the file is corrected.
+fn is_removed(runtime: &Runtime, copy: &NetworkConfig) -> Result<bool, Error> {
+    match podman::read_network(&copy.name, &runtime.config_dir) {
+        Ok(network) => Ok(network.is_none_or(|network| !has_same_definition(&network, copy))),
+        Err(error) if error.code == Code::Io => Err(error),
+        Err(_) => Ok(false),
+    }
+}
+
+fn has_same_definition(first: &NetworkConfig, second: &NetworkConfig) -> bool {
+    definitions::definition(first) == definitions::definition(second)
 }
 
 /// Whether cnm's saved copy of a podman network's configuration exists and is up to date.

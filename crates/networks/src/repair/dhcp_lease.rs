@@ -27,7 +27,7 @@ pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Result<
     let Ok(network) = network_of(runtime, attachment) else { return Ok(None) };
     let dhcp_conf = network.main_plugin().ipam().filter(|ipam| ipam.kind() == Some(PluginKind::Dhcp));
     let Some(dhcp_conf) = dhcp_conf else { return Ok(None) };
-    let Some(lease) = dhcp::read_changed_lease(dhcp_conf.daemon_socket(), attachment.owner()) else { return Ok(None) };
+    let Some(lease) = dhcp::read_changed_lease(dhcp_conf.daemon_socket(), attachment.owner())? else { return Ok(None) };
     let Some(saved_json) = &attachment.result else { return Ok(None) };
 
     let ifname = &attachment.ifname;

@@ -29,7 +29,7 @@ pub(crate) fn apply_changes(runtime: &Runtime) -> Result<PodmanChanges, Error> {
     let mut changes = PodmanChanges::default();
     let networks = overlays(runtime)?;
     // Nothing has changed if every overlay has a copy (`is_saved`), and no copy is left over (`outdated`).
-    if networks.iter().all(is_saved) && outdated(runtime, &networks).is_empty() {
+    if networks.iter().all(is_saved) && outdated(runtime, &networks)?.is_empty() {
         return Ok(changes);
     }
 
@@ -37,7 +37,7 @@ pub(crate) fn apply_changes(runtime: &Runtime) -> Result<PodmanChanges, Error> {
     // and another process may already have updated the copies.
     let _lock = runtime.lock_configurations()?;
     let networks = overlays(runtime)?;
-    for copy in outdated(runtime, &networks) {
+    for copy in outdated(runtime, &networks)? {
         if let Err(error) = remove_network(runtime, &copy, IfInUse::Refuse) {
             changes.removal_errors.push(
                 error

@@ -9,7 +9,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cni::Error;
+use cni::{Code, Error};
 use ipnet::IpNet;
 use libcni::configuration::{Directory, NetworkConfig};
 use libcni::id::short_id;
@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use system::file::{self, Access, Durability};
 
+use super::engine_files::{list_json_files, read_error};
 use crate::new_network::{Driver, NewNetwork, NewSubnet};
 
 const DIRECTORY: &str = "/var/lib/cnm/docker";
@@ -135,22 +136,23 @@ pub fn endpoint_path(network: &str, endpoint: &str) -> PathBuf {
 /// whether to delete its file.
 pub fn delete_endpoints(network: &str, is_selected: impl Fn(&str) -> bool) -> Result<(), Error> {
     let directory = Path::new(DIRECTORY).join(network);
-    let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
-    entries
-        .filter(|entry| is_selected(&entry.file_name().to_string_lossy()))
-        .try_for_each(|entry| delete(&entry.path()))?;
+    let ids = file::file_names(&directory).map_err(|error| Error::io("list", &directory, error))?;
+    ids.iter().filter(|id| is_selected(id.as_str())).try_for_each(|id| delete(&directory.join(id)))?;
     // Ignore the error: the directory must stay while it contains the files of other endpoints.
     let _ = fs::remove_dir(directory);
     Ok(())
 }
 
 /// Reads a JSON file of Docker's driver. Returns `None` if the file does not exist.
+///
+/// # Errors
+/// [`Code::Decoding`] if the file is damaged, and [`Code::Io`] if its content is unknown.
 pub fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, Error> {
-    let invalid = |reason: String| Error::io("read", file, reason);
+    let damaged = |error: serde_json::Error| Error { code: Code::Decoding, ..Error::io("read", file, error) };
     match fs::read(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(invalid(error.to_string())),
-        Ok(text) => serde_json::from_slice(&text).map(Some).map_err(|error| invalid(error.to_string())),
+        Err(error) => Err(read_error(file, &error)),
+        Ok(text) => serde_json::from_slice(&text).map(Some).map_err(damaged),
     }
 }
 
@@ -171,29 +173,35 @@ pub fn delete(path: &Path) -> Result<(), Error> {
 ///
 /// A placeholder is a made-up container id that holds an address while no container is connected with it. If the
 /// reservation is recent, Docker may still be starting or stopping the container.
-pub(crate) fn recent_placeholders(network: &str) -> impl Iterator<Item = String> {
-    host_local::recent_containers(network, START_TIMEOUT).into_iter().filter(|id| id.starts_with(PLACEHOLDER))
+pub(crate) fn recent_placeholders(network: &str) -> Result<Vec<String>, Error> {
+    let mut containers = host_local::recent_containers(network, START_TIMEOUT)?;
+    containers.retain(|id| id.starts_with(PLACEHOLDER));
+    Ok(containers)
 }
 
-/// Reads all saved Docker networks with their paths, including the networks whose names are not known yet.
+/// Reads all saved Docker networks with their paths, including the networks whose names are not known yet. If the
+/// directory cannot be read, the only entry is that error.
 pub fn read_all() -> Vec<(PathBuf, Result<DockerNetwork, Error>)> {
-    let Ok(entries) = fs::read_dir(DIRECTORY) else { return Vec::new() };
-    let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-    files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
-    files.sort();
+    let directory = Path::new(DIRECTORY);
+    let files = match list_json_files(directory) {
+        Ok(files) => files,
+        Err(error) => return vec![(directory.to_owned(), Err(read_error(directory, &error)))],
+    };
     // Skip a file that another process has deleted since it was listed.
     files.into_iter().filter_map(|file| read(&file).transpose().map(|network| (file, network))).collect()
 }
 
 /// Adds the saved Docker networks to `directory`, the list of networks that were read from the CNI configuration
 /// directory. Leaves out the networks whose names cnm has not yet fetched from Docker's API.
-pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) {
+pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) -> Result<(), Error> {
     for (file, saved) in read_all() {
         let has_name = saved.as_ref().is_ok_and(|saved| saved.name.is_some());
         match saved.and_then(|saved| saved.to_cni(config_dir)) {
             Ok(network) if has_name => directory.networks.push(network),
             Ok(_) => {}
+            Err(error) if error.code == Code::Io => return Err(error),
             Err(error) => directory.invalid_files.push((file, error.to_string())),
         }
     }
+    Ok(())
 }

@@ -7,6 +7,8 @@
 pub(crate) mod conflist;
 pub mod docker;
 pub mod engine_containers;
+mod engine_files;
+pub mod holders;
 pub mod podman;
 pub mod results;
 pub mod subnets;
@@ -21,6 +23,7 @@ use libcni::id::{SHORT_ID_LENGTH, is_prefix_of, network_id};
 use libcni::metadata::Origin;
 use libcni::runtime::Runtime;
 use linux::named_netns;
+use system::process::is_root;
 
 use crate::text::misspelling::most_similar;
 
@@ -36,6 +39,9 @@ pub fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
 
 /// Reads the networks in `NETCONFPATH`, and the networks that podman 5 and Docker created with cnm's drivers. Unlike
 /// [`networks()`], it does not warn of invalid files, but lists them in the result.
+///
+/// # Errors
+/// If a read fails, so that no caller takes a network for removed.
 pub fn read_networks(runtime: &Runtime) -> Result<Directory, Error> {
     Ok(read_with_hidden(runtime)?.0)
 }
@@ -45,8 +51,8 @@ pub fn read_networks(runtime: &Runtime) -> Result<Directory, Error> {
 pub(crate) fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<NetworkConfig>), Error> {
     let mut stored = read_directory(&runtime.config_dir)?;
     let cni_network_count = stored.networks.len();
-    podman::add_networks(&mut stored, &runtime.config_dir);
-    docker::add_networks(&mut stored, &runtime.config_dir);
+    podman::add_networks(&mut stored, &runtime.config_dir)?;
+    docker::add_networks(&mut stored, &runtime.config_dir)?;
 
     let mut hidden = Vec::new();
     for network in stored.networks.split_off(cni_network_count) {
@@ -140,7 +146,7 @@ pub(crate) fn invalid_file_advice(runtime: &Runtime, argument: &str) -> Option<S
 
 /// Returns the names that the network in an invalid file may have: the values of its `name` keys. If there is no such
 /// key, returns the file's stem with and without a prefix like `10-`.
-fn guess_network_names(file: &Path) -> Vec<String> {
+pub(crate) fn guess_network_names(file: &Path) -> Vec<String> {
     // The file may not be valid JSON, so search its text, with all whitespace removed.
     let text: String = fs::read_to_string(file).unwrap_or_default().split_whitespace().collect();
     let values = text.split(r#""name":""#).skip(1).filter_map(|rest| rest.split_once('"'));
@@ -193,8 +199,15 @@ fn find<'a>(runtime: &Runtime, networks: &'a [NetworkConfig], argument: &str) ->
     if network.name == argument || argument.len() >= SHORT_ID_LENGTH {
         return Some(network);
     }
-    let attachments = runtime.cache.read().unwrap_or_default().attachments;
-    attached_to(&attachments, argument).next().is_none().then_some(network)
+    match runtime.cache.read() {
+        Ok(saved) => attached_to(&saved.attachments, argument).next().is_none().then_some(network),
+        // Other users may not read the saved results, but cannot change a network either.
+        Err(_) if !is_root() => Some(network),
+        Err(error) => {
+            runtime.warn(format!("{argument} is not taken as the id of network {}: {error}", network.name));
+            None
+        }
+    }
 }
 
 /// Returns a network with two plugins: first `loopback`, then `plugin`. Nomad's networks also begin with `loopback`.

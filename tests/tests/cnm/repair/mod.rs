@@ -1,6 +1,7 @@
 //! `cnm repair`, with the real plugins.
 
 mod damaged_state;
+mod podman_files;
 mod saved_rules;
 mod watch;
 

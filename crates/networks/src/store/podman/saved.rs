@@ -2,6 +2,7 @@
 //! show these networks, and connect any sandbox (network namespace) to them, not only podman's containers.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -14,10 +15,11 @@ use serde_json::Value;
 
 use super::directories::networks_directories;
 use super::network::{PodmanNetwork, configuration, find_driver};
+use crate::store::engine_files::{list_json_files, read_error};
 
 /// Adds podman's networks to `directory`, which holds the networks that were read from the CNI configuration directory
 /// `config_dir`. Only networks that use one of cnm's drivers are added.
-pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) {
+pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) -> Result<(), Error> {
     if is_rootless_podman() {
         // Do not warn that root's configuration directory is unreadable: rootless podman does not use root's networks.
         directory.invalid_files.retain(|(file, _)| file != config_dir);
@@ -25,9 +27,25 @@ pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) {
     for (file, saved) in read_all() {
         match saved.and_then(|saved| translate(&saved, &file, config_dir)) {
             Ok(network) => directory.networks.extend(network),
+            Err(error) if error.code == Code::Io => return Err(error),
             Err(error) => directory.invalid_files.push((file, error.to_string())),
         }
     }
+    Ok(())
+}
+
+/// Reads podman's network with this name. Returns `None` if podman has no such network with one of cnm's drivers.
+///
+/// # Errors
+/// If the network's file is invalid, or cannot be read.
+pub(crate) fn read_network(name: &str, config_dir: &Path) -> Result<Option<NetworkConfig>, Error> {
+    for directory in networks_directories() {
+        let file = directory.join(format!("{name}.json"));
+        if let Some(saved) = read(&file)? {
+            return translate(&saved, &file, config_dir);
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the name and the subnets of each podman network, whatever its driver is.
@@ -45,10 +63,19 @@ pub(crate) fn subnets_by_network() -> Vec<(String, Vec<IpNet>)> {
 }
 
 /// Reads all podman networks with their paths. Returns untyped JSON, because networks of other drivers may have unknown
-/// fields.
+/// fields. A directory that cannot be read is listed with its error.
 fn read_all() -> Vec<(PathBuf, Result<Value, Error>)> {
-    let files = networks_directories().into_iter().flat_map(|directory| files(&directory));
-    files.map(|file| (file.clone(), read(&file))).collect()
+    let mut networks = Vec::new();
+    for directory in networks_directories() {
+        match list_json_files(&directory) {
+            Ok(files) => {
+                networks
+                    .extend(files.into_iter().filter_map(|file| read(&file).transpose().map(|saved| (file, saved))));
+            }
+            Err(error) => networks.push((directory.clone(), Err(read_error(&directory, &error)))),
+        }
+    }
+    networks
 }
 
 /// Returns the size and modification time of podman's network directories and files. A caller compares two results to
@@ -58,22 +85,17 @@ fn read_all() -> Vec<(PathBuf, Result<Value, Error>)> {
 /// calls. The files' sizes and times reveal that podman has written to a file after creating it.
 pub(crate) fn file_versions() -> Vec<(u64, Option<SystemTime>)> {
     let mut paths = networks_directories();
-    paths.extend(networks_directories().iter().flat_map(|directory| files(directory)));
+    paths.extend(networks_directories().iter().flat_map(|directory| list_json_files(directory).unwrap_or_default()));
     paths.iter().filter_map(|path| path.metadata().ok()).map(|file| (file.len(), file.modified().ok())).collect()
 }
 
-/// Returns the sorted paths of the `.json` files in a directory.
-fn files(directory: &Path) -> Vec<PathBuf> {
-    let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
-    let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-    files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
-    files.sort();
-    files
-}
-
-fn read(file: &Path) -> Result<Value, Error> {
-    let text = fs::read(file).map_err(|error| Error::new(Code::Io, error.to_string()))?;
-    serde_json::from_slice(&text).map_err(invalid)
+/// Reads a network's file. Returns `None` if it does not exist.
+fn read(file: &Path) -> Result<Option<Value>, Error> {
+    match fs::read(file) {
+        Ok(text) => serde_json::from_slice(&text).map(Some).map_err(invalid),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(read_error(file, &error)),
+    }
 }
 
 fn invalid(error: serde_json::Error) -> Error {
