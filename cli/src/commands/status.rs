@@ -10,6 +10,7 @@ use libcni::runtime::Runtime;
 use networks::default_drop;
 use networks::status::{self, Findings, NetworkReport, NetworkStatus};
 use networks::trace::probes::{ProbedConnection, Probes};
+use problem::Problem;
 use serde_json::json;
 use system::process::is_root;
 
@@ -21,6 +22,12 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
     // Fetch the names and ports of new Docker containers from Docker's API, because the checks need them.
     docker_driver::catch_up(runtime, Containers::New);
     let mut report = status::examine_host(runtime)?;
+    match docker_driver::find_live_restore_risks(runtime) {
+        Ok(risks) => {
+            report.findings.warnings.extend(risks.into_iter().map(|risk| Problem::warning(risk.msg, risk.details)))
+        }
+        Err(error) => report.findings.not_examined.push(format!("Docker's live restore: {error}")),
+    }
     report.networks.sort_by_cached_key(|network| sort_key(&network.name));
 
     let daemons: Vec<_> = report.daemons.iter().map(|daemon| [daemon.name, daemon.state].map(str::to_owned)).collect();

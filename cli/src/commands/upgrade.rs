@@ -44,6 +44,12 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
         FirewallUpgrade::default()
     });
     let replaced = replace_daemons()?;
+    if let Err(error) = networks::store::holders::take_over() {
+        eprintln!(
+            "warning: containers may get other addresses after a reboot: {error}; correct that error, and run \
+             `cnm upgrade`"
+        );
+    }
 
     let mut text: String = replaced.iter().map(|name| format!("replaced {name}\n")).collect();
     let mut json = json!({"replaced": replaced});
@@ -59,6 +65,10 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
     }
     // `None` selects the containers of all networks.
     let repaired = repair_containers(runtime, None, RepairMode::Everything, Style::PLAIN);
+    match docker_driver::find_live_restore_risks(runtime) {
+        Ok(risks) => risks.into_iter().for_each(warn),
+        Err(error) => warn(error.context("cannot check whether Docker's containers survive a live restore")),
+    }
     // Send test packets from each network. A network is "cut off" if the host drops its outgoing packets.
     let cut_off_messages = find_cut_off_networks(runtime).map_err(warn).unwrap_or_default();
     // Other firewalls, such as ufw, may drop forwarded packets by default. List their chains that do so, together with

@@ -159,7 +159,7 @@ pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     // Do nothing if the driver does not know the network's name yet. The driver learns the name before it reserves the
     // first container's address, so such a network has no reservations. Docker is then releasing the gateway's address,
     // which the driver never reserves.
-    if let Some(network) = find_by_subnet(request.subnet).unwrap_or_default().filter(|network| network.name.is_some())
+    if let Some(network) = find_by_subnet(request.subnet)?.filter(|network| network.name.is_some())
         && let Some(address) = request.address
     {
         let network = complete_from_api(runtime, network)?;

@@ -13,7 +13,7 @@ use ipnet::IpNet;
 use networks::trace::{EngineContainer, processes_named};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::http;
 use crate::messages::parse;
@@ -140,6 +140,29 @@ impl ContainerSummary {
     }
 }
 
+/// The daemon's version and settings, from `docker info`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct DaemonInfo {
+    server_version: String,
+    pub(crate) live_restore_enabled: bool,
+}
+
+impl DaemonInfo {
+    /// Returns Docker's major version, or `None` for a development build.
+    pub(crate) fn major_version(&self) -> Option<u32> {
+        self.server_version.split('.').next()?.parse().ok()
+    }
+}
+
+/// A container's statistics, from `docker stats`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Statistics {
+    /// The counters of each interface, by its name.
+    networks: BTreeMap<String, Value>,
+}
+
 impl NetworkInfo {
     /// Returns the name of the container that has the endpoint `id`, or `None` if Docker does not know the endpoint.
     pub(crate) fn container_name(&self, id: &str) -> Option<&str> {
@@ -158,11 +181,26 @@ pub(crate) fn container(name: &str, timeout: Duration) -> Result<Option<Containe
     get(&format!("/containers/{name}/json"), timeout)
 }
 
-/// Lists Docker's running containers. Returns an empty list while dockerd is stopped, because a request would start
-/// dockerd through systemd's socket activation.
+/// Whether dockerd is running. If it is not, a request would start it through systemd's socket activation.
+pub(crate) fn is_docker_running() -> bool {
+    !processes_named("dockerd").is_empty()
+}
+
+/// Returns the daemon's version and settings.
+pub(crate) fn daemon() -> Result<DaemonInfo, Error> {
+    Ok(get("/info", TIMEOUT)?.unwrap_or_default())
+}
+
+/// Returns the names of the interfaces that Docker knows in a container.
+pub(crate) fn interfaces(container: &str) -> Result<Vec<String>, Error> {
+    let statistics = get::<Statistics>(&format!("/containers/{container}/stats?stream=false&one-shot=true"), TIMEOUT)?;
+    Ok(statistics.unwrap_or_default().networks.into_keys().collect())
+}
+
+/// Lists Docker's running containers. Returns an empty list while dockerd is stopped.
 pub fn running_containers() -> Result<Vec<EngineContainer>, Error> {
     let mut containers = Vec::new();
-    if processes_named("dockerd").is_empty() {
+    if !is_docker_running() {
         return Ok(containers);
     }
     for ContainerSummary { id, .. } in get::<Vec<ContainerSummary>>("/containers/json", TIMEOUT)?.unwrap_or_default() {

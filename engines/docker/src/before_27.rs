@@ -4,7 +4,7 @@
 //! the container's namespace only after `Join`, and expects the driver to leave an interface on the host. But CNI
 //! plugins need a namespace. So the connection takes four steps:
 //!
-//! 1. The driver runs the plugins on a temporary namespace.
+//! 1. The driver runs the plugins on a temporary namespace, which has the same name as the interface on the host.
 //! 2. The driver moves the new interface to the host, and responds to `Join`.
 //! 3. Docker moves the interface into the container, and sets its name and addresses.
 //! 4. After the container has started, `container::update_after_join` restores the interface's other settings, such as
@@ -21,12 +21,13 @@ use cni::{Code, Error};
 use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::runtime::Runtime;
-use libcni::sandbox::Sandbox;
 use linux::named_netns;
-use model::{Kernel, LinkName, Netns, Owner};
+use model::Owner;
 use networks::connect::attach::Connector;
 use networks::store::docker::START_TIMEOUT;
-use serde_json::{Value, json};
+use serde_json::Value;
+
+use crate::hand_over::{move_to_host, temporary_name};
 
 /// The digit that Docker appends to the interface name prefix from the `Join` response: `cnm` becomes `cnm0`.
 ///
@@ -79,13 +80,14 @@ pub(crate) fn connect(
     })?;
 
     let connected = connector.connect(network, &temporary, |result| {
-        move_to_host(&temporary, &name)?;
+        let response = move_to_host(&temporary, prefix)?;
         remove_temporary_netns(container_id)?;
-        runtime.cache.write(&Attachment { result: Some(result), ..temporary.clone() }.with_netns(&attachment.netns))
+        runtime.cache.write(&Attachment { result: Some(result), ..temporary.clone() }.with_netns(&attachment.netns))?;
+        Ok(response)
     });
     // Remove the temporary namespace even if connecting has failed.
-    connected.and(remove_temporary_netns(container_id))?;
-    Ok(json!({"InterfaceName": {"SrcName": name, "DstPrefix": prefix}}))
+    let removed = remove_temporary_netns(container_id);
+    connected.and_then(|response| removed.map(|()| response))
 }
 
 /// Waits until Docker has created a container's network namespace, and then moves the sockets of cnm's DNS resolver
@@ -100,7 +102,7 @@ pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Re
     let Attachment { network, container_id, ifname, netns, .. } = attachment;
     let start = Instant::now();
     // Stop waiting if the saved attachment disappears: Docker deletes the endpoint of a container that cannot start.
-    while start.elapsed() < START_TIMEOUT && runtime.cache.read_again(attachment).is_some() {
+    while start.elapsed() < START_TIMEOUT && runtime.cache.contains(attachment) {
         let is_created = named_netns::wait_for_namespace(Path::new(netns), ENDPOINT_INTERVAL).map_err(|error| {
             Error::new(Code::InvalidNetns, format!("cannot wait for the network namespace {netns}: {error}"))
         })?;
@@ -109,13 +111,6 @@ pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Re
         }
     }
     Ok(())
-}
-
-/// Returns the name of the temporary namespace in which an endpoint's interface is created. The interface gets this
-/// name, too, while it waits on the host for Docker.
-fn temporary_name(endpoint: &str) -> String {
-    // Shorten the endpoint's id, because an interface name has at most 15 bytes.
-    format!("cnm-{}", endpoint.get(..10).unwrap_or(endpoint))
 }
 
 /// Whether an attachment is still in its temporary namespace, which means that `Join` is running or was killed.
@@ -132,15 +127,4 @@ pub(crate) fn remove_temporary_netns(endpoint: &str) -> Result<(), Error> {
         }
         _ => Ok(()),
     }
-}
-
-/// Moves the interface of an attachment to the host, where it gets a new name.
-fn move_to_host(attachment: &Attachment, name: &str) -> Result<(), Error> {
-    let mut kernel = Sandbox::at(&attachment.netns).open()?;
-    let link = kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))?;
-    let link = link.ok_or_else(|| {
-        Error::internal(format!("the CNI plugins have not created the interface {}", attachment.ifname))
-            .with_details("this is a bug in cnm, please report it")
-    })?;
-    Ok(kernel.move_link(Netns::Sandbox, link.index, name)?)
 }

@@ -56,10 +56,7 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
         }
         // The driver has saved a file for each `CreateEndpoint` request. Delete that file if the endpoint is not
         // connected, that is, if it has no attachment.
-        let connected = runtime.attachments()?;
-        saved::delete_endpoints(&network.metadata.id, |id| {
-            connected.iter().all(|attachment| attachment.container_id != id)
-        })?;
+        saved::delete_endpoints(&network.metadata.id, |id| matches!(find_attachment(runtime, id), Ok(None)))?;
     }
     Ok(())
 }
@@ -104,8 +101,26 @@ pub(crate) fn disconnect_forgotten(
 }
 
 /// Returns the saved attachment of the endpoint with this id.
+///
+/// # Errors
+/// If the endpoint has a saved attachment that cannot be read.
 pub(crate) fn find_attachment(runtime: &Runtime, endpoint: &str) -> Result<Option<Attachment>, Error> {
-    Ok(runtime.attachments()?.into_iter().find(|attachment| attachment.container_id == endpoint))
+    find_in_cache(runtime, endpoint, |_| true)
+}
+
+/// Returns the first of a container's saved attachments that `is_wanted` accepts. Fails if the wanted attachment may be
+/// in a file that cannot be read.
+fn find_in_cache(
+    runtime: &Runtime,
+    container_id: &str,
+    is_wanted: impl Fn(&Attachment) -> bool,
+) -> Result<Option<Attachment>, Error> {
+    let content = runtime.cache.read_container(container_id)?;
+    let attachment = content.attachments.into_iter().find(is_wanted);
+    match content.invalid_files.first() {
+        Some((file, reason)) if attachment.is_none() => Err(Error::io("read", file, reason)),
+        _ => Ok(attachment),
+    }
 }
 
 /// Whether an attachment was created by Docker rather than by `cnm connect`.
@@ -117,7 +132,8 @@ pub(crate) fn is_docker_endpoint(network: &NetworkConfig, attachment: &Attachmen
 pub(crate) fn disconnect(runtime: &Runtime, network: &NetworkConfig, attachment: &Attachment) -> Result<(), Error> {
     let _locks = (lock_network(&network.name, LockMode::Exclusive)?, lock(&attachment.netns)?);
     // Another process may have disconnected the endpoint during the wait for the locks.
-    if let Some(current) = runtime.cache.read_again(attachment) {
+    let is_same = |current: &Attachment| current.network == attachment.network && current.ifname == attachment.ifname;
+    if let Some(current) = find_in_cache(runtime, &attachment.container_id, is_same)? {
         detach(runtime, &current)?;
     }
     // Delete the temporary namespace that `Join` uses with Docker before version 27.

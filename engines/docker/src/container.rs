@@ -34,7 +34,7 @@ use serde_json::json;
 use crate::api::{self, ContainerInfo, NetworkInfo, PortBinding};
 use crate::clean_up::{disconnect_forgotten, find_attachment, is_docker_endpoint};
 use crate::messages::EndpointRequest;
-use crate::{before_27, endpoint};
+use crate::{before_27, endpoint, hand_over};
 
 /// Fetches a container's names and ports from Docker after `Join`, and passes them to the plugins. Containers on other
 /// hosts can then resolve the names. If the network has the option `ingress`, all hosts also publish the ports.
@@ -46,6 +46,7 @@ pub(crate) fn update_after_join(runtime: &Runtime, request: &EndpointRequest) ->
     // Make cnm's DNS resolver listen in the container's network namespace. Only Docker before version 27 needs this: it
     // creates that namespace after `Join`, so the resolver has opened its sockets in a temporary namespace.
     let moved = before_27::move_dns_sockets(runtime, &attachment);
+    hand_over::wait_for_interface(runtime, &attachment);
 
     let is_selected = |attachment: &Attachment| attachment.container_id == request.id;
     update_attachments(runtime, &endpoint::read_network(runtime, request)?, is_selected, api::LONG_TIMEOUT).and(moved)
@@ -134,7 +135,8 @@ fn apply_container_info(
     // has already been deleted.
     let _locks = (lock_network(&listed_attachment.network, LockMode::Shared)?, lock(&listed_attachment.netns)?);
     // The container may have been disconnected while this process waited for the locks.
-    let Some(saved_attachment) = runtime.cache.read_again(listed_attachment) else { return Ok(()) };
+    let Some(mut saved_attachment) = find_attachment(runtime, &listed_attachment.container_id)? else { return Ok(()) };
+    let handed_over = hand_over::finish(runtime, &mut saved_attachment);
     let mut attachment = saved_attachment.clone();
     copy_container_info(&mut attachment, container);
 
@@ -144,7 +146,7 @@ fn apply_container_info(
     identity.has_restart_policy = container.has_restart_policy();
     let remembered = host_local::set_holder(&attachment.network, attachment.ips(), &identity);
     if attachment == saved_attachment {
-        return remembered;
+        return handed_over.and(remembered);
     }
 
     // A repair calls the plugins with the updated attachment, so they add the missing names and ports.
@@ -154,11 +156,11 @@ fn apply_container_info(
     // Save the attachment only after the plugins have run, because saving removes the key `STARTING_UNTIL` from the
     // file. That key shows `cnm check` that this update is unfinished. `cnm check` waits for an unfinished update, or
     // repeats the update if this process has been killed.
-    runtime.cache.write(&attachment).and(repaired).and(remembered)
+    runtime.cache.write(&attachment).and(handed_over).and(repaired).and(remembered)
 }
 
-/// Adds the addresses from `docker run --link-local-ip` to the container's interface. Docker adds these addresses only
-/// to an interface that it moves into the container, not to one that the driver has created there.
+/// Adds the addresses from `docker run --link-local-ip` to the container's interface. Docker adds them, too, but an
+/// interface loses its IPv6 addresses if the driver must bring it down to rename it.
 fn add_link_local_addresses(attachment: &Attachment, container: &ContainerInfo) -> Result<(), Error> {
     let endpoints =
         container.network_settings.networks.values().filter(|endpoint| endpoint.id == attachment.container_id);
@@ -174,7 +176,7 @@ fn add_link_local_addresses(attachment: &Attachment, container: &ContainerInfo) 
     }
 
     let results = Sandbox::at(&attachment.netns).open()?.apply(Netns::Sandbox, &changes);
-    // Ignore EEXIST: an earlier update may have added the address.
+    // Ignore EEXIST: Docker or an earlier update may have added the address.
     let error = results.into_iter().filter_map(Result::err).find(|error| error.errno != EEXIST);
     error.map_or(Ok(()), |error| Err(error.into()))
 }

@@ -3,6 +3,7 @@
 //!
 //! - `CreateEndpoint` only saves the endpoint's addresses and options.
 //! - `Join` runs the CNI plugins' ADD. The arguments and the result of ADD are saved as the *attachment*.
+//! - `EndpointOperInfo` finishes the hand-over of the interface to Docker.
 //! - `DeleteEndpoint` runs DEL.
 //!
 //! Docker requests an address (`RequestAddress`) before the endpoint exists, and releases it (`ReleaseAddress`) after
@@ -17,7 +18,7 @@ use libcni::cache::{Attachment, Object, STARTING_UNTIL, unix_time};
 use libcni::configuration::NetworkConfig;
 use libcni::plugin_chain::detach;
 use libcni::runtime::{Runtime, lock_network};
-use libcni::sandbox::{Sandbox, lock};
+use libcni::sandbox::lock;
 use linux::named_netns;
 use model::{LockMode, Mac};
 use networks::connect::attach::Connector;
@@ -29,10 +30,8 @@ use serde_json::{Value, json};
 use crate::addresses::{release_placeholder, reserve_placeholder};
 use crate::before_27;
 use crate::clean_up::find_attachment;
+use crate::hand_over::{self, HANDED_OVER};
 use crate::messages::{DRIVER, EndpointRequest, Interface};
-
-/// The prefix of the driver's interface names. It is not `eth`, because Docker assigns `eth0`, `eth1`, … itself.
-const IFNAME_PREFIX: &str = "cnm";
 
 /// The addresses and options from Docker's `CreateEndpoint` call. Saved to a file, because `Join` does not
 /// repeat them.
@@ -77,8 +76,8 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
             .with_details("start or connect the container again, so that Docker creates a new endpoint")
     })?;
 
-    // Let the plugin `tuning` set the endpoint's sysctls. Docker does not set them if the driver creates the interface
-    // directly in the container.
+    // Let the plugin `tuning` set the endpoint's sysctls. Docker sets them only since version 27, and a repair must be
+    // able to restore them.
     let network = match sysctls.filter(|sysctls| !sysctls.is_empty()) {
         Some(sysctls) => with_sysctls(runtime, network, &sysctls)?,
         None => network,
@@ -87,12 +86,18 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
     // `RequestAddress` has reserved the container's addresses under a placeholder container id. This function releases
     // that reservation just before ADD, so that ADD can assign the addresses to the real container. Lock the network
     // exclusively, so that no other container takes them in between.
-    let connector = Connector::lock(runtime, &network.name, LockMode::Exclusive, netns)?;
+    let mut connector = Connector::lock(runtime, &network.name, LockMode::Exclusive, netns)?;
+    // `docker rm --link` makes all endpoints of a container leave and join again, without deleting them.
+    let earlier = connector.attachments.iter().find(|attachment| attachment.container_id == request.id).cloned();
+    if let Some(earlier) = earlier {
+        connector.remove_stale(&earlier)?;
+    }
+
     // Docker before version 27 creates the container's network namespace only after `Join`.
     let has_sandbox = named_netns::is_namespace(Path::new(netns));
     let ifname = match ifname {
         Some(ifname) => ifname,
-        None if has_sandbox => Sandbox::at(netns).free_ifname(IFNAME_PREFIX)?,
+        None if has_sandbox => hand_over::free_ifname(&connector.attachments, netns)?,
         None => before_27::free_ifname(&connector.attachments, netns),
     };
     cni::validate_ifname(&ifname)?;
@@ -115,13 +120,15 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
             // Mark the container as still starting. Docker's API reports the container's DNS names and published ports
             // only after the start. The driver removes this key once it has fetched them.
             (STARTING_UNTIL.into(), json!(unix_time() + START_TIMEOUT.as_secs())),
+            // Before version 27, Docker chooses the right name, and the routes are restored with the DNS names.
+            (HANDED_OVER.into(), json!(!has_sandbox)),
         ]),
         ..Attachment::default()
     };
 
     addresses.iter().try_for_each(|address| release_placeholder(runtime, &network, *address))?;
     let connected = if has_sandbox {
-        connector.connect(&network, &attachment, |_| Ok(json!({})))
+        hand_over::connect(&connector, &network, &attachment)
     } else {
         before_27::connect(runtime, &connector, &network, &attachment)
     };
@@ -129,6 +136,21 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
         reserve_again(runtime, &network, addresses);
     }
     connected
+}
+
+/// `EndpointOperInfo`: finishes the hand-over of a new interface, and reports nothing.
+///
+/// Docker 28 sends this call after it has moved the interface, and waits for the response before it starts the
+/// container's process. Earlier versions may omit the call, so `container::update_after_join` does the same work.
+pub(crate) fn finish_join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
+    if let Some(listed) = find_attachment(runtime, &request.id)?.filter(hand_over::is_pending) {
+        let _locks = (lock_network(&listed.network, LockMode::Shared)?, lock(&listed.netns)?);
+        // Another process may have changed the attachment during the wait for the locks.
+        if let Some(mut attachment) = find_attachment(runtime, &request.id)? {
+            hand_over::finish(runtime, &mut attachment)?;
+        }
+    }
+    Ok(json!({}))
 }
 
 /// `DeleteEndpoint`: disconnects a container. Succeeds if it is not connected.
@@ -143,6 +165,9 @@ pub(crate) fn delete(runtime: &Runtime, request: &EndpointRequest) -> Result<Val
     if let Some(attachment) = find_attachment(runtime, endpoint_id)? {
         let _sandbox_lock = lock(&attachment.netns)?;
         detach(runtime, &attachment)?;
+        if let Err(error) = hand_over::delete_source_rules(&attachment) {
+            eprintln!("warning: a routing rule may remain in the container: {error}");
+        }
         if let Some(network) = &network {
             reserve_again(runtime, network, attachment.ips());
         }

@@ -3,8 +3,8 @@
 //! Docker calls a driver by HTTP on a Unix socket. For each connection, systemd starts the binary `cnm` under the name
 //! `cnm-overlay`, with the connection as stdin. That process handles one call.
 //!
-//! When a container starts, Docker calls `RequestAddress`, `CreateEndpoint` and `Join`. When the container stops,
-//! Docker calls `Leave`, `DeleteEndpoint` and `ReleaseAddress`.
+//! When a container starts, Docker calls `RequestAddress`, `CreateEndpoint`, `Join` and `EndpointOperInfo`. When the
+//! container stops, Docker calls `Leave`, `DeleteEndpoint` and `ReleaseAddress`.
 //!
 //! `Join` connects the container by running the CNI plugins, like `cnm connect`. Docker adds a second interface, which
 //! has the default route and the published ports, as for its own overlay networks. If the network has the option
@@ -17,6 +17,7 @@ mod before_27;
 mod clean_up;
 mod container;
 mod endpoint;
+mod hand_over;
 mod http;
 mod messages;
 mod network;
@@ -24,6 +25,7 @@ mod network_checks;
 mod requester;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 use std::io;
 use std::os::fd::AsFd;
@@ -42,6 +44,7 @@ pub use network::{learn_names, remove_forgotten};
 use networks::connect::mistakes::missing_cluster_advice;
 use networks::ingress;
 use serde_json::{Value, json};
+pub use upgrade::find_live_restore_risks;
 
 /// Serves one call from Docker. stdin is the connected socket.
 #[must_use]
@@ -141,6 +144,7 @@ fn handle_call(runtime: &Runtime, call: &str, request: &Value) -> Result<Value, 
         "NetworkDriver.CreateEndpoint" => endpoint::create(&parse(request)?),
         "NetworkDriver.DeleteEndpoint" => endpoint::delete(runtime, &parse(request)?),
         "NetworkDriver.Join" => endpoint::join(runtime, &parse(request)?),
+        "NetworkDriver.EndpointOperInfo" => endpoint::finish_join(runtime, &parse(request)?),
         "IpamDriver.RequestPool" => addresses::request_pool(runtime, &parse(request)?),
         "IpamDriver.RequestAddress" => addresses::request(runtime, &parse(request)?),
         "IpamDriver.ReleaseAddress" => addresses::release(runtime, &parse(request)?),

@@ -98,7 +98,7 @@ pub(crate) struct NetworkSettings {
     pub(crate) internal: bool,
 }
 
-/// The body of `CreateEndpoint`, `Join` and `DeleteEndpoint`.
+/// The body of `CreateEndpoint`, `Join`, `EndpointOperInfo` and `DeleteEndpoint`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct EndpointRequest {

@@ -76,7 +76,7 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     // also requires that both networks have the same name. Docker does not pass the name to `CreateNetwork`, so
     // `complete_from_api` compares the names later.
     if let Some(existing) = find_overlay_with(&networks, &new.subnets)
-        && !is_any_used_by_docker(&new.subnets)
+        && !is_any_used_by_docker(&new.subnets)?
     {
         // Docker's network inherits the options of the overlay that `cnm` or podman has created. Copy them right away,
         // because the user may delete that overlay (`cnm rm`, `podman network rm`) before Docker starts its first
@@ -96,9 +96,15 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
 }
 
 /// Whether an existing Docker network with this driver uses one of `subnets`.
-fn is_any_used_by_docker(subnets: &[IpNet]) -> bool {
-    let docker_networks = saved::read_all().into_iter().filter_map(|(_, network)| network.ok());
-    docker_networks.flat_map(|network| network.subnets).any(|subnet| subnets.contains(&subnet))
+fn is_any_used_by_docker(subnets: &[IpNet]) -> Result<bool, Error> {
+    for (_, network) in saved::read_all() {
+        match network {
+            Ok(network) if network.subnets.iter().any(|subnet| subnets.contains(subnet)) => return Ok(true),
+            Err(error) if error.code == Code::Io => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(false)
 }
 
 /// Finds an overlay that `cnm` or podman has created, and that has exactly these subnets.
@@ -146,6 +152,10 @@ pub(crate) fn delete(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     match saved::read::<DockerNetwork>(&file) {
         Ok(Some(network)) => remove(runtime, &network)?,
         Ok(None) => {}
+        // The file may be intact, and a later clean-up needs it.
+        Err(error) if error.code == Code::Io => {
+            return Err(error.with_details("correct that error, and remove the network with `cnm network rm`"));
+        }
         Err(error) => {
             eprintln!("{error}; deleting this file; run `cnm prune` to remove the network's stale state");
             if let Some(network) = recover_from_attachments(runtime, &request.id)? {
@@ -193,13 +203,13 @@ pub fn remove_forgotten(runtime: &Runtime, network: &NetworkConfig) -> Result<()
 fn forget_deleted_networks(runtime: &Runtime) {
     // Docker's API does not list a network while Docker is still creating it. So keep a network if its file is recent
     // and the driver has not yet been able to fetch its name.
-    let is_recent = |file: &Path| {
+    let is_old = |file: &Path| {
         let created = fs::metadata(file).and_then(|file| file.modified());
-        created.is_ok_and(|time| SystemTime::now().duration_since(time).is_ok_and(|age| age < CREATION_TIME))
+        created.is_ok_and(|time| !SystemTime::now().duration_since(time).is_ok_and(|age| age < CREATION_TIME))
     };
     for (file, network) in saved::read_all() {
         if let Ok(network) = network
-            && (network.name.is_some() || !is_recent(&file))
+            && (network.name.is_some() || is_old(&file))
             && matches!(api::network(&network.id, api::TIMEOUT), Ok(None))
             && let Err(error) = remove(runtime, &network)
         {
@@ -211,8 +221,8 @@ fn forget_deleted_networks(runtime: &Runtime) {
 /// Finds the saved Docker network that has this subnet. Subnets are unique on a host.
 ///
 /// # Errors
-/// Fails if no network has the subnet, but one of the networks' files is damaged. The damaged file may describe the
-/// wanted network, so `None` could be wrong.
+/// Fails if no network has the subnet, but one of the networks' files is damaged or unreadable. That file may
+/// describe the wanted network, so `None` could be wrong.
 pub(crate) fn find_by_subnet(subnet: IpNet) -> Result<Option<DockerNetwork>, Error> {
     let mut damaged = None;
     for (file, network) in saved::read_all() {
@@ -224,6 +234,9 @@ pub(crate) fn find_by_subnet(subnet: IpNet) -> Result<Option<DockerNetwork>, Err
     }
 
     let Some((file, error)) = damaged else { return Ok(None) };
+    if error.code == Code::Io {
+        return Err(error);
+    }
     let id = file.file_stem().unwrap_or_default().to_string_lossy();
     Err(error.with_details(format!(
         "this file describes a Docker network; remove the network with `docker network rm {}`, and create it again",

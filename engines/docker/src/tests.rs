@@ -3,7 +3,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::{container, http, requester};
+use super::{container, hand_over, http, requester};
 use host_local::Identity;
 use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
@@ -104,4 +104,15 @@ fn the_name_that_docker_29_passes_identifies_the_container() {
     let call = json!({"PoolID": "10.94.0.0/16", "Address": "", "Options": {"com.docker.network.endpoint.name": "api"}});
     let identified = requester::identify(&network, &super::parse(&call).unwrap()).unwrap();
     assert_eq!(identified, requester::Requester::Named(Identity::new("", "api")));
+}
+
+#[test]
+fn docker_gets_a_prefix_that_cannot_lead_to_the_name_of_another_interface() {
+    assert_eq!(hand_over::choose_prefix("cnm0", &[]), "cnm");
+    assert_eq!(hand_over::choose_prefix("net0", &["cnm0"]), "net");
+    // Docker 26 counts on, so the prefix `cnm` would lead to `cnm1` after `cnm0` was disconnected.
+    assert_eq!(hand_over::choose_prefix("cnm0", &["cnm1"]), "cnm0");
+    assert_eq!(hand_over::choose_prefix("cnm1", &["cnm0"]), "cnm1");
+    assert_eq!(hand_over::choose_prefix("storage", &[]), "storage");
+    assert_eq!(hand_over::choose_prefix("fifteen-letters", &[]), "fifteen-lette");
 }

@@ -67,6 +67,15 @@ impl<H: Deref<Target = Host>> Docker<H> {
         self.shell(&format!("kill $(cat /run/driver.pid); rm {SOCKET}"));
     }
 
+    /// Lets the binary `cnm` at this path handle Docker's further calls.
+    ///
+    /// # Panics
+    /// If the driver's binary cannot be replaced.
+    #[track_caller]
+    pub fn replace_driver(&self, cnm: &str) {
+        self.shell(&format!("ln -sf {cnm} {PROGRAM}"));
+    }
+
     /// Lets Docker's calls succeed without reaching the driver while `work` runs. This simulates a driver that is down
     /// for longer than the 15 seconds during which Docker retries each call.
     ///

@@ -87,11 +87,17 @@ impl<'a> Connector<'a> {
         let ifname_state = if has_interface { IfnameState::Taken } else { IfnameState::Free };
         let result = attach(self.runtime, network, attachment, ifname_state)?;
 
-        let ordered = GatewayOrder::for_sandbox_of(attachment, &self.attachments).map_or(Ok(()), |order| order.apply());
+        let ordered = order_gateways(attachment, &self.attachments);
         let finished = ordered.and_then(|()| finish(result.clone()));
         if finished.is_err() {
             detach(self.runtime, &Attachment { result: Some(result), ..attachment.clone() })?;
         }
         finished
     }
+}
+
+/// Orders the default routes in the sandbox of `attachment` by `--gw-priority`. `host_attachments` must include the
+/// sandbox's other attachments.
+pub fn order_gateways(attachment: &Attachment, host_attachments: &[Attachment]) -> Result<(), Error> {
+    GatewayOrder::for_sandbox_of(attachment, host_attachments).map_or(Ok(()), |order| order.apply())
 }

@@ -5,6 +5,7 @@ mod compose;
 mod dns;
 mod dns_comparison;
 mod hosts;
+mod live_restore;
 mod one_host;
 mod others;
 mod released;

@@ -1,4 +1,4 @@
-//! Options that Docker applies only to an interface that it has moved into the container itself.
+//! The options of a container's interface: IPv6, sysctls and link-local addresses.
 
 use cnm_runtime_tests::Docker;
 use cnm_tests::{Host, Root, eventually};
