@@ -14,9 +14,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cni::{Code, Command, Error};
 use model::LockMode;
+use model::errno::is_temporary;
 use plugin::delegate;
 use serde_json::Value;
-use system::file::{copy_identity, is_transient};
+use system::file::copy_identity;
 use system::lock::{self, lock_file};
 use system::process::is_root;
 
@@ -285,7 +286,7 @@ fn ask_for_keys(program: &Path) -> Result<Option<Vec<String>>, Error> {
     delegate::try_ask_for_keys(program).or_else(|error| {
         // Another project's plugin may block on the unknown option, but cnm's plugin can only be slow.
         let is_slow = error.kind() == io::ErrorKind::TimedOut && is_copy_of_unique_plugin(program);
-        let has_failed = is_slow || error.raw_os_error().is_some_and(is_transient);
+        let has_failed = is_slow || is_temporary(&error);
         if has_failed { Err(Error::io("execute", program, error)) } else { Ok(None) }
     })
 }

@@ -17,7 +17,7 @@ use model::{
 };
 use netfilter::HostFirewall;
 use nix::libc;
-use system::file::{file_names, is_transient};
+use system::file::file_names;
 use system::lock::lock_host;
 
 use crate::netns::{Sandbox, SandboxError, netns_paths_of_processes};
@@ -53,7 +53,7 @@ impl Linux {
     /// the host's, or may not be entered by this user.
     ///
     /// # Errors
-    /// If a [fault of the system](is_transient) hides what is in the namespace.
+    /// If a [temporary error](KernelError::is_temporary) hides what is in the namespace.
     pub fn read_netns<T>(
         path: &str,
         read: impl FnOnce(&mut Self) -> Result<T, KernelError>,
@@ -64,7 +64,7 @@ impl Linux {
             Err(_) => return Ok(None),
         };
         match content {
-            Err(error) if !is_transient(error.errno) => Ok(None),
+            Err(error) if !error.is_temporary() => Ok(None),
             content => content.map(Some),
         }
     }

@@ -10,11 +10,12 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use model::KernelError;
+use model::errno::is_temporary;
 use netlink::{self, Netlink};
 use nix::libc;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::statfs::{FsType, fstatfs};
-use system::file::{file_names, is_transient};
+use system::file::file_names;
 
 /// `NSFS_MAGIC` (`linux/magic.h`): type of the file system that has the files of namespaces.
 pub(crate) const NSFS_MAGIC: FsType = FsType(0x6e73_6673);
@@ -122,7 +123,7 @@ pub fn netns_paths_of_processes() -> Result<Vec<String>, KernelError> {
         let path = format!("/proc/{process}/ns/net");
         match fs::metadata(&path) {
             Ok(file) if inodes.insert(file.ino()) => paths.push(path),
-            Err(error) if error.raw_os_error().is_some_and(is_transient) => {
+            Err(error) if is_temporary(&error) => {
                 return Err(KernelError::io(format!("read {path}"), &error));
             }
             _ => {}

@@ -14,6 +14,8 @@ pub const EINTR: i32 = 4;
 pub const EIO: i32 = 5;
 /// No such device or address. Also: the MTU of the link is too small for IPv6.
 pub const ENXIO: i32 = 6;
+/// The resource is busy for the moment, or a socket's timeout has passed.
+pub const EAGAIN: i32 = 11;
 /// The kernel has no memory for the request.
 pub const ENOMEM: i32 = 12;
 /// Permission denied. Also: IPv6 is disabled on the link.
@@ -54,11 +56,15 @@ pub const ENETDOWN: i32 = 100;
 pub const ENETUNREACH: i32 = 101;
 /// The kernel has no buffer for the request, or has dropped a reply.
 pub const ENOBUFS: i32 = 105;
+/// The request has timed out.
+pub const ETIMEDOUT: i32 = 110;
 /// The gateway cannot be reached (IPv6).
 pub const EHOSTUNREACH: i32 = 113;
+/// A network file system has lost track of the file.
+pub const ESTALE: i32 = 116;
 
 /// The errors that say nothing about the object of a request, and that may be gone at the next attempt.
-pub(crate) const TEMPORARY: [i32; 6] = [EINTR, EIO, ENOMEM, ENFILE, EMFILE, ENOBUFS];
+pub(crate) const TEMPORARY: [i32; 9] = [EINTR, EIO, EAGAIN, ENOMEM, ENFILE, EMFILE, ENOBUFS, ETIMEDOUT, ESTALE];
 
 /// Whether a system call has failed for a reason that may be gone at the next attempt, such as a lack of memory. Such
 /// an error never means that an object, a permission or a kernel feature is missing.

@@ -2,16 +2,10 @@
 
 use model::KernelError;
 use netlink::Refusal;
-use nix::libc::{EAGAIN, EINTR, EIO, EMFILE, ENFILE, ENOBUFS, ENOMEM, ETIMEDOUT};
 
 /// Converts the kernel's refusal of a netlink message to an error. `what` names the failed operation.
 pub(crate) fn refused(what: impl Into<String>, refusal: Refusal) -> KernelError {
     KernelError::new(what, refusal.errno, refusal.message)
-}
-
-/// Whether an error may be gone at the next attempt. Such an error does not show that the kernel lacks a feature.
-pub(crate) fn is_transient(error: &KernelError) -> bool {
-    [EAGAIN, EINTR, EIO, EMFILE, ENFILE, ENOBUFS, ENOMEM, ETIMEDOUT].contains(&error.errno)
 }
 
 /// The errors of a cleanup that continues after a failure.

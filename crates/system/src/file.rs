@@ -5,17 +5,10 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use nix::libc::{EAGAIN, EIO, EMFILE, ENFILE, ENOBUFS, ENOMEM, ESTALE, ETIMEDOUT};
+use model::errno::is_temporary;
 use nix::unistd::geteuid;
 
 use crate::user_namespace::is_in_user_namespace;
-
-/// Whether an errno reports a fault of the system, such as a lack of memory. Such an error says nothing about the file
-/// or kernel object that was asked for, and a later call may succeed.
-#[must_use]
-pub const fn is_transient(errno: i32) -> bool {
-    matches!(errno, EAGAIN | EIO | EMFILE | ENFILE | ENOBUFS | ENOMEM | ESTALE | ETIMEDOUT)
-}
 
 /// Whether a file's content is unknown after this error. It is known that there is nothing to read if the path does not
 /// lead to a file, or if the file is not meant for this user.
@@ -24,7 +17,7 @@ pub fn is_failed_read(error: &io::Error) -> bool {
     if error.kind() == ErrorKind::PermissionDenied {
         return geteuid().is_root() && !is_in_user_namespace();
     }
-    error.raw_os_error().is_some_and(is_transient)
+    is_temporary(error)
 }
 
 /// Who may read a new file. The same access applies to any parent directories that are created with the file.

@@ -20,7 +20,6 @@ use model::{Backend, Family, Intent, KernelError, Owner, RuleConflict};
 use nix::libc::EPROTONOSUPPORT;
 
 use crate::conntrack::IsOwnAddress;
-use crate::errors::is_transient;
 use crate::foreign::firewalld::ZoneMembers;
 use crate::foreign::forward_accept::ForwardAccept;
 use crate::foreign::iptables_accept;
@@ -134,7 +133,7 @@ impl HostFirewall {
     /// Returns the socket for nf_tables. Fails if this kernel has no nf_tables.
     pub(crate) fn required_nft(&mut self) -> Result<&mut Nft, KernelError> {
         let Self { nft, layout_replies, has_modules, .. } = self;
-        nft.take_if(|opened| opened.as_ref().is_err_and(is_transient));
+        nft.take_if(|opened| opened.as_ref().is_err_and(KernelError::is_temporary));
         let open = || {
             let requests = [&upgrade::REQUESTS[..], &modules::REQUESTS].concat();
             let (mut nft, view) = Nft::open(&requests)?;
@@ -183,7 +182,7 @@ impl HostFirewall {
             let message = "kernel 5.8 or newer is needed; use the iptables backend";
             return Err(KernelError::other("use nftables", message));
         }
-        self.has_modules.take_if(|checked| checked.as_ref().is_err_and(is_transient));
+        self.has_modules.take_if(|checked| checked.as_ref().is_err_and(KernelError::is_temporary));
         if self.has_modules.is_none() {
             self.has_modules = Some(modules::check_available(self.required_nft()?));
         }
@@ -305,7 +304,7 @@ impl HostFirewall {
 
         match self.required_nft().and_then(|nft| ruleset::install(nft, &required)) {
             Ok(findings) => self.remember_findings(findings),
-            Err(error) if is_transient(&error) => return Err(error),
+            Err(error) if error.is_temporary() => return Err(error),
             // The iptables backend must also work on kernels that lack nftables modules.
             Err(_) => {}
         }

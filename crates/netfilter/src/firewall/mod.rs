@@ -31,7 +31,7 @@ use model::{
     RuleOwnerId,
 };
 
-use crate::errors::{Errors, is_transient};
+use crate::errors::Errors;
 use crate::foreign::forward_accept::has_accept_rules;
 use crate::foreign::{backends, zones};
 use crate::iptables::masquerade::{self, Masqueraded};
@@ -42,7 +42,7 @@ use crate::nftables::{reference, ruleset, vxlan_senders};
 impl Firewall for HostFirewall {
     fn preferred(&mut self) -> Backend {
         match self.usable(Backend::Nftables) {
-            Err(error) if !is_transient(&error) => Backend::Iptables,
+            Err(error) if !error.is_temporary() => Backend::Iptables,
             Ok(()) | Err(_) => Backend::Nftables,
         }
     }

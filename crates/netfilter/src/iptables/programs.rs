@@ -73,7 +73,7 @@ impl Program {
             return Ok(String::new());
         }
         let program = match self.find("save") {
-            Err(_) if is_legacy => return Ok(String::new()),
+            Err(error) if is_legacy && !error.is_temporary() => return Ok(String::new()),
             found => found?,
         };
         // `-t` takes only one table, so list all tables if several are wanted. `""` is the program's stdin.

@@ -15,7 +15,7 @@ use model::errno::{EBUSY, EEXIST, EINVAL, ENOENT, ERANGE, ERESTART};
 use netlink::{self, Attributes, Batch, Message, Refusal, flags};
 use system::trace::Trace;
 
-use crate::errors::{is_transient, refused};
+use crate::errors::refused;
 use crate::socket::NetfilterSocket;
 use crate::wire::attributes::*;
 use crate::wire::cache;
@@ -100,7 +100,7 @@ impl Nft {
     /// kernel lacks it.
     pub(crate) fn open_if_available(requests: &[Request<'_>]) -> Result<Option<(Self, View)>, KernelError> {
         match Self::open(requests) {
-            Err(error) if !is_transient(&error) => Ok(None),
+            Err(error) if !error.is_temporary() => Ok(None),
             result => result.map(Some),
         }
     }

@@ -28,8 +28,9 @@ use libcni::plugin_chain::network_of;
 use libcni::plugin_kind::PluginKind;
 use libcni::runtime::{DEFAULT_CNI_PATH, Runtime};
 use libcni::sandbox::Sandbox;
+use model::errno::is_temporary;
 use model::{Change, Kernel, LinkName};
-use system::file::{is_failed_read, is_transient};
+use system::file::is_failed_read;
 use system::programs::is_own_binary;
 
 /// The subdirectory in which `cnm install` keeps the plugins that it has replaced.
@@ -129,7 +130,7 @@ fn time_of_replacement(runtime: &Runtime, name: &str) -> Result<Option<SystemTim
 /// Returns the `metadata` of the file at `path`, or `None` if no runtime finds a file there.
 fn if_present(path: &Path, metadata: io::Result<Metadata>) -> Result<Option<Metadata>, Error> {
     match metadata {
-        Err(error) if error.raw_os_error().is_some_and(is_transient) => Err(Error::io("read", path, error)),
+        Err(error) if is_temporary(&error) => Err(Error::io("read", path, error)),
         metadata => Ok(metadata.ok()),
     }
 }

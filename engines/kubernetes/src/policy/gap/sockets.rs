@@ -35,10 +35,10 @@ pub(super) fn add_tcp_connections(
     connections: &mut BTreeSet<PodConnection>,
     addresses: &BTreeSet<IpAddr>,
 ) -> anyhow::Result<()> {
-    let attachments = Runtime::from_environment().cache.read_network(NETWORK)?.attachments;
+    let saved = Runtime::from_environment().cache.read_network(NETWORK)?;
     let locator = Locator::default();
-    let mut outcome = Ok(());
-    for attachment in attachments.iter().filter(|attachment| attachment.ips().any(|ip| addresses.contains(&ip))) {
+    let mut outcome = saved.check_complete().map_err(anyhow::Error::from);
+    for attachment in saved.attachments.iter().filter(|attachment| attachment.ips().any(|ip| addresses.contains(&ip))) {
         match read_sockets(&locator.path(attachment)) {
             Ok(table) => connections.extend(parse_connections(&table, addresses)),
             Err(error) => outcome = Err(error),
