@@ -109,17 +109,17 @@ pub(crate) fn find_attachment(runtime: &Runtime, endpoint: &str) -> Result<Optio
 }
 
 /// Returns the first of a container's saved attachments that `is_wanted` accepts. Fails if the wanted attachment may be
-/// in a file that cannot be read.
+/// in a file that cannot be read. A damaged file is no error, because no later attempt would succeed.
 fn find_in_cache(
     runtime: &Runtime,
     container_id: &str,
     is_wanted: impl Fn(&Attachment) -> bool,
 ) -> Result<Option<Attachment>, Error> {
     let content = runtime.cache.read_container(container_id)?;
-    let attachment = content.attachments.into_iter().find(is_wanted);
-    match content.invalid_files.first() {
-        Some((file, reason)) if attachment.is_none() => Err(Error::io("read", file, reason)),
-        _ => Ok(attachment),
+    let completeness = content.check_complete();
+    match content.attachments.into_iter().find(is_wanted) {
+        Some(attachment) => Ok(Some(attachment)),
+        None => completeness.map(|()| None),
     }
 }
 
