@@ -226,10 +226,11 @@ impl Round<'_> {
             let network = &attachment.network;
             let name = describe(attachment);
             let has_failed_before = self.failures.contains(&target);
+            let is_expected = |error: &Error| self.is_expected(error) || is_interface_away(attachment, error);
             match outcome {
                 // Schedule a retry, and log the failure only if the retry fails, too. `Failures::add` does not log an
                 // empty message.
-                Outcome::Failed(errors) if !has_failed_before && errors.iter().all(|error| self.is_expected(error)) => {
+                Outcome::Failed(errors) if !has_failed_before && errors.iter().all(is_expected) => {
                     self.failures.add(target, String::new(), None);
                 }
                 Outcome::Failed(errors) => {
@@ -241,7 +242,7 @@ impl Round<'_> {
                 }
                 Outcome::Repaired(differences) => {
                     self.failures.remove(&target);
-                    if let Some(difference) = differences.into_iter().next() {
+                    if let Some(difference) = differences.into_iter().find(|one| !is_interface_away(attachment, one)) {
                         repaired.push(RepairedAttachment { network: network.clone(), difference });
                     }
                 }
@@ -374,6 +375,12 @@ impl Round<'_> {
         let connections = if count == 1 { "connection" } else { "connections" };
         log::warn(format!("repaired {count} {connections} in {names}{cause}: {difference}"));
     }
+}
+
+/// Whether a plugin's error says that the container's interface is not in its sandbox. That is normal for a moment
+/// while Docker connects or disconnects a container, because the interface passes through the host.
+fn is_interface_away(attachment: &Attachment, error: &Error) -> bool {
+    error.msg.contains(&format!("interface {} in the sandbox is missing", attachment.ifname))
 }
 
 /// Describes an attachment for the log, like `web (eth0) in network shop`.
