@@ -336,10 +336,12 @@ impl Members {
 
     /// Whether this host, with the hosts whose heartbeats arrive, is at most half of the cluster. It then cannot tell
     /// whether the other hosts are down, or go on working without it.
+    ///
+    /// Unless this host is alone, only the hosts that `cnm cluster ls` shows count: the user cannot remove the others.
     pub(super) fn is_cut_off(&self) -> bool {
-        let absent = self.known.iter().filter(|host| !self.sends_heartbeats(host)).count();
-        let all = self.known.iter().count() + 1;
-        absent * 2 >= all
+        let running = self.known.iter().filter(|host| self.sends_heartbeats(host)).count();
+        let absent = self.known.iter().filter(|host| !self.sends_heartbeats(host));
+        absent.filter(|host| running == 0 || is_shown_while_down(host)).count() > running
     }
 
     /// Whether an agent's heartbeats have been missing for long enough to report its host as unreachable.
@@ -365,14 +367,12 @@ impl Members {
         Some(wireguard_address(host.record.id?).into())
     }
 
-    /// Returns the hosts that are down. Omits a host that has been down for more than a day, unless it still has host
-    /// subnets reserved.
+    /// Returns the hosts that are down, and that the user sees (`is_shown_while_down`).
     ///
     /// Returns no hosts just after the agent's start, when the other hosts may not have answered yet.
     pub(crate) fn hosts_down(&self) -> impl Iterator<Item = &KnownHost> {
         self.known.iter().filter(|host| {
-            let is_recent = unix_time().saturating_sub(host.last_heartbeat) < RECENTLY_DOWN_SECONDS;
-            let is_listed = !self.is_starting() && (is_recent || !host.subnets().is_empty());
+            let is_listed = !self.is_starting() && is_shown_while_down(host);
             is_listed && !self.others().any(|member| member.address == host.address)
         })
     }
@@ -429,4 +429,9 @@ impl Members {
     pub(crate) fn statistics(&self) -> Statistics {
         self.socket.statistics().clone()
     }
+}
+
+/// Whether the user sees a host that is down: for a day, and afterwards as long as it has host subnets reserved.
+fn is_shown_while_down(host: &KnownHost) -> bool {
+    unix_time().saturating_sub(host.last_heartbeat) < RECENTLY_DOWN_SECONDS || !host.subnets().is_empty()
 }

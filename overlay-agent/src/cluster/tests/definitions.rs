@@ -7,8 +7,10 @@ use agent_protocol::AdmitRequest;
 use ipnet::IpNet;
 
 use super::SECOND;
-use super::lab::{Lab, definition, ip, mac};
-use crate::cluster::Admission;
+use super::lab::{Lab, address, definition, ip, mac};
+use crate::clock::unix_time;
+use crate::cluster::known_hosts::RECENTLY_DOWN_SECONDS;
+use crate::cluster::{Admission, KnownHost};
 use crate::networks::{Endpoint, LinkSettings};
 
 async fn three_hosts() -> Lab {
@@ -138,4 +140,20 @@ async fn two_hosts_with_one_tunnel_address_are_reported_on_both() {
         messages(&mut lab, 2),
         ["network network7 (VNI 7): host0 and this host both use the tunnel address 192.0.2.1"]
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn hosts_that_are_not_listed_any_more_do_not_cut_off_the_running_ones() {
+    let mut lab = Lab::new(2).await;
+    lab.run(SECOND * 5).await;
+    let members = &mut lab.agent(0).members;
+    let running = members.known.iter().next().unwrap().clone();
+
+    for (age, is_cut_off) in [(2 * RECENTLY_DOWN_SECONDS, false), (100, true)] {
+        for number in [10_u16, 11] {
+            let (id, last_heartbeat) = (Some(number.into()), unix_time() - age);
+            members.known.insert(KnownHost { id, address: address(number), last_heartbeat, ..running.clone() });
+        }
+        assert_eq!(members.is_cut_off(), is_cut_off, "down for {age} s");
+    }
 }
