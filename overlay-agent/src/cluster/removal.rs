@@ -22,13 +22,17 @@ use crate::clock::{RESTART_GRACE_PERIOD, unix_time};
 use crate::problem::{Problem, host_problem};
 
 impl Cluster {
-    /// Returns the addresses of the hosts whose name or address is `wanted`.
+    /// Returns the addresses of the hosts whose name or address is `wanted`, and whose removal depends on a ping. The
+    /// others are left out, because an unanswered ping would delay each removal.
     pub(crate) fn addresses_of(&self, wanted: &str) -> Vec<IpAddr> {
-        self.members.known.iter().filter(|host| is_named(host, wanted)).map(|host| host.address.ip()).collect()
+        let members = &self.members;
+        let named = members.known.iter().filter(|host| is_named(host, wanted));
+        let uncertain = named.filter(|host| time_for_restart(members, host, &[host.address.ip()]).is_some());
+        uncertain.map(|host| host.address.ip()).collect()
     }
 
     /// Removes the host whose name or address is `wanted`. Returns its name and the subnets that it had reserved.
-    /// `answering` has those of [`Cluster::addresses_of`] that have just answered a ping.
+    /// `answering` has the addresses from [`Cluster::addresses_of`] that have just answered a ping.
     ///
     /// # Errors
     /// If there is no such host, or if that host's agent is running or may only be restarting. Also fails right after
