@@ -177,13 +177,13 @@ impl Cluster {
         }
     }
 
-    /// Returns what a host that is cut off may write in place of `edit`. Such a host never writes settings that conflict
-    /// with the catalog's last ones, or a new name, because the unreachable hosts may use other settings. Until it is
-    /// back, the vote among the copies decides.
+    /// Returns what a host that is cut off may write in place of `edit`. Such a host never writes settings that
+    /// conflict with the catalog's last ones, or a new name, because the unreachable hosts may use other settings.
+    /// Until it is back, the vote among the copies decides.
     fn restrict_edit(&self, edit: Edit) -> Option<Edit> {
         let entry = self.members.catalog.0.get(&edit.network().name)?;
         if entry.last_definition()?.conflict(edit.network()).is_some() {
-            // Withdraw the old definition, so that this host can use its new settings if no other host has the old ones.
+            // Withdraw the old definition, so that this host can use its new settings if no host has the old ones.
             let mut removal = self.plan_removal(entry.authoritative()?.clone());
             removal.exempt.insert(self.members.id);
             return Some(Edit::Remove(removal));

@@ -50,8 +50,8 @@ pub struct OverlayTables {
     /// of another host yet, so it keeps the kernel's old entries for that host.
     grace_period_end: Instant,
     /// The tunnel addresses for which the kernel had entries at the first update. The grace period applies only to
-    /// these hosts: gossip also brings a new agent process the states of dead hosts and of hosts' earlier addresses, and
-    /// the entries for those must go as soon as a ping fails.
+    /// these hosts: gossip also brings a new agent process the states of dead hosts and of hosts' earlier addresses,
+    /// and the entries for those must go as soon as a ping fails.
     inherited_hosts: Option<BTreeSet<IpAddr>>,
     /// The tunnel addresses of the hosts whose full list of endpoints has arrived. The grace period does not apply to
     /// these hosts.

@@ -122,7 +122,7 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
 /// Returns the cluster's definition of a network, if `network create` on this host must use it.
 fn find_binding(name: &str) -> Result<Option<OverlayDefinition>, Error> {
     match agent::ask::<NetworkResponse>(&Request::Find { name: name.to_owned() }) {
-        Ok(response) => Ok(response.network.filter(|_| response.binding)),
+        Ok(response) => Ok(if response.binding { response.network } else { None }),
         Err(error) if error.code == Code::NotAvailable && agent::is_running() => {
             Err(error.with_details(agent::diagnose()))
         }
