@@ -124,6 +124,23 @@ fn refused_connections_end_although_conntrack_has_taken_the_server_for_the_clien
 }
 
 #[test]
+fn an_allowed_connection_from_a_low_port_to_a_high_port_continues() {
+    let shop = Shop::new(0);
+    save_result(&shop);
+    shop.server.sandbox.set_sysctl("net/ipv4/ip_local_port_range", "10000 30000");
+    let target = (shop.stranger.addresses[0], 50051);
+    let listener = shop.stranger.sandbox.enter(|| TcpListener::bind(target)).unwrap();
+
+    shop.cluster.nodes[0].host.run("nft flush ruleset");
+    let client = shop.server.sandbox.enter(|| TcpStream::connect(target)).unwrap();
+    let streams = Streams { client, server: listener.accept().unwrap().0 };
+    let messages = restore(&shop);
+
+    assert!(messages.len() == 1 && messages[0].ends_with("refused connections of that time: 0"), "{messages:?}");
+    streams.assert_open();
+}
+
+#[test]
 fn a_refused_udp_flow_stays_ended_after_another_gap_and_in_a_saved_ruleset() {
     let shop = Shop::new(0);
     let host = &shop.cluster.nodes[0].host;

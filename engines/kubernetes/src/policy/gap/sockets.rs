@@ -19,6 +19,8 @@ const LISTEN: u8 = 10;
 const OPEN_STATES: [u8; 4] = [1, 4, 5, 8];
 /// The first port of Linux's default range for clients.
 const FIRST_CLIENT_PORT: u16 = 32768;
+/// The range of ports for clients in the network namespace of the calling thread. A pod may widen it.
+const CLIENT_PORTS_SYSCTL: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 
 /// One line of `/proc/net/tcp`.
 struct Socket {
@@ -39,23 +41,27 @@ pub(super) fn add_tcp_connections(
     let locator = Locator::default();
     let mut outcome = saved.check_complete().map_err(anyhow::Error::from);
     for attachment in saved.attachments.iter().filter(|attachment| attachment.ips().any(|ip| addresses.contains(&ip))) {
-        match read_sockets(&locator.path(attachment)) {
-            Ok(table) => connections.extend(parse_connections(&table, addresses)),
+        match read_connections(&locator.path(attachment), addresses) {
+            Ok(pod_connections) => connections.extend(pod_connections),
             Err(error) => outcome = Err(error),
         }
     }
     outcome
 }
 
-/// Returns the lines of the TCP sockets in the network namespace at `netns`.
-fn read_sockets(netns: &str) -> anyhow::Result<String> {
+/// Returns the TCP connections in the network namespace at `netns` whose local end has one of these `addresses`.
+fn read_connections(netns: &str, addresses: &BTreeSet<IpAddr>) -> anyhow::Result<Vec<PodConnection>> {
     let sandbox = match Sandbox::open(netns) {
         Ok(sandbox) => sandbox,
         Err(SandboxError::Unreadable(error)) => bail!("cannot open {netns}: {error}"),
         // The pod has ended, or cnm's pod cannot see its namespace. The daemon's main loop reports the latter.
-        Err(_) => return Ok(String::new()),
+        Err(_) => return Ok(Vec::new()),
     };
-    sandbox.run(read_own_sockets)?.with_context(|| format!("cannot list the sockets in {netns}"))
+    let table = sandbox.run(read_own_sockets)?.with_context(|| format!("cannot list the sockets in {netns}"))?;
+    let range = sandbox.run(|| fs::read_to_string(CLIENT_PORTS_SYSCTL))?;
+    let range = range.with_context(|| format!("cannot read {CLIENT_PORTS_SYSCTL} in {netns}"))?;
+    let first_client_port: u16 = range.split_whitespace().next().unwrap_or_default().parse()?;
+    Ok(parse_connections(&table, first_client_port, addresses))
 }
 
 fn read_own_sockets() -> io::Result<String> {
@@ -67,8 +73,9 @@ fn read_own_sockets() -> io::Result<String> {
     }
 }
 
-/// Returns the connections in a pod's `table` of sockets whose local end has one of these `addresses`.
-fn parse_connections(table: &str, addresses: &BTreeSet<IpAddr>) -> Vec<PodConnection> {
+/// Returns the connections in a pod's `table` of sockets whose local end has one of these `addresses`. The pod's
+/// clients use the ports from `first_client_port` on.
+fn parse_connections(table: &str, first_client_port: u16, addresses: &BTreeSet<IpAddr>) -> Vec<PodConnection> {
     let sockets = Vec::from_iter(table.lines().filter_map(parse_socket));
     let listeners = sockets.iter().filter(|socket| socket.state == LISTEN);
     let listening_ports = BTreeSet::from_iter(listeners.map(|socket| socket.local.port()));
@@ -77,7 +84,7 @@ fn parse_connections(table: &str, addresses: &BTreeSet<IpAddr>) -> Vec<PodConnec
     for Socket { local, remote, state } in sockets {
         if OPEN_STATES.contains(&state) && addresses.contains(&local.ip()) {
             // A server may close its listening socket after it has accepted a connection. Then only the ports are left.
-            let has_server_ports = local.port() < FIRST_CLIENT_PORT && remote.port() >= FIRST_CLIENT_PORT;
+            let has_server_ports = local.port() < first_client_port && remote.port() >= FIRST_CLIENT_PORT;
             let is_server = listening_ports.contains(&local.port()) || has_server_ports;
             let outgoing = PodConnection { protocol: Protocol::Tcp.number(), client: local, server: remote };
             connections.push(if is_server { outgoing.reversed() } else { outgoing });
@@ -125,7 +132,7 @@ mod tests {
             4: 0200F40A:9C42 0301F40A:0050 06
             5: 0100007F:9C43 0100007F:0050 01
             0: 0000000000000000FFFF00000200F40A:0320 0000000000000000FFFF00000301F40A:0801 01";
-        let connections = parse_connections(table, &BTreeSet::from([IpAddr::from([10, 244, 0, 2])]));
+        let connections = parse_connections(table, 32768, &BTreeSet::from([IpAddr::from([10, 244, 0, 2])]));
         let servers = Vec::from_iter(connections.iter().map(|connection| connection.server.to_string()));
         assert_eq!(servers, ["10.244.0.2:50051", "10.244.0.2:81", "10.244.1.3:80", "10.244.1.3:2049"]);
     }
