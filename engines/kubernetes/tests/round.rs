@@ -246,6 +246,10 @@ fn another_pod_network_that_comes_first_makes_the_node_unready() {
     node.host.write_file("/etc/cni/net.d/05-other.conflist", other_network);
 
     assert_unready(&node.run_round(), "05-other.conflist");
+
+    // cnm's pod does not see the target of this symlink, but the runtime does.
+    node.host.run("ln -sf /not-mounted/other.conflist /etc/cni/net.d/05-other.conflist");
+    assert_unready(&node.run_round(), "05-other.conflist");
 }
 
 #[test]

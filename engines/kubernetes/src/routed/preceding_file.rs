@@ -28,8 +28,13 @@ const COPY_ADVICE: &str = "on this node, restart the pod that writes that file (
 pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> {
     let own_file = Path::new(INSTALLED_CONFLIST);
     let Some(file) = first_file(&own_file.with_file_name(""))?.filter(|file| file != own_file) else { return Ok(None) };
-    // If the file was deleted meanwhile, the next round examines the remaining files.
-    let Some(text) = files::read(&file.to_string_lossy())? else { return Ok(None) };
+    let text = match files::read(&file.to_string_lossy())? {
+        Some(text) => text,
+        // The runtime can follow a symlink whose target is not mounted in cnm's pod.
+        None if file.is_symlink() => String::new(),
+        // The file was deleted meanwhile. The next round examines the remaining files.
+        None => return Ok(None),
+    };
     let content: Value = serde_json::from_str(&text).unwrap_or_default();
 
     // Find out whether the other file delegates to cnm's network. The best evidence is a running pod that was set up
