@@ -237,7 +237,11 @@ impl Monitors {
             self.firewall = Some(FirewallMonitor::open()?);
         }
         if self.sandboxes.is_none() {
-            self.sandboxes = Some(SandboxMonitor::open()?);
+            self.sandboxes = match SandboxMonitor::open() {
+                // cnm's pod lacks `CAP_NET_BROADCAST`. The periodic checks then find the damage in sandboxes.
+                Err(error) if error.raw_os_error() == Some(Errno::EPERM as i32) => None,
+                monitor => Some(monitor?),
+            };
         }
         Ok(())
     }

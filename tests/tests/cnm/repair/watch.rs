@@ -342,6 +342,15 @@ mod others {
 }
 
 #[test]
+fn a_watcher_without_net_broadcast_as_in_cnms_pod_reports_no_failed_subscription() {
+    let host = TestHost::new();
+    let watcher = Watcher::with_wrapper(&host, "/run/conf", "setpriv --bounding-set=-net_broadcast");
+    watcher.wait_for("is watching the firewall");
+    let log = watcher.log();
+    assert!(!log.iter().any(|line| line.contains("cannot subscribe")), "{log:#?}");
+}
+
+#[test]
 fn the_host_joins_and_leaves_the_overlays_of_podman() {
     const FILE: &str = "/etc/containers/networks/shop.json";
     let host = TestHost::new();
