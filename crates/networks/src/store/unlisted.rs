@@ -8,10 +8,9 @@ use cni::Error;
 use ipnet::IpNet;
 use libcni::configuration::{Directory, NetworkConfig, read_directory};
 use libcni::runtime::Runtime;
-use system::file::file_names;
+use system::file::{file_names, is_failed_read};
 
 use super::read_networks;
-use crate::privileges::is_missing_for_user;
 
 /// The networks that have a file, but are missing from a list of networks.
 pub(crate) struct Unlisted {
@@ -91,11 +90,11 @@ fn list_subdirectories(directory: &Path) -> Result<Vec<PathBuf>, Error> {
     Ok(subdirectories)
 }
 
-/// Returns the result of reading `path`, or `None` if `path` does not exist for this user.
+/// Returns the result of reading `path`, or `None` if `path` leads to nothing that this user can read.
 fn unless_missing<T>(result: io::Result<T>, path: &Path) -> Result<Option<T>, Error> {
     match result {
         Ok(value) => Ok(Some(value)),
-        Err(error) if is_missing_for_user(&error) => Ok(None),
+        Err(error) if !is_failed_read(&error) => Ok(None),
         Err(error) => Err(Error::io("read", path, error)
             .with_details("cnm must know which networks exist; make it readable or delete it, and try again")),
     }

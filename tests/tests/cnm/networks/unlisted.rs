@@ -70,6 +70,16 @@ fn a_failed_read_makes_no_name_subnet_or_bridge_look_free() {
 }
 
 #[test]
+fn a_path_that_leads_to_no_file_does_not_prevent_a_new_network() {
+    let host = TestHost::new();
+    host.write_file(FILE, web_network());
+    host.run("ln -s loop.conflist /run/conf/loop.conflist");
+    host.run(&format!("ln -s {FILE}/old /run/conf/old"));
+
+    host.cnm("create db");
+}
+
+#[test]
 fn root_creates_no_network_without_the_defaults_that_it_may_not_read() {
     let host = TestHost::new();
     host.write_file("/etc/cni/cnm.toml", "default-network-opts.bridge.icc = false\n");
