@@ -131,12 +131,13 @@ impl AllowRule {
         }
     }
 
-    /// Whether these conditions match every source address at all destinations of the rule `allowed`.
+    /// Whether these conditions match every source address, at all interfaces and destinations of the rule `allowed`.
     fn covers_other_clients_of(&self, allowed: &Self) -> bool {
         let has_range = |range: &RangeInclusive<u16>| {
             self.ports.iter().any(|own| own.contains(range.start()) && own.contains(range.end()))
         };
         self.source.is_none()
+            && (self.in_interface.is_none() || self.in_interface == allowed.in_interface)
             && self.destination.is_none_or(|own| allowed.destination.is_some_and(|other| own.contains(&other)))
             && (self.out_interface.is_none() || self.out_interface == allowed.out_interface)
             && (self.protocol.is_none() || self.protocol == allowed.protocol)
@@ -251,6 +252,18 @@ mod tests {
             let rule = AllowRule::parse(line);
             assert_eq!(rule.as_ref().is_some_and(|rule| rule.is_allow_list_for(&subnet)), is_allow_list, "{line}");
             assert_eq!(rule.is_some_and(|rule| rule.admits_clients_to(&web, &subnet)), admits_clients_to_web, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_deny_rule_for_one_input_interface_leaves_the_other_interfaces_to_the_default() {
+        for (chain, overridable_count) in [
+            ("-s 192.0.2.7/32 -j ACCEPT\n-j DROP", 0),
+            ("-s 192.0.2.7/32 -i eth0 -j ACCEPT\n-i eth0 -j DROP", 0),
+            ("-s 192.0.2.7/32 -j ACCEPT\n-i guest0 -j DROP", 1),
+            ("-s 192.0.2.7/32 -i eth0 -j ACCEPT\n-i guest0 -j DROP", 1),
+        ] {
+            assert_eq!(parse_overridable(chain).len(), overridable_count, "{chain}");
         }
     }
 }
