@@ -18,8 +18,9 @@ const WRAPPER: &str = "#!/bin/sh\necho >>$LOG\n\
     PATH=${PATH#*:} exec ${0##*/} \"$@\"\n";
 
 /// The system calls that read a file or directory, or execute a file.
-const FILE_CALLS: [&str; 12] = [
+const FILE_CALLS: [&str; 13] = [
     "execve",
+    "fstat",
     "fstatfs",
     "getdents64",
     "lstat",
@@ -229,7 +230,8 @@ impl Fault {
         let Self { call, number, .. } = self;
         let path = self.path.as_ref().map(|path| format!("-P {path}")).unwrap_or_default();
         let errno = if self.path.is_some() { "EIO" } else { "ENOMEM" };
-        format!("-qqq -o {LOG} {path} -e trace={call} -e inject={call}:error={errno}:when={number}")
+        // With `-qqq`, strace still reports a resolved symlink, which would pass for a warning of the command.
+        format!("--quiet=all -o {LOG} {path} -e trace={call} -e inject={call}:error={errno}:when={number}")
     }
 }
 
