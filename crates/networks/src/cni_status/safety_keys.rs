@@ -50,7 +50,9 @@ pub(crate) fn find_mistakes(network: &NetworkConfig) -> Vec<Error> {
     // A network's `bytes` have been parsed before.
     let document = Json::parse(&network.bytes).unwrap_or(Json::Null);
     // Another project's plugin may have a key of the same name.
-    let is_known = |plugin: &&Plugin| !matches!(plugin.kind(), PluginKind::Other | PluginKind::Multus);
+    let is_known = |plugin: &&Plugin| {
+        !matches!(plugin.kind(), PluginKind::Other | PluginKind::Multus | PluginKind::ForeignMultiHost)
+    };
     let plugins: Vec<&Plugin> = network.plugins.iter().filter(is_known).collect();
 
     let mut mistakes = Vec::new();
