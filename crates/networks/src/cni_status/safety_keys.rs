@@ -73,6 +73,7 @@ pub(crate) fn find_mistakes(network: &NetworkConfig) -> Vec<Error> {
         mistakes.push(error.with_details("set \"gatewayModeIPv4\": \"nat\" in the network's first plugin instead"));
     }
     mistakes.extend(check_accept_option(network));
+    mistakes.extend(check_bandwidth_entries(network));
     mistakes
 }
 
@@ -132,6 +133,19 @@ fn check_accept_option(network: &NetworkConfig) -> Option<Error> {
     }
 }
 
+/// Returns a message if `bandwidth` is listed twice, and its first entry limits only the traffic to the container. That
+/// limit leaves no trace in the result, so the plugin takes the second entry for a repeated ADD.
+fn check_bandwidth_entries(network: &NetworkConfig) -> Option<Error> {
+    let entries = network.plugins.iter().filter(|plugin| plugin.kind() == PluginKind::Bandwidth).count();
+    let mut limits = network.bandwidth_limits();
+    limits.retain(|limit| limit.rate != 0);
+    if entries < 2 || !matches!(limits.as_slice(), [limit] if limit.burst_key == "ingressBurst") {
+        return None;
+    }
+    let error = Error::config("the plugin bandwidth is listed twice, so the ingressRate of its first entry is lost");
+    Some(error.with_details("put all limits into one entry"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -165,6 +179,15 @@ mod tests {
                 assert!(found.len() == 1 && found[0].contains(expected), "{keys} {plugins}: {found:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_limit_that_a_second_entry_of_bandwidth_deletes_is_reported() {
+        let ingress = r#"{"type": "bandwidth", "ingressRate": 8000, "ingressBurst": 80000}"#;
+        let egress = r#"{"type": "bandwidth", "egressRate": 8000, "egressBurst": 80000}"#;
+        assert_eq!(mistakes("", &format!("{ingress}, {egress}")).len(), 1);
+        assert_eq!(mistakes("", &format!("{egress}, {ingress}")), [""; 0]);
+        assert_eq!(mistakes("", ingress), [""; 0]);
     }
 
     #[test]

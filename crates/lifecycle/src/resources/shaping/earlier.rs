@@ -13,6 +13,10 @@ pub(super) fn delete_omitted_limits(kernel: &mut dyn Kernel, shaping: &Shaping, 
     if shaping.ingress.is_some() && shaping.egress.is_some() {
         return Ok(());
     }
+    // If prevResult lists the ifb device, the limits belong to another entry of the same chain.
+    if shaping.ports.contains(&shaping.owner.ifb_name()) || shaping.ports.contains(&shaping.owner.second_ifb_name()) {
+        return Ok(());
+    }
     let Qdiscs { root, ingress } = match kernel.qdiscs(host_veth) {
         // A kernel without traffic control has no limits.
         Err(error) if error.errno == EOPNOTSUPP => return Ok(()),

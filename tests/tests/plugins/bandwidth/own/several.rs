@@ -77,6 +77,14 @@ fn another_add_deletes_the_limits_that_it_omits() {
 }
 
 #[test]
+fn a_second_entry_of_the_chain_keeps_the_egress_limit_of_the_first() {
+    let (host, one, attached) = Host::with_container(&network());
+    let first = host.add_chained(&limits(0, 8_000_000), &one, &attached).result();
+    let second = host.add_chained(&limits(16_000_000, 0), &one, &first).result();
+    host.check(&limits(16_000_000, 8_000_000).prev_result(&second), &one).succeeds_silently();
+}
+
+#[test]
 fn other_programs_keep_their_queueing_disciplines_in_a_direction_without_limit() {
     for (qdisc, kind, conf) in [
         ("root handle 1: tbf rate 1mbit burst 10kb latency 9ms", "tbf", limits(0, 8_000_000)),
