@@ -21,6 +21,10 @@ use super::records::KnownHost;
 use crate::clock::{RESTART_GRACE_PERIOD, unix_time};
 use crate::problem::{Problem, host_problem};
 
+/// How long `cnm cluster rm` waits for the agent of a host that answers pings, but has no overlay container. That is
+/// shorter than [`RESTART_GRACE_PERIOD`], because a removal by mistake disconnects nothing.
+const IDLE_RESTART_TIME: Duration = Duration::from_secs(20);
+
 impl Cluster {
     /// Returns the addresses of the hosts whose name or address is `wanted`, and whose removal depends on a ping. The
     /// others are left out, because an unanswered ping would delay each removal.
@@ -127,7 +131,7 @@ fn is_named(host: &KnownHost, wanted: &str) -> bool {
 }
 
 /// Returns how much longer the agent of `host`, which sends no heartbeats, may take to restart. `None` if the host is
-/// down, or its agent has been missing for [`RESTART_GRACE_PERIOD`].
+/// down, or its agent has been missing for too long.
 fn time_for_restart(members: &Members, host: &KnownHost, answering: &[IpAddr]) -> Option<Duration> {
     let is_up = match members.replicas.get(host.address) {
         // The agent drops the state of a host that is down. Another id means that another machine has the address.
@@ -142,5 +146,6 @@ fn time_for_restart(members: &Members, host: &KnownHost, answering: &[IpAddr]) -
         return None;
     }
     let without_heartbeat = members.replicas.heartbeat_age(host.address).min(members.replicas.listening_time());
-    RESTART_GRACE_PERIOD.checked_sub(without_heartbeat)
+    let restart_time = if host.vteps.is_empty() { IDLE_RESTART_TIME } else { RESTART_GRACE_PERIOD };
+    restart_time.checked_sub(without_heartbeat)
 }

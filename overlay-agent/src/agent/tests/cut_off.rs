@@ -5,7 +5,7 @@ use tokio::time::sleep;
 
 use super::definitions::{create, find, name, remove, vni};
 use super::{SECOND, with_containers};
-use crate::agent::simulation::{Simulation, address};
+use crate::agent::simulation::{Simulation, address, simulate};
 
 const OLD_PORT: u16 = 4000;
 const NEW_PORT: u16 = 4001;
@@ -132,6 +132,18 @@ fn a_host_whose_agent_has_stopped_can_be_removed_only_after_a_minute() {
             sleep(SECOND * 5).await;
             assert!(remove_host(simulation, 1).await.unwrap_err().contains("is not down"));
         }
+        sleep(SECOND * 6).await;
+        assert_eq!(remove_host(simulation, 1).await, Ok(()));
+    });
+}
+
+#[test]
+fn a_host_without_containers_can_be_removed_sooner() {
+    simulate(0, 2, async |simulation| {
+        sleep(SECOND * 4).await;
+        simulation.stop(1).await;
+        sleep(SECOND * 15).await;
+        assert!(remove_host(simulation, 1).await.unwrap_err().contains("is not down"));
         sleep(SECOND * 6).await;
         assert_eq!(remove_host(simulation, 1).await, Ok(()));
     });
