@@ -1,10 +1,11 @@
 //! The Debian package of `make dist`, installed on Debian 12 and 13.
 
+mod upgrade;
+
 use std::collections::BTreeSet;
 
 use cnm_runtime_tests::{Machine, Systemd};
-use cnm_tests::daemons::{DaemonUsers, list_daemons};
-use cnm_tests::{Host, Lan, Plugins, Root, eventually};
+use cnm_tests::{Host, Lan, Root, eventually};
 use serde_json::Value;
 
 use crate::dist::{VERSION, architecture, read_release_file};
@@ -94,68 +95,6 @@ fn the_package_has_the_version_of_the_binaries() {
     for program in ["cnm", "overlay-agent", "/usr/lib/cni/bridge", "/usr/lib/cni/cnm-resolver"] {
         assert!(host.run(&format!("{program} --version")).contains(version), "{program}");
     }
-}
-
-#[test]
-fn an_upgrade_from_0_1_0_replaces_the_daemons_under_systemd() {
-    assert_daemons_are_replaced("0.1.0");
-}
-
-#[test]
-fn an_upgrade_from_0_2_0_replaces_the_daemons_under_systemd() {
-    assert_daemons_are_replaced("0.2.0");
-}
-
-#[test]
-fn an_upgrade_from_0_3_0_replaces_the_daemons_under_systemd() {
-    assert_daemons_are_replaced("0.3.0");
-}
-
-#[test]
-fn an_upgrade_from_0_4_0_replaces_the_daemons_under_systemd() {
-    assert_daemons_are_replaced("0.4.0");
-}
-
-fn assert_daemons_are_replaced(version: &str) {
-    const UNIT: &str = "/usr/lib/systemd/system/overlay-agent.service";
-    let host = hosts_with_package().last().expect("Debian 13");
-    Plugins::released(version).copy_to(&host, "/root/old");
-    // Agents before 0.3.0 do not signal that they are ready.
-    host.run(&format!("sed -i /^Type=notify/d {UNIT}"));
-    host.run("install -t /usr/bin /root/old/cnm /root/old/overlay-agent");
-    host.run("install -t /usr/lib/cni /root/old/cnm-plugins /root/old/cnm-resolver");
-    let users = DaemonUsers::new(&host);
-    host.run("cp /etc/cni/overlay-agent.toml /etc");
-
-    let systemd = Systemd::start(Machine::new(Box::new(host), &[]));
-    systemd.run("systemctl start overlay-agent");
-    eventually("the agent answers", || {
-        systemd.try_run("cnm overlay").status.success().then_some(()).ok_or_else(String::new)
-    });
-    users.connect(|line| systemd.run(&format!("cnm {line}")));
-    // Like the systemd unit of 0.1.0-beta, which has no `StateDirectory`.
-    systemd.run(&format!("sed -i /^StateDirectory/d {UNIT}"));
-    systemd.run("systemctl daemon-reload");
-
-    // The second round replaces the daemons that the package itself has started.
-    for _ in 0..2 {
-        users.assert_undisturbed(&[], || {
-            let upgraded = systemd.try_run(&format!("dpkg --install {PACKAGE}"));
-            assert!(upgraded.expect_success().contains("3 connections are intact"), "{}", upgraded.error_text());
-        });
-        let daemons = list_daemons(&systemd.machine().processes());
-        assert_eq!(daemons, [("cnm-resolver", false), ("dhcp daemon", false), ("overlay-agent", false)]);
-        assert_eq!(systemd.run("systemctl show --property=Type --value overlay-agent"), "notify\n");
-        assert_eq!(
-            systemd.run("systemctl show --property=StateDirectory --value overlay-agent"),
-            "cni/overlay-agent\n"
-        );
-        let units = systemd.run("systemctl list-units --plain --no-legend --state=running cnm-resolver-* cni-dhcp-*");
-        assert_eq!(units.lines().count(), 2, "{units}");
-        assert_eq!(systemd.run("systemctl is-active cnm-repair"), "active\n");
-    }
-    // The LAN's DHCP server must end before the host is dropped.
-    drop(users);
 }
 
 #[test]
