@@ -153,4 +153,8 @@ fn podmans_own_server_stays_while_its_names_cannot_be_read() {
         call.run().fails().assert_contains(&[names.as_str()]);
         assert_eq!(count_dnsmasq(&host), 1, "{command}");
     }
+
+    host.run(&format!("rmdir {names}"));
+    host.call("DEL", &web.dns.clone().prev_result(&attached), &sandbox).run().succeeds_silently();
+    assert_eq!(count_dnsmasq(&host), 0, "no name is left");
 }
