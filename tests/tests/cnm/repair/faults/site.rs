@@ -16,9 +16,16 @@ pub(super) const CLOSED_NETWORK: &str = "/run/conf/zz-closed.conflist";
 const DELETE_PORTS: &str = "nft flush map inet cnm ports4";
 
 const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
-/// The entries of a snapshot that only record what has happened.
-const RECORDS: [&str; 4] =
-    ["file /run/repair.log", "file /run/cnm-repaired", "file /run/cnm-dns/resolver.", "file /run/firewalld"];
+/// The entries of a snapshot that only record what has happened. cnm writes the last two if it cannot find out whether
+/// they are needed.
+const RECORDS: [&str; 6] = [
+    "file /run/repair.log",
+    "file /run/cnm-repaired",
+    "file /run/cnm-dns/resolver.",
+    "file /run/firewalld",
+    "file /var/lib/cni/repaired",
+    "file /run/cnm-published-ports/open@",
+];
 
 /// Runs `cnm` after the words in `wrapper`.
 pub(super) fn run_cnm(host: &TestHost, wrapper: &str, line: &str) -> Finished {
