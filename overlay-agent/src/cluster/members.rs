@@ -183,7 +183,14 @@ impl Members {
     /// cluster.
     pub(super) fn update_known_hosts(&mut self) -> bool {
         let Self { id, this, replicas, known, socket, .. } = self;
-        let alive: Vec<&Member> = replicas.live_hosts(this).collect();
+        let mut alive: Vec<&Member> = replicas.live_hosts(this).collect();
+
+        // To a new agent process, the arrival of a dead host's last state looks like a heartbeat. So a removed host
+        // counts as alive only when it sends heartbeats steadily.
+        let records = known.removed().chain(alive.iter().flat_map(|host| &host.absent));
+        let removed_ids: BTreeSet<HostId> = records.filter(|host| host.is_removed).filter_map(|host| host.id).collect();
+        let was_removed = |host: &Member| host.record.id.is_some_and(|id| removed_ids.contains(&id));
+        alive.retain(|host| !was_removed(host) || replicas.is_steady(host.address));
 
         alive.iter().for_each(|host| known.add_live(host));
         for absent in alive.iter().flat_map(|host| &host.absent) {

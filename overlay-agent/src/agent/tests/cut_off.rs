@@ -164,3 +164,23 @@ fn a_new_agent_removes_a_host_that_is_off_but_not_one_whose_agent_has_stopped() 
         assert_eq!(remove_host(simulation, 1).await, Ok(()));
     });
 }
+
+/// Each new agent process passes the dead host's state on for some seconds, so a series of restarts preserves it.
+#[test]
+fn a_new_agent_does_not_take_the_last_state_of_a_removed_host_for_its_return() {
+    with_containers(3, async |simulation| {
+        simulation.switch_off(2).await;
+        sleep(SECOND * 4).await;
+        assert_eq!(remove_host(simulation, 2).await, Ok(()));
+        for restart in 0..20 {
+            simulation.stop(restart % 2).await;
+            simulation.start(restart % 2).await;
+            sleep(SECOND * 4).await;
+        }
+
+        sleep(SECOND * 10).await;
+        for host in 0..2 {
+            assert_eq!(simulation.status(host).await.hosts.len(), 1, "host{host}");
+        }
+    });
+}
