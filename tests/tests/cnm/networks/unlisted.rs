@@ -8,6 +8,8 @@ use crate::test_host::TestHost;
 const FILE: &str = "/run/conf/web.conflist";
 /// The arguments of `cnm create` that take the name, the subnet or the bridge of the network `web`.
 const CONFLICTS: [&str; 3] = ["web", "--subnet 10.7.0.0/25 db", "-o bridge=br7 db"];
+/// The part of the message for a failed read that is the same with glibc and musl.
+const EIO: &str = "(os error 5)";
 
 fn web_network() -> String {
     let bridge = json!({"type": "bridge", "bridge": "br7", "ipam": {"type": "host-local", "subnet": "10.7.0.0/24"}});
@@ -64,7 +66,7 @@ fn a_failed_read_makes_no_name_subnet_or_bridge_look_free() {
             }
         }
         let error = host.run_cnm_with_fault(unreadable, "?open,openat:error=EIO", "create db").error_text();
-        assert!(error.contains(&format!("{unreadable}: Input/output error")), "{error}");
+        assert!(error.contains(&format!("{unreadable}: ")) && error.contains(EIO), "{error}");
         let _ = host.run_cnm_with_fault("/run/calls", "?open,openat:error=EIO", "create db").expect_success();
     }
 }
@@ -98,7 +100,7 @@ fn forced_removal_fails_for_a_network_that_exists_and_stays() {
 
     for fault in ["?open,openat:error=EIO", "%%stat:error=EIO"] {
         let removed = host.run_cnm_with_fault(FILE, fault, "rm --force web");
-        assert!(!removed.status.success() && removed.error_text().contains("Input/output error"), "{fault}");
+        assert!(!removed.status.success() && removed.error_text().contains(EIO), "{fault}");
     }
 
     host.write_file(FILE, web_network() + ",");
