@@ -198,11 +198,18 @@ impl KnownHosts {
     ///
     /// Records are keyed by address and id, so a host that changes its address gets a second record. For each host in
     /// `alive`, only the record with its current address is kept. Records with this host's id, `own_id`, are deleted,
-    /// too.
+    /// too. For a host that is not alive, a tombstone replaces the older records at its other addresses.
     pub(super) fn remove_previous_addresses(&mut self, own_id: HostId, alive: &[&Member]) {
         let keys: BTreeSet<_> = alive.iter().map(|host| (host.address, host.record.id)).collect();
         let ids: BTreeSet<HostId> = alive.iter().filter_map(|host| host.record.id).chain([own_id]).collect();
         self.hosts.retain(|key, host| keys.contains(key) || host.id.is_none_or(|id| !ids.contains(&id)));
+
+        let removal_times: BTreeMap<HostId, u64> =
+            self.removed().filter_map(|host| Some((host.id?, host.last_heartbeat))).collect();
+        self.hosts.retain(|key, host| {
+            let removed_at = host.id.and_then(|id| removal_times.get(&id));
+            keys.contains(key) || removed_at.is_none_or(|removed_at| host.last_heartbeat >= *removed_at)
+        });
     }
 }
 
@@ -263,5 +270,26 @@ mod tests {
         assert_eq!(ids(&[&member(2000)]), latest);
         let was_down = Member { absent: vec![hosts[7].clone()], ..member(2000) };
         assert_eq!(ids(&[&was_down, &member(3)]), [latest, vec![7, 3]].concat());
+    }
+
+    /// A new agent process can get a host's last gossip from its old and its new address at once.
+    #[test]
+    fn a_host_that_has_moved_and_left_is_forgotten_at_both_addresses() {
+        let before_move = member(1);
+        let mut leaving = Member { address: member(2).address, ..member(1) };
+        leaving.record.has_left = true;
+        let mut known = KnownHosts::default();
+        known.add_live(&before_move);
+        known.add_live(&leaving);
+        known.add_live(&member(3));
+        let members = |known: &KnownHosts| -> Vec<HostId> { known.iter().filter_map(|host| host.id).collect() };
+
+        // While both send heartbeats, the host that leaves may be a clone of the other one.
+        known.remove_previous_addresses(0, &[&before_move, &leaving]);
+        assert_eq!(members(&known), [1, 3]);
+
+        known.remove_previous_addresses(0, &[]);
+        assert_eq!(members(&known), [3]);
+        assert_eq!(known.removed().count(), 1);
     }
 }
