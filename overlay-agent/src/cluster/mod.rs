@@ -89,9 +89,6 @@ pub struct Cluster {
     view: View,
     /// When to read the other hosts' states next, and when to send this host's changes.
     schedule: Schedule,
-    /// The time at which this host was last removed from the cluster (`cnm cluster rm`) while it was down. The other
-    /// hosts keep advertising such a removal, so the agent stores its time in order to react only once.
-    handled_removal_time: Option<u64>,
 }
 
 impl Cluster {
@@ -131,7 +128,7 @@ impl Cluster {
         }
         members.proven_seeds = state.proven_seeds;
         let subscriptions = Subscriptions::new(schedule.wake.clone());
-        Ok(Self { members, subscriptions, claims, view: View::default(), schedule, handled_removal_time: None })
+        Ok(Self { members, subscriptions, claims, view: View::default(), schedule })
     }
 
     /// Returns what the next agent process needs for its start.

@@ -21,8 +21,8 @@ use super::records::KnownHost;
 use crate::clock::{RESTART_GRACE_PERIOD, unix_time};
 use crate::problem::{Problem, host_problem};
 
-/// How long `cnm cluster rm` waits for the agent of a host that answers pings, but has no overlay container. That is
-/// shorter than [`RESTART_GRACE_PERIOD`], because a removal by mistake disconnects nothing.
+/// How long `cnm cluster rm` waits for the agent of a host that answers pings, but had no overlay container at its last
+/// heartbeat. That is shorter than [`RESTART_GRACE_PERIOD`], because the other hosts reach no container there anyway.
 const IDLE_RESTART_TIME: Duration = Duration::from_secs(20);
 
 impl Cluster {
@@ -114,11 +114,10 @@ impl Cluster {
         let removals = advertised.filter(|host| host.is_removed && host.id == Some(self.members.id));
         let Some(removed_at) = removals.map(|host| host.last_heartbeat).max() else { return };
 
-        // Once per removal, move the timestamps of this host's reservations forward to now, or to `removed_at` if that
-        // is still in the future. The reservations that other hosts have made in the meantime are then older, and win.
-        let is_new_removal = self.handled_removal_time != Some(removed_at);
-        self.handled_removal_time = Some(removed_at);
-        if is_new_removal && self.claims.demote(removed_at.max(unix_time())) {
+        // Move the timestamps of this host's reservations forward to now, or to `removed_at` if that is still in the
+        // future. The reservations that other hosts have made in the meantime are then older, and win. This includes a
+        // reservation made after the return, because the others exclude this host while any is before `removed_at`.
+        if self.claims.demote(removed_at, removed_at.max(unix_time())) {
             self.advertise_claims();
         }
     }

@@ -268,11 +268,11 @@ impl Claims {
     /// begun to use its ranges, and they should keep them.
     ///
     /// In a conflict, the host with the earlier start time keeps the range. So this method moves this host's start
-    /// times forward to `unix_time`, or slightly later.
-    pub(in crate::cluster) fn demote(&mut self, unix_time: u64) -> bool {
+    /// times forward to `unix_time`, or slightly later, in each network that has a start time before `removed_at`.
+    pub(in crate::cluster) fn demote(&mut self, removed_at: u64, unix_time: u64) -> bool {
         let mut is_changed = false;
         for OwnClaim { claim, .. } in self.networks.values_mut() {
-            if claim.subnets.values().flatten().any(|since| *since < unix_time) {
+            if claim.subnets.values().flatten().any(|since| *since < removed_at) {
                 // Preserve the order of the host subnets, by giving them the start times `unix_time`, `unix_time + 1`
                 // and so on. The order matters because the gateway address comes from the host subnet with the earliest
                 // start time.

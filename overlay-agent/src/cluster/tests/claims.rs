@@ -287,3 +287,26 @@ async fn copies_of_a_virtual_machine_get_different_subnets() {
     lab.run(SECOND * 2).await;
     assert_eq!(lab.distinct_subnets(0..3).await.len(), 3);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_subnet_that_a_removed_host_claims_right_after_its_return_is_reserved() {
+    for delay in (0..8).map(|step| SECOND / 4 * step) {
+        let mut lab = Lab::new(3).await;
+        lab.run(SECOND * 4).await;
+        let cut_off = |lab: &Lab, is_cut| {
+            (0..2).for_each(|other| lab.lan.cut(lab.hosts[2].address.ip(), lab.hosts[other].address.ip(), is_cut));
+        };
+        cut_off(&lab, true);
+        lab.run(SECOND * 25).await;
+        lab.agent(0).remove_host("host2", &[]).unwrap();
+        lab.run(SECOND * 2).await;
+
+        cut_off(&lab, false);
+        lab.run(delay).await;
+        let subnets = lab.subnets(2).await.unwrap().subnets;
+        lab.run(SECOND * 5).await;
+
+        let reserved: Vec<IpNet> = lab.agent(0).members.known.iter().flat_map(|host| host.subnets()).collect();
+        assert_eq!(reserved, Vec::from_iter(subnets), "after {delay:?}");
+    }
+}
