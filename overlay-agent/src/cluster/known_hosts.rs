@@ -34,6 +34,10 @@ pub(super) const RECENTLY_DOWN_SECONDS: u64 = 24 * 3600;
 /// that other hosts have recorded for the removed host, even if their clocks are ahead.
 const REMOVAL_LEAD: u64 = 60;
 
+/// A gap of this many seconds between two updates of the records means that the agent or its host was paused. It is
+/// shorter than [`REMOVAL_LEAD`], because after that time an old heartbeat would override a removal.
+const PAUSE_SECONDS: u64 = REMOVAL_LEAD / 2;
+
 /// Limits how many tombstones (records of removed hosts) the agent advertises. The newest tombstones, up to this
 /// number, are always advertised. An older tombstone is advertised only while the removed host sends heartbeats, or
 /// while another host still lists the removed host as a member.
@@ -50,6 +54,10 @@ pub(crate) struct KnownHosts {
     /// A record expires after 30 days without a heartbeat. So a host that was switched off for that long knows no other
     /// hosts, just like a new host. This list tells the two cases apart.
     pub(super) expired_at_start: Vec<KnownHost>,
+    /// When [`Self::detect_pause`] was last called (Unix time).
+    last_update: Option<u64>,
+    /// When the last pause of the agent or its host ended (Unix time).
+    resumed: Option<u64>,
 }
 
 impl KnownHosts {
@@ -103,6 +111,16 @@ impl KnownHosts {
         self.hosts.retain(|_, host| now.saturating_sub(host.last_heartbeat) < CLAIM_LIFETIME_SECONDS);
     }
 
+    /// Notes whether the agent or its host has just resumed from a pause. Call it before each update of the records.
+    ///
+    /// This needs the wall clock, because the monotonic clock stands still while the host is suspended.
+    pub(super) fn detect_pause(&mut self) {
+        let now = unix_time();
+        if self.last_update.replace(now).is_some_and(|last| now.saturating_sub(last) >= PAUSE_SECONDS) {
+            self.resumed = Some(now);
+        }
+    }
+
     /// Stores the record of a host that sends heartbeats. If the host announces that it leaves the cluster, marks it as
     /// removed instead.
     ///
@@ -117,12 +135,21 @@ impl KnownHosts {
             self.hosts.retain(|_, host| !host.is_replaced_by(*address, &record.name));
         }
 
+        // Right after a pause, a host may look alive only because of heartbeats from before or during the pause.
+        let has_just_resumed = self.resumed.is_some_and(|resumed| resumed.abs_diff(unix_time()) < ABSENT_AFTER);
+        let last_heartbeat = match self.hosts.get(&(*address, record.id)) {
+            Some(stored) if has_just_resumed && !stored.is_removed => {
+                // The record must not expire, even if the clock was set forward by years.
+                stored.last_heartbeat.max(unix_time().saturating_sub(CLAIM_LIFETIME_SECONDS / 2))
+            }
+            _ => unix_time(),
+        };
         let host = KnownHost {
             id: record.id,
             name: record.name.clone(),
             version: record.version.clone(),
             address: *address,
-            last_heartbeat: unix_time(),
+            last_heartbeat,
             vteps: member.vteps(),
             idle: member.idle_networks(),
             claims: claims.clone(),

@@ -183,6 +183,7 @@ impl Members {
     /// cluster.
     pub(super) fn update_known_hosts(&mut self) -> bool {
         let Self { id, this, replicas, known, socket, .. } = self;
+        known.detect_pause();
         let mut alive: Vec<&Member> = replicas.live_hosts(this).collect();
 
         // To a new agent process, the arrival of a dead host's last state looks like a heartbeat. So a removed host
@@ -348,7 +349,9 @@ impl Members {
     pub(super) fn is_cut_off(&self) -> bool {
         let running = self.known.iter().filter(|host| self.sends_heartbeats(host)).count();
         let absent = self.known.iter().filter(|host| !self.sends_heartbeats(host));
-        absent.filter(|host| running == 0 || is_shown_while_down(host)).count() > running
+        let has_lost_address =
+            |host: &KnownHost| self.replicas.get(host.address).is_some_and(|member| member.record.id != host.id);
+        absent.filter(|host| running == 0 || (is_shown_while_down(host) && !has_lost_address(host))).count() > running
     }
 
     /// Whether an agent's heartbeats have been missing for long enough to report its host as unreachable.

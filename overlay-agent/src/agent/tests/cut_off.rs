@@ -184,3 +184,19 @@ fn a_new_agent_does_not_take_the_last_state_of_a_removed_host_for_its_return() {
         }
     });
 }
+
+#[test]
+fn a_host_that_was_paused_does_not_bring_back_a_host_that_was_removed_meanwhile() {
+    with_containers(3, async |simulation| {
+        simulation.stall(1, SECOND * 80);
+        sleep(SECOND).await;
+        simulation.switch_off(2).await;
+        sleep(SECOND * 4).await;
+        assert_eq!(remove_host(simulation, 2).await, Ok(()));
+
+        sleep(SECOND * 90).await;
+        for host in 0..2 {
+            assert_eq!(simulation.status(host).await.hosts.len(), 1, "host{host}");
+        }
+    });
+}
