@@ -33,9 +33,17 @@ fn the_script_succeeds_if_all_tests_have_passed() {
 }
 
 #[test]
+fn a_result_counts_after_the_log_lines_of_the_tested_code() {
+    let log = LOG.replace("test vm::keys ... ok", "test vm::keys ...  WARN one\n WARN two\nok");
+    let done = check_results(TESTS, &log);
+    assert!(done.status.success(), "{}", done.text());
+}
+
+#[test]
 fn the_script_names_tests_that_failed_or_did_not_run() {
     for (from, to, name) in [
         ("test vm::keys ... ok", "test vm::keys ... FAILED", "bridge vm::keys"),
+        ("test vm::keys ... ok", "test vm::keys ...  WARN one\nok\nFAILED", "bridge vm::keys"),
         ("test vm::keys ... ok\n", "", "bridge vm::keys"),
         ("test vm::keys ... ok", "test vm::keys ... ignored", "bridge vm::keys"),
         ("test keys::mtu ... ok", "test keys::mtu ... test other ... ok", "bridge keys::mtu"),
