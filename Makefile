@@ -171,19 +171,19 @@ test-vm: all ## run the tests that need another kernel, in a virtual machine (ro
 	@scripts/install-packages test-vm
 	scripts/test-vm $(LOCKED)
 
-mutants: ## list small changes of crates/lifecycle that its tests do not notice (an hour); installs cargo-mutants
+mutants: ## list small changes of crates/plugin-core/lifecycle that its tests do not notice (an hour); installs cargo-mutants
 	@$(CARGO) mutants --version >/dev/null 2>&1 || $(CARGO) install --locked cargo-mutants
 	$(CARGO) mutants --package lifecycle --jobs 2 --output "$(OUT)"
 
 # OPTIONS='--shard 0/20' tests a twentieth of the changes.
-mutants-netfilter: ## list small changes of crates/netfilter that its tests do not notice (root; a day)
+mutants-netfilter: ## list small changes of crates/kernel/netfilter that its tests do not notice (root; a day)
 	@scripts/install-packages test
 	@$(CARGO) mutants --version >/dev/null 2>&1 || $(CARGO) install --locked cargo-mutants
 	$(CARGO) mutants --package netfilter --test-package netfilter --jobs 2 --output "$(OUT)" $(OPTIONS)
 
 fuzz: ## fuzz the parser and the forwarder of cnm-resolver for ten minutes (needs cargo-fuzz)
 	@# The resolver has no unsafe code. Without a sanitizer, the stable toolchain is enough.
-	$(CARGO) fuzz run --fuzz-dir resolver/fuzz --sanitizer none --debug-assertions messages -- -max_total_time=600
+	$(CARGO) fuzz run --fuzz-dir crates/dns/resolver/fuzz --sanitizer none --debug-assertions messages -- -max_total_time=600
 
 ##@ Measure
 

@@ -1,4 +1,4 @@
-//! The entry points for the fuzz target in `resolver/fuzz`. The unit tests call them with random input, too.
+//! The entry points for the fuzz target in `crates/dns/resolver/fuzz`. The unit tests call them with random input, too.
 
 use std::io;
 use std::rc::Rc;

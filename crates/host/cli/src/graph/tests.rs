@@ -137,7 +137,7 @@ fn the_image_has_all_hosts_and_a_broken_path() {
 
     let image =
         svg::draw(&cluster::hosts(&networks, &serde_json::from_value(status).unwrap(), Length::Short), &networks);
-    assert_golden("../../../../docs/cluster.svg", &image);
+    assert_golden("../../../../../../docs/cluster.svg", &image);
     assert_eq!(image.matches("<path class=\"broken\"").count(), 1);
     assert_eq!(image.matches("<rect class=\"container").count(), 5);
 }

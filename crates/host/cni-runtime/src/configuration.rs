@@ -25,9 +25,9 @@ use crate::plugin_kind::PluginKind;
 /// cnm's built-in networks, modelled on the three that Docker has on each host. They exist without a file. A file that
 /// defines a network with the same name replaces the built-in network.
 const BUILT_IN: [&str; 3] = [
-    include_str!("../../../conf-examples/bridge.conflist"),
-    include_str!("../../../conf-examples/host.conflist"),
-    include_str!("../../../conf-examples/none.conflist"),
+    include_str!("../../../../conf-examples/bridge.conflist"),
+    include_str!("../../../../conf-examples/host.conflist"),
+    include_str!("../../../../conf-examples/none.conflist"),
 ];
 
 /// The name that selects the default network in `docker run --network`. No new network can have this name.
