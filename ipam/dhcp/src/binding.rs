@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use cni::{AddResult, Dns, Ip, Route};
+use cni_protocol::{AddResult, Dns, Ip, Route};
 use ipnet::{IpNet, Ipv4Net};
 use model::is_domain_name;
 use nix::libc::RT_SCOPE_LINK;

@@ -224,20 +224,19 @@ impl Client<'_> {
 }
 
 /// Converts an error of [`Client::acquire`] to a CNI error that names the interface and the likely cause.
-pub(crate) fn explain(error: &io::Error, ifname: &str, timeouts: Timeouts) -> cni::Error {
+pub(crate) fn explain(error: &io::Error, ifname: &str, timeouts: Timeouts) -> cni_protocol::Error {
     let seconds = timeouts.total.as_secs();
     match error.kind() {
-        io::ErrorKind::TimedOut => {
-            cni::Error::internal(format!("no DHCP server has answered on {ifname} for {seconds} seconds")).with_details(
-                "check that the parent interface is on a LAN with DHCP, and that the switch allows extra MAC addresses",
-            )
-        }
-        io::ErrorKind::ConnectionRefused => {
-            cni::Error::internal(format!("the DHCP server on {ifname} has refused the address that it had offered"))
-                .with_details(
-                    "try again; if it persists, see the server's log, and look for a second DHCP server on the LAN",
-                )
-        }
-        _ => cni::Error::internal(format!("cannot request a DHCP lease on {ifname}: {error}")),
+        io::ErrorKind::TimedOut => cni_protocol::Error::internal(format!(
+            "no DHCP server has answered on {ifname} for {seconds} seconds"
+        ))
+        .with_details(
+            "check that the parent interface is on a LAN with DHCP, and that the switch allows extra MAC addresses",
+        ),
+        io::ErrorKind::ConnectionRefused => cni_protocol::Error::internal(format!(
+            "the DHCP server on {ifname} has refused the address that it had offered"
+        ))
+        .with_details("try again; if it persists, see the server's log, and look for a second DHCP server on the LAN"),
+        _ => cni_protocol::Error::internal(format!("cannot request a DHCP lease on {ifname}: {error}")),
     }
 }

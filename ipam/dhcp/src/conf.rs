@@ -5,8 +5,8 @@
 
 use std::path::PathBuf;
 
-use cni::json::Node;
-use cni::{Error, Request};
+use cni_protocol::json::Node;
+use cni_protocol::{Error, Request};
 
 use crate::message::{
     CLASSLESS_ROUTES, CLIENT_ID, DOMAIN_NAME, HOST_NAME, NAME_SERVERS, Options, PARAMETER_REQUEST_LIST, ROUTERS,
@@ -116,8 +116,8 @@ fn option_number(entry: &Node<'_>) -> Result<Option<u8>, Error> {
 
 #[cfg(test)]
 mod tests {
-    use cni::json::Json;
-    use cni::{Command, Version};
+    use cni_protocol::json::Json;
+    use cni_protocol::{Command, Version};
 
     use super::*;
 

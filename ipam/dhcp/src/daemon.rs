@@ -18,8 +18,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cni::json::Json;
-use cni::{Error, Version};
+use cni_protocol::json::Json;
+use cni_protocol::{Error, Version};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 use system::daemon::{NewBinary, watch_binary};

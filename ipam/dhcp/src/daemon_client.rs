@@ -10,8 +10,8 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use cni::json::{Json, Node};
-use cni::{Code, Error};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{Code, Error};
 use system::daemon::Daemon;
 use system::programs::is_own_daemon;
 use system::running::RunningProcess;

@@ -7,7 +7,7 @@
 use std::fs::File;
 use std::os::fd::AsRawFd;
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use linux::{Linux, Sandbox};
 use model::errno::{EADDRNOTAVAIL, EEXIST, ESRCH};
 use model::{Address, Change, Family, Kernel, Link, LinkName, Mac, Netns, Route, SourceRule};

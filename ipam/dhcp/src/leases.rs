@@ -16,7 +16,7 @@ use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cni::{AddResult, Code, Error};
+use cni_protocol::{AddResult, Code, Error};
 use model::Mac;
 use nix::sys::resource::rlim_t;
 use system::log;

@@ -34,8 +34,8 @@ mod settings;
 mod socket;
 mod store;
 
-use cni::json::{Json, Node};
-use cni::{AddResult, Attachment, Code, Error, Ip, Plugin, Request, Version};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{AddResult, Attachment, Code, Error, Ip, Plugin, Request, Version};
 use ipnet::IpNet;
 use model::Owner;
 use model::interface::addresses_of;

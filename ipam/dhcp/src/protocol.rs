@@ -5,8 +5,8 @@
 
 use std::net::IpAddr;
 
-use cni::json::{Json, Node};
-use cni::{Code, Error};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{Code, Error};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 

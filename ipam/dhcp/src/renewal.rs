@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cni::Error;
+use cni_protocol::Error;
 use model::Owner;
 use system::log;
 
@@ -281,7 +281,7 @@ impl Renewal {
         let LeaseOwner { network, container, ifname } = &lease.attachment;
         let owner = Owner::new(network.as_str(), container.as_str(), ifname.as_str());
         // Update the container's DNS entry even if the interface could not be configured.
-        dns::follow_lease(&owner, to.address, &from.name_servers(), &to.name_servers())?;
+        resolver_client::follow_lease(&owner, to.address, &from.name_servers(), &to.name_servers())?;
         configured?;
 
         lease.former = None;

@@ -64,7 +64,7 @@ impl Transition<'_> {
 
         let mut routes = Vec::new();
         for table in tables {
-            for cni::Route { dst, gw, scope, .. } in self.to.routes() {
+            for cni_protocol::Route { dst, gw, scope, .. } in self.to.routes() {
                 let before = self.routes.iter().find(|route| (route.dst, route.table) == (dst, table));
                 let mut priority = before.map_or(self.priority, |route| route.priority);
                 if dst.prefix_len() == 0 && table == Some(TABLE_MAIN) {

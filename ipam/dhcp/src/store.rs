@@ -6,7 +6,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use system::file::{self, Access, Durability, is_failed_read};
 use system::log;
 

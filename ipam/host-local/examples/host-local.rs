@@ -3,5 +3,5 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    plugin::serve(&host_local::HostLocal)
+    plugin_process::serve(&host_local::HostLocal)
 }

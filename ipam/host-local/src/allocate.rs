@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use cni::Ip;
+use cni_protocol::Ip;
 use ipnet::IpNet;
 
 use crate::address::Address;
@@ -104,7 +104,7 @@ pub(crate) fn allocate<F: FileSystem>(
     next_search: NextSearch,
     preferences: &Preferences,
     owner: &Owner,
-) -> Result<Vec<Ip>, cni::Error> {
+) -> Result<Vec<Ip>, cni_protocol::Error> {
     let allocations = plan_allocations(sets, requested)?;
     if allocations.iter().any(|allocation| allocation.choice == Choice::AnyFree) {
         refuse_second_address(store, sets, &allocations, owner)?;
@@ -126,7 +126,7 @@ pub(crate) fn allocate<F: FileSystem>(
         match result {
             Ok((range, address)) => reserved.push(to_ip(&range, address)),
             Err(source) => {
-                let error = cni::Error::from(Error::InSet { set_index, source: Box::new(source) });
+                let error = cni_protocol::Error::from(Error::InSet { set_index, source: Box::new(source) });
                 reserved.iter().for_each(|ip| store.release(ip.address.addr().into(), owner));
                 return Err(if store.errors.is_empty() { error } else { error.with_details(join(&store.errors)) });
             }

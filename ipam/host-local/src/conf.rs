@@ -5,8 +5,8 @@
 
 use std::path::PathBuf;
 
-use cni::json::Node;
-use cni::{Command, Error, KEEP_NEXT_ADDRESS, Request, Route, STABLE_ADDRESSES, Version};
+use cni_protocol::json::Node;
+use cni_protocol::{Command, Error, KEEP_NEXT_ADDRESS, Request, Route, STABLE_ADDRESSES, Version};
 use model::plugin_kind::PluginKind;
 
 use crate::OCCUPIED;
@@ -79,7 +79,7 @@ impl Conf {
             } else {
                 NextSearch::AfterRequested
             },
-            find_lan_user: if is_on_lan(&request.conf())? { plugin::find_lan_user } else { |_| Ok(None) },
+            find_lan_user: if is_on_lan(&request.conf())? { plugin_process::find_lan_user } else { |_| Ok(None) },
         })
     }
 }
@@ -122,7 +122,7 @@ fn is_on_lan(conf: &Node<'_>) -> Result<bool, Error> {
 /// fails in that case.
 pub(crate) fn paths(request: &Request) -> Result<Paths, Error> {
     let data_dir = ipam_of(request)?.text("dataDir")?.unwrap_or(DATA_DIR);
-    // The crate `cni` validates the network's name, too, but a direct call of `HostLocal` bypasses that check.
+    // The crate `cni-protocol` validates the network's name, too, but a direct call of `HostLocal` bypasses that check.
     Paths::new(data_dir.as_ref(), &request.network)
         .ok_or_else(|| Error::config("invalid characters found in network name").with_details(&request.network))
 }
@@ -182,7 +182,7 @@ fn check_sets(confs: &[(String, Vec<RangeConf>)], version: Version) -> Result<Ve
 mod tests {
     use proptest::prelude::*;
 
-    use cni::Plugin;
+    use cni_protocol::Plugin;
 
     use super::*;
     use crate::HostLocal;
@@ -198,7 +198,7 @@ mod tests {
         for key in keys {
             // No key accepts this list. If a key occurs twice, the last value counts.
             let conf = format!(r#"{{"ipam":{{"subnet":"10.7.0.0/24","{key}":[7]}}}}"#);
-            let request = request(cni::Command::Add, "a", &conf);
+            let request = request(cni_protocol::Command::Add, "a", &conf);
             let error = Conf::parse(&request).err().or_else(|| paths(&request).err()).expect("refused");
             assert!(error.msg.starts_with(&format!("ipam.{key}")), "{key}: {error}");
         }
@@ -251,7 +251,7 @@ mod tests {
                 values.iter().filter(|(key, _)| *key < 9).map(|(key, value)| format!("\"{}\":{value}", KEYS[*key])).collect();
             let rest: String =
                 values.iter().filter(|(key, _)| *key > 9).map(|(key, value)| format!(",\"{}\":{value}", KEYS[*key])).collect();
-            let mut request = request(cni::Command::Add, "a", &format!("{{\"ipam\":{{{}}}{rest}}}", ipam.join(",")));
+            let mut request = request(cni_protocol::Command::Add, "a", &format!("{{\"ipam\":{{{}}}{rest}}}", ipam.join(",")));
             request.args = args;
             let _paths = paths(&request);
             match Conf::parse(&request) {

@@ -7,7 +7,7 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use cni::Code;
+use cni_protocol::Code;
 
 /// The container already has an address from the range set.
 pub const DUPLICATE: Code = Code::Other(100);
@@ -35,7 +35,7 @@ pub(crate) enum Error {
     Taken { address: String, set: String, holder: String },
     /// host-local could not ask the kernel whether an address is in use on the host.
     #[error("{0}")]
-    Kernel(#[from] cni::Error),
+    Kernel(#[from] cni_protocol::Error),
     #[error("{action} {path}: {source}")]
     Io { action: &'static str, path: String, source: io::Error },
     #[error("{path}: {reason}")]
@@ -91,7 +91,7 @@ pub(crate) fn join(errors: &[Error]) -> String {
     texts.join("; ")
 }
 
-impl From<Error> for cni::Error {
+impl From<Error> for cni_protocol::Error {
     fn from(error: Error) -> Self {
         Self::new(error.code(), error.to_string()).with_details(error.advice())
     }

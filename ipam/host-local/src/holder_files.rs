@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cni::Error;
+use cni_protocol::Error;
 use system::file::{self, file_names};
 
 use crate::store::{DATA_DIR, PERSISTENT_DIR, Paths, Store};

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::net::IpAddr;
 
-use cni::Request;
+use cni_protocol::Request;
 use model::configuration::NAME_KEYS;
 
 use crate::address::Address;

@@ -39,7 +39,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use cni::{AddResult, Attachment, Code, Dns, Error, Ip, Plugin, Request};
+use cni_protocol::{AddResult, Attachment, Code, Dns, Error, Ip, Plugin, Request};
 use system::file::file_names;
 
 use crate::address::Address;

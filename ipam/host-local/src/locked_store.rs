@@ -177,7 +177,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
 
     /// Checks whether the host or its router has `address`. Returns "the host" or "the host's router" for an error
     /// message, or `None` if neither has it.
-    pub(crate) fn find_lan_user(&self, address: Address) -> Result<Option<&'static str>, cni::Error> {
+    pub(crate) fn find_lan_user(&self, address: Address) -> Result<Option<&'static str>, cni_protocol::Error> {
         (self.store.find_lan_user)(address.into())
     }
 

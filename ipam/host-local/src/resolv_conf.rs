@@ -1,7 +1,7 @@
 //! Implements `host-local`'s key `resolvConf`: reads the DNS settings for the CNI result from a file like
 //! /etc/resolv.conf.
 //!
-//! This parser follows the reference plugin, in which `search` lines accumulate. The crate `dns` has a separate parser
+//! This parser follows the reference plugin, in which `search` lines accumulate. The crate `resolver-client` has a separate parser
 //! that follows resolv.conf(5), in which the last `search` line wins.
 
 use std::fs::File;
@@ -9,7 +9,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
-use cni::Dns;
+use cni_protocol::Dns;
 use nix::sys::statfs::{PROC_SUPER_MAGIC, statfs};
 
 use crate::error::Error;
@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn devices_and_proc_files_are_refused() {
         assert!(read(Path::new("/dev/zero")).expect_err("refused").to_string().contains("larger than 1 MiB"));
-        assert_eq!(read(Path::new("/nonexistent")).expect_err("refused").code(), cni::Code::Io);
+        assert_eq!(read(Path::new("/nonexistent")).expect_err("refused").code(), cni_protocol::Code::Io);
         let error = read(Path::new("/proc/kmsg")).expect_err("refused").to_string();
         assert!(error.contains("must be an ordinary file"), "{error}");
         assert_eq!(read(Path::new("/dev/null")).expect("no nameserver"), Dns::default());

@@ -100,7 +100,7 @@ impl Paths {
 
 /// A function that checks whether an address is in use although it has no reservation. It returns a description of the
 /// machine that uses the address, such as `the host` or `the host's router`, or `None` if no such machine is known.
-pub(crate) type FindLanUser = fn(IpAddr) -> Result<Option<&'static str>, cni::Error>;
+pub(crate) type FindLanUser = fn(IpAddr) -> Result<Option<&'static str>, cni_protocol::Error>;
 
 /// Access to the reservation files of one network. [`Store::lock`] locks them for reserving and releasing addresses.
 #[derive(Debug)]

@@ -3,9 +3,9 @@
 //! The addresses normally come from `ipam.addresses` and from `CNI_ARGS`. If the runtime requests addresses in
 //! `runtimeConfig.ips` or `args.cni.ips`, only the requested addresses are used.
 
-use cni::address::{parse_cidr, parse_ip};
-use cni::json::Node;
-use cni::{Code, Dns, Error, Ip, Request, Route, Version};
+use cni_protocol::address::{parse_cidr, parse_ip};
+use cni_protocol::json::Node;
+use cni_protocol::{Code, Dns, Error, Ip, Request, Route, Version};
 
 /// The addresses, routes and DNS settings that ADD returns.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 
 mod conf;
 
-use cni::{AddResult, Attachment, Code, Error, Plugin, Request};
+use cni_protocol::{AddResult, Attachment, Code, Error, Plugin, Request};
 
 use crate::conf::Conf;
 

@@ -1,7 +1,7 @@
 //! Tests of the verbs, with configurations as a runtime sends them.
 
-use cni::json::{Json, Node};
-use cni::{AddResult, Command, Error, Plugin, Request, Version};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{AddResult, Command, Error, Plugin, Request, Version};
 
 use crate::Static;
 
@@ -31,7 +31,7 @@ fn add(members: &str, args: &str) -> Result<AddResult, Error> {
 
 /// The addresses of the result, each with its gateway.
 fn addresses(members: &str, args: &str) -> Vec<String> {
-    let gateway = |ip: &cni::Ip| ip.gateway.map(|gateway| format!(" via {gateway}")).unwrap_or_default();
+    let gateway = |ip: &cni_protocol::Ip| ip.gateway.map(|gateway| format!(" via {gateway}")).unwrap_or_default();
     let result = add(members, args).expect("a result");
     result.ips.iter().map(|ip| format!("{}{}", ip.address, gateway(ip))).collect()
 }

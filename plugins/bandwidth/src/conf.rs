@@ -1,7 +1,7 @@
 //! Parses the configuration of `bandwidth`. Rates and bursts are converted from bits to bytes.
 
-use cni::json::{Json, Node};
-use cni::{Error, Request};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{Error, Request};
 use ipnet::IpNet;
 use model::configuration::is_deleting;
 use model::{LimitedTraffic, RateLimit};

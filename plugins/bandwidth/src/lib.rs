@@ -10,7 +10,7 @@
 
 mod conf;
 
-use cni::{AddResult, Error, Interface, Request};
+use cni_protocol::{AddResult, Error, Interface, Request};
 pub use conf::Limiter;
 use model::{
     Adjustment, Chained, Cleanup, Context, Host, KernelFeature, LimitedTraffic, Need, Owner, Resource, Shaping,

@@ -5,8 +5,8 @@
 
 use std::net::IpAddr;
 
-use cni::json::Node;
-use cni::{Code, Dns, Error, Request};
+use cni_protocol::json::Node;
+use cni_protocol::{Code, Dns, Error, Request};
 use model::configuration::{MAX_LINK_NAME, MacSource, is_deleting, link_name, masquerade_backend, mtu, wanted_mac};
 use model::interface::Dad;
 use model::{Backend, Context, Family, Inbound, Mac, VlanRange};
@@ -209,7 +209,7 @@ impl Bridge {
             }
         }
 
-        if let Some(name) = self.trusted.iter().find(|name| cni::validate_ifname(name).is_err()) {
+        if let Some(name) = self.trusted.iter().find(|name| cni_protocol::validate_ifname(name).is_err()) {
             return Err(conf
                 .key_error("trustedInterfaces", format!("no interface can have the name {name:?}"))
                 .with_details("a name has 1 to 15 bytes, without / : % and white space"));

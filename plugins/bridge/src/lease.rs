@@ -1,6 +1,6 @@
 //! Adds gateways and default routes to the *lease*, which is the IPAM plugin's result.
 
-use cni::{AddResult, Error, Ip, Route};
+use cni_protocol::{AddResult, Error, Ip, Route};
 use ipnet::IpNet;
 use model::Family;
 use model::interface::{assign_interface, first_address, is_default_route, leaves_network};

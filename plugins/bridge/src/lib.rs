@@ -20,7 +20,7 @@ mod conf;
 mod lease;
 mod sysctls;
 
-use cni::{AddResult, Error, Interface, Ip, Request};
+use cni_protocol::{AddResult, Error, Interface, Ip, Request};
 pub use conf::{Bridge, OtherHosts};
 use ipnet::IpNet;
 use model::interface::{Dad, main_address};

@@ -1,8 +1,8 @@
 //! Parses the configuration of the plugin `dnsname`, and collects the DNS names under which other containers find the
 //! container.
 
-use cni::json::{Json, Node};
-use cni::{Command, Error, Request};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{Command, Error, Request};
 use model::configuration::{NOMAD_SHORT_ID, container_name, is_deleting};
 use model::is_domain_name;
 

@@ -1,7 +1,7 @@
 //! The CNI plugin `dnsname`: containers of a network find each other by name. They query the daemon `cnm-resolver` (the
 //! *resolver*) at 127.0.0.11. It forwards queries for other names to *upstream* servers.
 //!
-//! This crate only parses the configuration and describes a container's DNS entry. The crate `dns` writes the entry to
+//! This crate only parses the configuration and describes a container's DNS entry. The crate `resolver-client` writes the entry to
 //! the files that the resolver reads, and starts the resolver.
 //!
 //! The plugin implements the trait [`Chained`]. The method `adjust` gets the previous plugin's result (prevResult), and
@@ -13,7 +13,7 @@ mod conf;
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use cni::{AddResult, Error, Request};
+use cni_protocol::{AddResult, Error, Request};
 use ipnet::IpNet;
 use model::interface::leaves_network;
 use model::{Adjustment, Chained, Cleanup, Context, DnsEntry, Host, LinkName, Need, Owner, Resource, host_device};

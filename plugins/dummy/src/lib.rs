@@ -9,7 +9,7 @@
 
 #![forbid(unsafe_code)]
 
-use cni::{AddResult, Dns, Error, Interface, Request};
+use cni_protocol::{AddResult, Dns, Error, Interface, Request};
 use model::configuration::is_deleting;
 use model::interface::{Dad, assign_interface, link_resources};
 use model::{

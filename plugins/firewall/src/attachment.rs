@@ -1,6 +1,6 @@
 //! Reads the container's addresses, and the host interface to which it is connected, from `prevResult`.
 
-use cni::{AddResult, Error};
+use cni_protocol::{AddResult, Error};
 use ipnet::IpNet;
 use model::{Host, Ingress, LinkKind, LinkName, Owner, host_device, is_attached_by_cnm};
 
@@ -51,7 +51,7 @@ impl AttachedContainer {
             // An `ingressPolicy` needs an interface name. If no link to the container was found, use the name of the
             // host interface in prevResult, even if that interface does not exist.
             device = device.or_else(|| host_interface.map(|bridge| bridge.name.clone()));
-            device = device.filter(|name| cni::validate_ifname(name).is_ok());
+            device = device.filter(|name| cni_protocol::validate_ifname(name).is_ok());
         }
         if device.is_none() && ingress != Ingress::Open {
             let what = format!(

@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use cni::json::Node;
-use cni::{Command, Error, Request};
+use cni_protocol::json::Node;
+use cni_protocol::{Command, Error, Request};
 use model::configuration::is_deleting;
 use model::{ACCEPT_PUBLISHED_PORTS, Backend, Context, ForwardingBackend, Ingress};
 

@@ -10,7 +10,7 @@
 mod attachment;
 mod conf;
 
-use cni::{AddResult, Error, Request};
+use cni_protocol::{AddResult, Error, Request};
 use model::{
     Adjustment, Chained, Cleanup, Context, Forwarding, Host, Ingress, Intent, Need, Owner, PluginRules, Resource,
 };

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cni::{Error, Request};
+use cni_protocol::{Error, Request};
 use model::configuration::link_name;
 use model::{Host, Mac};
 

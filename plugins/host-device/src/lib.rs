@@ -9,7 +9,7 @@
 
 mod device;
 
-use cni::{AddResult, Command, Dns, Error, Interface, Request};
+use cni_protocol::{AddResult, Command, Dns, Error, Interface, Request};
 use device::Device;
 use model::interface::{Dad, assign_interface, link_resources};
 use model::{Context, Driver, Endpoint, Join, LinkKind, LinkSpec, Mac, Netns, Owner, Resource};

@@ -4,7 +4,7 @@
 
 #![forbid(unsafe_code)]
 
-use cni::{AddResult, Error, Request};
+use cni_protocol::{AddResult, Error, Request};
 use model::{Context, Driver, ExistingLinks, Isolation, Join, Owner};
 
 /// Implements the plugin `host`. Its configuration has no keys of its own.

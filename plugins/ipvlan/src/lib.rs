@@ -14,8 +14,8 @@
 
 use std::str::FromStr;
 
-use cni::json::Node;
-use cni::{AddResult, Command, Dns, Error, Interface, Request};
+use cni_protocol::json::Node;
+use cni_protocol::{AddResult, Command, Dns, Error, Interface, Request};
 use model::configuration::{ignore_error_on_delete, mtu};
 use model::interface::{announced_link_resources, assign_interface};
 use model::{

@@ -5,7 +5,7 @@
 
 #![forbid(unsafe_code)]
 
-use cni::{AddResult, Error, Request};
+use cni_protocol::{AddResult, Error, Request};
 use model::{Context, Driver, Endpoint, ExistingLinks, Join, Mac, Netns, Owner, Resource};
 
 /// Implements the plugin `loopback`. If it runs after another plugin, it returns the result of that plugin.

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use cni::json::{Json, Node};
-use cni::{Command, Dns, Error, Request};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{Command, Dns, Error, Request};
 use model::configuration::{MacSource, ignore_error_on_delete, is_deleting, mtu, wanted_mac};
 use model::{Context, Mac, MacvlanMode, Netns, Parent};
 

@@ -9,7 +9,7 @@
 
 use std::net::IpAddr;
 
-use cni::{Error, Ip};
+use cni_protocol::{Error, Ip};
 use ipnet::IpNet;
 use model::{Address, Family, Join, LinkKind, LinkSpec, MacvlanMode, Netns, Owner, Resource, Route, SharedResource};
 

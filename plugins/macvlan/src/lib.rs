@@ -15,7 +15,7 @@
 mod conf;
 mod host_access;
 
-use cni::{AddResult, Error, Interface, Request};
+use cni_protocol::{AddResult, Error, Interface, Request};
 pub use conf::Macvlan;
 use conf::Uplink;
 use model::interface::{announced_link_resources, assign_interface, leaves_network, sandbox_sysctl};

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 pub use arena::Arena;
-use cni::Plugin;
-use plugin::{ChainedPlugin, NetworkPlugin, serve_by_name};
+use cni_protocol::Plugin;
+use plugin_process::{ChainedPlugin, NetworkPlugin, serve_by_name};
 
 /// The IPAM plugins that network plugins call without a child process.
 static BUILT_IN_IPAM: &[&(dyn Plugin + Sync)] = &[&host_local::HostLocal, &static_ipam::Static, &dhcp::Dhcp];

@@ -9,7 +9,7 @@
 
 #![forbid(unsafe_code)]
 
-use cni::{AddResult, Error, Request};
+use cni_protocol::{AddResult, Error, Request};
 use model::{Context, Driver, Endpoint, ExistingLinks, Join, Mac, Netns, Owner, Resource};
 
 /// Implements the plugin `none`. Its configuration has no keys of its own.

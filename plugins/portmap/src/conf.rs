@@ -2,8 +2,8 @@
 
 use std::ops::RangeInclusive;
 
-use cni::json::Node;
-use cni::{Command, Error, Request, STRICT_PORTS};
+use cni_protocol::json::Node;
+use cni_protocol::{Command, Error, Request, STRICT_PORTS};
 use model::configuration::is_deleting;
 use model::{Backend, Context, Hairpin, LinkName, SetMark};
 

@@ -9,7 +9,7 @@
 mod conf;
 mod mappings;
 
-use cni::{AddResult, Error, Ip, Request};
+use cni_protocol::{AddResult, Error, Ip, Request};
 pub use conf::Portmap;
 use ipnet::IpNet;
 use model::interface::{addresses_of, is_default_route};

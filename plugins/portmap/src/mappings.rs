@@ -6,8 +6,8 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use cni::json::Node;
-use cni::{Command, Error, Request, STRICT_PORTS};
+use cni_protocol::json::Node;
+use cni_protocol::{Command, Error, Request, STRICT_PORTS};
 use ipnet::IpNet;
 use model::{Family, Protocol, PublishedPort};
 

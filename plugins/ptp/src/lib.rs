@@ -10,7 +10,7 @@
 
 use std::net::IpAddr;
 
-use cni::{AddResult, Command, Dns, Error, Interface, Ip, Request};
+use cni_protocol::{AddResult, Command, Dns, Error, Interface, Ip, Request};
 use ipnet::IpNet;
 use model::configuration::{ignore_error_on_delete, is_deleting, masquerade_backend, mtu};
 use model::interface::{Dad, assign_interface, first_address, has_family, link_resources};

@@ -9,8 +9,8 @@
 
 use std::net::IpAddr;
 
-use cni::json::Node;
-use cni::{AddResult, Error, Ip, Request};
+use cni_protocol::json::Node;
+use cni_protocol::{AddResult, Error, Ip, Request};
 use model::configuration::ignore_error_on_delete;
 use model::interface::addresses_of;
 use model::{Adjustment, Chained, Cleanup, Context, Host, KeptRoutes, Owner, Resource, Source, SourceRouting};

@@ -8,7 +8,7 @@
 
 #![forbid(unsafe_code)]
 
-use cni::{AddResult, Dns, Error, Interface, Request};
+use cni_protocol::{AddResult, Dns, Error, Interface, Request};
 use model::configuration::{MacSource, ignore_error_on_delete, link_name, mtu, wanted_mac};
 use model::interface::{announced_link_resources, assign_interface};
 use model::{

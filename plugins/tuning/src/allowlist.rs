@@ -10,7 +10,7 @@
 use std::fs;
 use std::io;
 
-use cni::Error;
+use cni_protocol::Error;
 use regex_lite::Regex;
 
 /// The path of the sysctl allowlist. As with the reference plugin, it cannot be configured.

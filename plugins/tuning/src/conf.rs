@@ -2,8 +2,8 @@
 //! interface, such as the MTU. Most keys can also be given in the object `args.cni`, which overrides the top-level
 //! keys.
 
-use cni::json::{Json, Node};
-use cni::{Command, Error, Request};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{Command, Error, Request};
 use ipnet::IpNet;
 use model::Attributes;
 use model::configuration::{MacSource, is_deleting, mtu, wanted_mac};

@@ -10,7 +10,7 @@ mod allowlist;
 mod conf;
 mod sysctl;
 
-use cni::{AddResult, Error, Request};
+use cni_protocol::{AddResult, Error, Request};
 pub use conf::Tuner;
 use model::{Adjustment, Chained, Cleanup, Context, Host, Owner, Resource, Route, Tuning};
 
@@ -41,7 +41,7 @@ that may match any part of the name. To allow exactly one sysctl, use ^ and $: ^
         let Self { sysctls, attributes, unreachable, directory } = self;
         let mut result = previous;
         // Update the container's interface in the result, so that it shows the new MAC address and MTU.
-        let is_tuned_link = |link: &&mut cni::Interface| link.name == owner.ifname && !link.sandbox.is_empty();
+        let is_tuned_link = |link: &&mut cni_protocol::Interface| link.name == owner.ifname && !link.sandbox.is_empty();
         for link in result.interfaces.iter_mut().filter(is_tuned_link) {
             if let Some(mac) = attributes.mac {
                 link.mac = mac.to_string();

@@ -7,7 +7,7 @@
 
 #![forbid(unsafe_code)]
 
-use cni::{AddResult, Dns, Error, Interface, Request};
+use cni_protocol::{AddResult, Dns, Error, Interface, Request};
 use model::configuration::{ignore_error_on_delete, is_deleting, link_name, mtu};
 use model::interface::{announced_link_resources, assign_interface};
 use model::{

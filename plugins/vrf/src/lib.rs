@@ -6,7 +6,7 @@
 
 #![forbid(unsafe_code)]
 
-use cni::{AddResult, Error, Request};
+use cni_protocol::{AddResult, Error, Request};
 use model::configuration::{ignore_error_on_delete, is_deleting, link_name};
 use model::interface::{Dad, addresses_of, link_resources};
 use model::{Adjustment, Chained, Cleanup, Context, Host, KernelFeature, Need, Owner, Resource, VrfPort};

@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use agent_protocol::{CONFIG_FILE, LinkSettings, LocalSource, Request as AgentRequest};
-use cni::json::{Json, Node};
-use cni::{Code, Command, Error, Request};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{Code, Command, Error, Request};
 use ipnet::IpNet;
 use model::{Context, LinkName, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, Vxlan};
 

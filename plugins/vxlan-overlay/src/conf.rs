@@ -10,8 +10,8 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use bridge::{Bridge, OtherHosts};
-use cni::json::Node;
-use cni::{Code, Command, Error, Request};
+use cni_protocol::json::Node;
+use cni_protocol::{Code, Command, Error, Request};
 use model::configuration::{container_name, is_deleting};
 use model::{Context, ControlPlane, LinkKind, LinkName, Mac, Route, Vxlan};
 

@@ -1,7 +1,7 @@
 //! Errors of the plugin `vxlan-overlay`: for a missing underlay, and for a failed request to the kernel. The underlay
 //! is the host's interface or address through which VXLAN packets reach the other hosts.
 
-use cni::{Code, Command, Error};
+use cni_protocol::{Code, Command, Error};
 use model::KernelError;
 
 /// The CNI error code with which CHECK reports that the host's state does not match the configuration. The crate

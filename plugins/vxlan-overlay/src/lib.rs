@@ -27,8 +27,8 @@ mod underlay;
 mod upgrade;
 
 use bridge::Bridge;
-use cni::json::Json;
-use cni::{AddResult, Error, Request};
+use cni_protocol::json::Json;
+use cni_protocol::{AddResult, Error, Request};
 pub use conf::Overlay;
 use model::interface::has_family;
 use model::{

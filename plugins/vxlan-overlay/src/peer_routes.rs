@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::net::IpAddr;
 
-use cni::{Code, Command, Error, Request};
+use cni_protocol::{Code, Command, Error, Request};
 use model::{Host, LinkName, RouteLookup};
 
 use crate::errors::{CHECK_FAILED, kernel_error};

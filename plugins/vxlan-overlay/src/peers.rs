@@ -4,8 +4,8 @@
 use std::collections::HashSet;
 use std::net::IpAddr;
 
-use cni::json::Node;
-use cni::{Error, Request};
+use cni_protocol::json::Node;
+use cni_protocol::{Error, Request};
 use model::{ControlPlane, FdbEntry, Flood, Mac, Neighbour};
 
 /// How this host finds out on which other host a container is.

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use cni::{Code, Error, Request};
+use cni_protocol::{Code, Error, Request};
 use model::{Context, Link, LinkKind, Vxlan};
 
 use crate::errors::kernel_error;

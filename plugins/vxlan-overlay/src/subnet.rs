@@ -12,8 +12,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use cni::json::{Json, Node};
-use cni::{Error, Request};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{Error, Request};
 use ipnet::{IpNet, Ipv4Subnets, Ipv6Subnets};
 use model::interface::first_address;
 use model::plugin_kind::PluginKind;

@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use agent_protocol::LocalSource;
-use cni::json::Node;
-use cni::{Command, Error, Request};
+use cni_protocol::json::Node;
+use cni_protocol::{Command, Error, Request};
 use ipnet::IpNet;
 use model::{Context, ENCRYPTED_UNDERLAY, Family, Host, KernelFeature, Link, LinkKind, LinkName, Netns};
 

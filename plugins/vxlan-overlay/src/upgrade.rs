@@ -1,6 +1,6 @@
 //! Compatibility with hosts on which 0.1.0-beta has attached containers, or whose `overlay-agent` is still 0.1.0-beta.
 
-use cni::json::Node;
+use cni_protocol::json::Node;
 use ipnet::IpNet;
 use model::{Context, FIREWALL_LAYOUT, LinkKind, Vxlan, preferred_host_subnet};
 

@@ -15,9 +15,9 @@ use std::rc::Rc;
 use std::thread;
 use std::time::Duration;
 
-use dns::{Directory, OK, UNKNOWN_REQUEST};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use resolver_client::{Directory, OK, UNKNOWN_REQUEST};
 use system::daemon::watch_binary;
 use system::log;
 use system::socket::{Replace, listen};

@@ -285,7 +285,7 @@ mod tests {
     use std::path::Path;
 
     use cnm_tests::Host;
-    use dns::Directory;
+    use resolver_client::Directory;
 
     use super::*;
     use crate::testing::while_unreadable;

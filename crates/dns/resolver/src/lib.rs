@@ -50,8 +50,8 @@ use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use dns::Directory;
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
+use resolver_client::Directory;
 use system::log;
 use system::wait::{try_wait_until, wait_until};
 use tokio::runtime::Builder;
@@ -78,7 +78,7 @@ pub fn main() -> ExitCode {
         let version = env!("CARGO_PKG_VERSION");
         println_or_ignore(&format!(
             "{} {version}: answers the DNS queries of containers. The plugin dnsname starts it; it has no options.",
-            dns::PROGRAM
+            resolver_client::PROGRAM
         ));
         return if matches!(argument.as_str(), "--help" | "-h" | "--version" | "-V") {
             ExitCode::SUCCESS

@@ -8,8 +8,8 @@ use std::hash::Hash;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use dns::Container;
 use model::is_domain_name;
+use resolver_client::Container;
 
 /// Hosts whose round-trip times differ by at most this time count as equally near, so clients are load-balanced across
 /// them.

@@ -22,9 +22,9 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
-use dns::{Directory, NetworkFile, read_file};
 use model::KernelError;
 use model::errno::ENOENT;
+use resolver_client::{Directory, NetworkFile, read_file};
 use system::log;
 
 use crate::network::NetworkIndex;

@@ -334,7 +334,7 @@ pub(crate) fn detect_foreign_resolver(inherited: &InheritedSockets) -> Result<bo
     // the remote `ADDRESS:PORT`, in hexadecimal. An unconnected socket has only zeros in the remote column.
     let address = format!("{:08X}:", u32::from_ne_bytes(RESOLVER_ADDRESS.octets()));
     let is_foreign_port = |port: &str| u16::from_str_radix(port, 16).is_ok_and(|port| !LISTEN_PORTS.contains(&port));
-    let sockets = dns::read_file(Path::new("/proc/thread-self/net/udp"))?.unwrap_or_default();
+    let sockets = resolver_client::read_file(Path::new("/proc/thread-self/net/udp"))?.unwrap_or_default();
     let has_socket = sockets.lines().any(|line| {
         let mut columns = line.split_whitespace().skip(1);
         columns.next().and_then(|local| local.strip_prefix(&address)).is_some_and(is_foreign_port)

@@ -23,8 +23,8 @@ use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use dns::{Directory, ResolvConf, SandboxFile};
 use model::KernelError;
+use resolver_client::{Directory, ResolvConf, SandboxFile};
 use system::log;
 
 use crate::gateways::Gateways;

@@ -11,8 +11,8 @@ use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 use std::time::Duration;
 
-use dns::{Directory, UNKNOWN_REQUEST};
 use netfilter::{DnsMethod, GatewayRedirection};
+use resolver_client::{Directory, UNKNOWN_REQUEST};
 use system::daemon::NewBinary;
 use system::file::file_names;
 use system::log;

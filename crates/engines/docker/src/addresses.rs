@@ -9,14 +9,14 @@
 use std::fs;
 use std::net::IpAddr;
 
-use cni::json::{Json, Node};
-use cni::{Code, Command, Error, Plugin, Request};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{Code, Command, Error, Plugin, Request};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::endpoint::{Locator, NetnsState};
+use cni_runtime::runtime::{Runtime, lock_network};
+use cni_runtime::views::IpamConf;
 use host_local::HostLocal;
 use ipnet::IpNet;
-use libcni::configuration::NetworkConfig;
-use libcni::endpoint::{Locator, NetnsState};
-use libcni::runtime::{Runtime, lock_network};
-use libcni::views::IpamConf;
 use model::interface::first_address;
 use model::{Driver, LockMode};
 use networks::store::docker::{PLACEHOLDER, PLACEHOLDER_IFNAME};
@@ -112,7 +112,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     let add_request = placeholder_request(runtime, &network, requested)?;
     // Let the code of the plugin `vxlan-overlay` rewrite the configuration's `ipam` section. It narrows the address
     // ranges to this host's share of the overlay's subnet.
-    let overlay: Overlay = plugin::read_driver(&add_request)?;
+    let overlay: Overlay = plugin_process::read_driver(&add_request)?;
     let ipam =
         overlay.ipam_conf().cloned().unwrap_or(add_request.ipam()?.map_or(Json::Null, |ipam| ipam.value().clone()));
     // Reserve an address only in the requested subnet: Docker makes one call for IPv4 and another for IPv6.

@@ -1,7 +1,7 @@
 //! Builds the `docker network create` command that error messages suggest.
 
+use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
-use libcni::runtime::Runtime;
 use networks::privileges::quote;
 use networks::store;
 use networks::store::subnets::{self, find_overlap};

@@ -8,7 +8,7 @@ use std::io::Read;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use ipnet::IpNet;
 use networks::trace::{EngineContainer, processes_named};
 use serde::Deserialize;

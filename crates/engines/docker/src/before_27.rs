@@ -17,10 +17,10 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cni::{Code, Error};
-use libcni::cache::Attachment;
-use libcni::configuration::NetworkConfig;
-use libcni::runtime::Runtime;
+use cni_protocol::{Code, Error};
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::runtime::Runtime;
 use linux::named_netns;
 use model::Owner;
 use networks::connect::attach::Connector;
@@ -107,7 +107,7 @@ pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Re
             Error::new(Code::InvalidNetns, format!("cannot wait for the network namespace {netns}: {error}"))
         })?;
         if is_created {
-            return Ok(dns::move_sandbox(&Owner::new(network, container_id, ifname), netns)?);
+            return Ok(resolver_client::move_sandbox(&Owner::new(network, container_id, ifname), netns)?);
         }
     }
     Ok(())

@@ -8,13 +8,13 @@
 
 use std::path::Path;
 
-use cni::Error;
-use libcni::cache::{Attachment, STARTING_UNTIL, attached_to};
-use libcni::configuration::NetworkConfig;
-use libcni::metadata::Origin;
-use libcni::plugin_chain::detach;
-use libcni::runtime::{Runtime, lock_network};
-use libcni::sandbox::lock;
+use cni_protocol::Error;
+use cni_runtime::cache::{Attachment, STARTING_UNTIL, attached_to};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::metadata::Origin;
+use cni_runtime::plugin_chain::detach;
+use cni_runtime::runtime::{Runtime, lock_network};
+use cni_runtime::sandbox::lock;
 use linux::named_netns;
 use model::LockMode;
 use networks::engines::multi_engine;

@@ -13,12 +13,12 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use cni::{Code, Error};
-use libcni::cache::{Attachment, Object, STARTING_UNTIL, unix_time};
-use libcni::configuration::NetworkConfig;
-use libcni::plugin_chain::detach;
-use libcni::runtime::{Runtime, lock_network};
-use libcni::sandbox::lock;
+use cni_protocol::{Code, Error};
+use cni_runtime::cache::{Attachment, Object, STARTING_UNTIL, unix_time};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::plugin_chain::detach;
+use cni_runtime::runtime::{Runtime, lock_network};
+use cni_runtime::sandbox::lock;
 use linux::named_netns;
 use model::{LockMode, Mac};
 use networks::connect::attach::Connector;
@@ -100,7 +100,7 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
         None if has_sandbox => hand_over::free_ifname(&connector.attachments, netns)?,
         None => before_27::free_ifname(&connector.attachments, netns),
     };
-    cni::validate_ifname(&ifname)?;
+    cni_protocol::validate_ifname(&ifname)?;
     let attachment = Attachment {
         network: network.name.clone(),
         container_id: request.id.clone(),

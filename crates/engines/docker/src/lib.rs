@@ -34,10 +34,10 @@ use std::process::ExitCode;
 
 pub use api::running_containers;
 pub use clean_up::is_forgotten;
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
+use cni_runtime::metadata::Origin;
+use cni_runtime::runtime::Runtime;
 pub use container::{Containers, catch_up};
-use libcni::metadata::Origin;
-use libcni::runtime::Runtime;
 pub use messages::DRIVER;
 use messages::{NetworkSettings, parse};
 pub use network::{learn_names, remove_forgotten};

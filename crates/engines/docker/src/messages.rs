@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use ipnet::IpNet;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
@@ -43,7 +43,7 @@ fn is_empty_field(name: &str, value: &Value) -> bool {
 /// Parses and validates a network or endpoint id, because the id becomes part of file names.
 fn id<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     let id = String::deserialize(deserializer)?;
-    cni::validate_container_id(&id).map(|()| id).map_err(serde::de::Error::custom)
+    cni_protocol::validate_container_id(&id).map(|()| id).map_err(serde::de::Error::custom)
 }
 
 /// The body of `RequestPool`.

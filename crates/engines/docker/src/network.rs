@@ -11,14 +11,14 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
+use cni_runtime::cache::attached_to;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::id::short_id;
+use cni_runtime::metadata::Origin;
+use cni_runtime::plugin_chain::network_of;
+use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
-use libcni::cache::attached_to;
-use libcni::configuration::NetworkConfig;
-use libcni::id::short_id;
-use libcni::metadata::Origin;
-use libcni::plugin_chain::network_of;
-use libcni::runtime::Runtime;
 use networks::cluster::definitions;
 use networks::connect::mistakes::warn_of_missing_cluster;
 use networks::create::checks::{check_bridge, check_bursts, check_configuration, check_unlisted_networks, has_dns};
@@ -270,7 +270,7 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
             .with_details("it was removed or is still being created; check `docker network ls`, and try again")
     })?;
     let name = &info.name;
-    cni::validate_network_name(name).map_err(|_| {
+    cni_protocol::validate_network_name(name).map_err(|_| {
         Error::config(format!("an overlay cannot have the name {name:?}")).with_details(
             "create it again with a name that begins with a letter or digit, and has only ASCII letters, digits, \
              `_`, `.` and `-`",

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use cni::Error;
+use cni_protocol::Error;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
-use libcni::configuration::NetworkConfig;
-use libcni::runtime::Runtime;
 use networks::create::checks::complete_subnets;
 use networks::new_network::error::Cause;
 use networks::new_network::{Driver, Families, INTERFACE_PREFIX, NewNetwork, cluster_options};

@@ -16,10 +16,10 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cni::Error;
+use cni_protocol::Error;
+use cni_runtime::configuration::NetworkConfig;
 use host_local::{Holder, Identity, RequestKind};
 use ipnet::IpNet;
-use libcni::configuration::NetworkConfig;
 use serde_json::Value;
 
 use crate::api;

@@ -4,10 +4,10 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::{container, hand_over, http, requester};
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::runtime::Runtime;
 use host_local::Identity;
-use libcni::cache::Attachment;
-use libcni::configuration::NetworkConfig;
-use libcni::runtime::Runtime;
 use networks::store::docker::DockerNetwork;
 
 #[test]
@@ -59,8 +59,8 @@ fn a_container_has_the_names_and_ports_that_docker_reports() {
     });
     let mut attachment = Attachment { network: "shop".into(), container_id: "2".into(), ..Attachment::default() };
     container::copy_container_info(&mut attachment, &super::parse(&container).unwrap());
-    assert_eq!(libcni::container::name(&attachment), Some("web"));
-    assert_eq!(libcni::container::engine_id(&attachment), Some("77f2a2"));
+    assert_eq!(cni_runtime::container::name(&attachment), Some("web"));
+    assert_eq!(cni_runtime::container::engine_id(&attachment), Some("77f2a2"));
     let expected = json!({
         "aliases": {"shop": ["web", "www", "77f2a2"]},
         "portMappings": [
@@ -93,7 +93,9 @@ fn a_network_leaves_routes_and_ports_to_docker() {
     );
     let metadata = cni.metadata;
     assert!(
-        metadata.origin == libcni::metadata::Origin::Docker && metadata.id == "568b8f" && metadata.options.len() == 1
+        metadata.origin == cni_runtime::metadata::Origin::Docker
+            && metadata.id == "568b8f"
+            && metadata.options.len() == 1
     );
 }
 

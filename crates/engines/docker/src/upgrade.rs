@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use cni::{Code, Error};
-use libcni::cache::{Attachment, attached_to};
-use libcni::configuration::NetworkConfig;
-use libcni::metadata::Origin;
-use libcni::runtime::Runtime;
+use cni_protocol::{Code, Error};
+use cni_runtime::cache::{Attachment, attached_to};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::metadata::Origin;
+use cni_runtime::runtime::Runtime;
 use linux::named_netns;
 use networks::engines::multi_engine;
 

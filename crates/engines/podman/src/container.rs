@@ -4,13 +4,13 @@
 //! Both convert netavark's request to a CNI *attachment*, which describes one container's connection to one network.
 //! `setup` then calls the CNI plugins with ADD and saves the attachment, and `teardown` calls them with DEL.
 
-use cni::{AddResult, Code, Error};
-use libcni::cache::{Attachment, Object};
-use libcni::configuration::NetworkConfig;
-use libcni::container::POD_NAME;
-use libcni::plugin_chain::{detach, parse_result};
-use libcni::runtime::{Runtime, lock_network};
-use libcni::sandbox::{Sandbox, lock};
+use cni_protocol::{AddResult, Code, Error};
+use cni_runtime::cache::{Attachment, Object};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::container::POD_NAME;
+use cni_runtime::plugin_chain::{detach, parse_result};
+use cni_runtime::runtime::{Runtime, lock_network};
+use cni_runtime::sandbox::{Sandbox, lock};
 use linux::Linux;
 use model::{LockMode, Owner};
 use networks::connect::attach::Connector;
@@ -74,7 +74,7 @@ fn append_host_search_domains(driver: Driver, search: &mut Vec<String>) {
     if search.is_empty() || !matches!(driver, Driver::Macvlan | Driver::Ipvlan | Driver::UnmanagedBridge) {
         return;
     }
-    for domain in dns::ResolvConf::read().search {
+    for domain in resolver_client::ResolvConf::read().search {
         if !search.contains(&domain) {
             search.push(domain);
         }
@@ -113,7 +113,7 @@ fn host_interface_name(request: &Request) -> Result<Option<&str>, Error> {
             let msg = format!("network {}: the driver does not support the option {name}", request.network.name);
             return Err(Error::config(msg).with_details("leave it out of podman's option --network"));
         }
-        cni::validate_ifname(value)?;
+        cni_protocol::validate_ifname(value)?;
         host_ifname = Some(value.as_str());
     }
     Ok(host_ifname)
@@ -167,8 +167,8 @@ fn delete_unused_links(runtime: &Runtime, Attachment { network, config, .. }: &A
 /// for the CNI plugins.
 fn build_attachment(driver: Driver, netns: &str, request: &Request) -> Result<Attachment, Error> {
     let Request { container_id, container_name, network, network_options: options, .. } = request;
-    cni::validate_container_id(container_id)?;
-    cni::validate_ifname(&options.interface_name)?;
+    cni_protocol::validate_container_id(container_id)?;
+    cni_protocol::validate_ifname(&options.interface_name)?;
     Ok(Attachment {
         network: network.name.clone(),
         container_id: container_id.clone(),

@@ -3,10 +3,10 @@
 //!
 //! podman later runs the driver's command `setup` for each container that it connects to the network.
 
-use cni::Error;
-use libcni::configuration::NetworkConfig;
-use libcni::metadata::{Metadata, Origin};
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::metadata::{Metadata, Origin};
+use cni_runtime::runtime::Runtime;
 use networks::cluster::definitions;
 use networks::connect::mistakes::warn_of_missing_cluster;
 use networks::create::checks::{

@@ -16,8 +16,8 @@ mod tests;
 use std::io::{self, Read, Write};
 use std::process::ExitCode;
 
-use cni::{Code, Error};
-use libcni::runtime::Runtime;
+use cni_protocol::{Code, Error};
+use cni_runtime::runtime::Runtime;
 use messages::parse;
 use networks::new_network::Driver;
 pub use networks::store::podman::find_driver;

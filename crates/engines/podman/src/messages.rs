@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use cni::{AddResult, Code, Error};
+use cni_protocol::{AddResult, Code, Error};
 use networks::store::podman::PodmanNetwork;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -82,7 +82,7 @@ impl PortMapping {
 /// # Errors
 /// If the CNI result does not list the container's interface `ifname`.
 pub(crate) fn status_block(result: &AddResult, ifname: &str) -> Result<Value, Error> {
-    let has_name = |interface: &&cni::Interface| interface.name == ifname && !interface.sandbox.is_empty();
+    let has_name = |interface: &&cni_protocol::Interface| interface.name == ifname && !interface.sandbox.is_empty();
     let interface = result.interfaces.iter().find(has_name);
     let interface = interface.ok_or_else(|| {
         Error::internal(format!("the CNI plugins' result does not list the interface {ifname}"))

@@ -1,7 +1,7 @@
 //! Refuses overlays for rootless podman, which runs drivers in a network namespace that other hosts cannot reach.
 
-use cni::{Code, Error};
-use libcni::runtime::is_rootless_podman;
+use cni_protocol::{Code, Error};
+use cni_runtime::runtime::is_rootless_podman;
 use networks::new_network::Driver;
 
 /// Fails if rootless podman uses the driver `overlay`, which needs root privileges.

@@ -10,8 +10,8 @@
 
 use std::io::{self, Write};
 
-use cni::Error;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::runtime::Runtime;
 use networks::new_network::Driver;
 use serde_json::Value;
 use system::process::{Call, own_path, run};

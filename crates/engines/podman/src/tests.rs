@@ -1,4 +1,4 @@
-use cni::{AddResult, Interface, Ip};
+use cni_protocol::{AddResult, Interface, Ip};
 
 use super::messages::{PortMapping, status_block};
 use super::*;

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use regex_lite::Regex;
 
-use libcni::configuration::NetworkConfig;
+use cni_runtime::configuration::NetworkConfig;
 use networks::create::remote_overlays::is_remote_overlay;
 use networks::properties::{driver, scope};
 

@@ -5,13 +5,13 @@
 
 use std::net::IpAddr;
 
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::container;
+use cni_runtime::endpoint::{Locator, NetnsState};
+use cni_runtime::id::{hash, short_id};
+use cni_runtime::views::{AddressRange, StaticAddress};
 use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
-use libcni::cache::Attachment;
-use libcni::configuration::NetworkConfig;
-use libcni::container;
-use libcni::endpoint::{Locator, NetnsState};
-use libcni::id::{hash, short_id};
-use libcni::views::{AddressRange, StaticAddress};
 use model::Family;
 use model::interface::first_address;
 use networks::properties::{DEFAULT_IPAM, driver, has_family, ipam_driver, is_internal, scope};

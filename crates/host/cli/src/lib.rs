@@ -17,10 +17,10 @@ use std::process::ExitCode;
 use std::slice::from_ref;
 
 use arguments::{Command, NetworkCommand, RepairArguments, SandboxCommand};
-use cni::{Code, Error, Version};
+use cni_protocol::{Code, Error, Version};
+use cni_runtime::runtime::Runtime;
 use commands::{cluster, connect, install, network, overlay, prune, repair, sandbox, status, uninstall, upgrade};
 use docker_driver::Containers;
-use libcni::runtime::Runtime;
 use networks::connect::name_files;
 use networks::privileges::require_root;
 use networks::remove::IfInUse;

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use serde_json::Value;
 
 /// The number of spaces between the columns of a table.

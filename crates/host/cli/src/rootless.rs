@@ -6,9 +6,9 @@
 
 use std::env;
 
-use cni::{Code, Error};
-use libcni::configuration::find_network;
-use libcni::runtime::Runtime;
+use cni_protocol::{Code, Error};
+use cni_runtime::configuration::find_network;
+use cni_runtime::runtime::Runtime;
 use networks::store::{self, podman::is_rootless};
 use system::process::{is_root, replace_process};
 

@@ -9,8 +9,8 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use cni::Error;
-use plugin::BATCH_ARGUMENT;
+use cni_protocol::Error;
+use plugin_process::BATCH_ARGUMENT;
 use serde_json::{Map, Value};
 use system::coprocess::Coprocess;
 use system::process::Call;

@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use system::file::{self, Access, Durability, is_failed_read};
 
 pub use attachment::{Attachment, Object, SavedInterface, attached_to};

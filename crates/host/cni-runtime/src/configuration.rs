@@ -13,8 +13,8 @@ use std::io::ErrorKind::{NotFound, PermissionDenied};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use cni::json::{Json, Node};
-use cni::{Code, Error, Version};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{Code, Error, Version};
 use serde_json::{Value, json};
 use system::file::is_failed_read;
 
@@ -84,7 +84,7 @@ impl NetworkConfig {
         let document = parse_file(bytes)?;
         let conf = Node::root(&document);
         let name = conf.required_text("name")?.to_owned();
-        cni::validate_network_name(&name)?;
+        cni_protocol::validate_network_name(&name)?;
 
         let mut plugins = conf.list("plugins")?.iter().map(Plugin::parse).collect::<Result<Vec<_>, _>>()?;
         let mut bytes = bytes.to_vec();
@@ -149,7 +149,7 @@ impl NetworkConfig {
         }
         let plugin = Plugin::parse(&conf)?;
         let name = conf.required_text("name")?.to_owned();
-        cni::validate_network_name(&name)?;
+        cni_protocol::validate_network_name(&name)?;
         let version = conf.text("cniVersion")?.unwrap_or_default().to_owned();
         let bytes = json!({"cniVersion": version, "name": name, "plugins": [document]}).to_string().into_bytes();
         let metadata = Metadata::parse(&name, &bytes);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use model::configuration::NAME_KEYS;
 
 use crate::cache::Attachment;

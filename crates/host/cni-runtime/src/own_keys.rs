@@ -4,7 +4,7 @@
 //! For example, the reference plugin `bridge` ignores `"internal": true`, and leaves the network open. cnm uses this
 //! list to prefer its own plugins for such a network, and to report keys that would be ignored.
 
-use cni::json::{Json, Node};
+use cni_protocol::json::{Json, Node};
 
 use self::Purpose::{Feature, Safety};
 use crate::configuration::{NetworkConfig, Plugin};

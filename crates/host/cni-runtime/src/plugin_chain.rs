@@ -7,10 +7,12 @@
 
 use std::path::Path;
 
-use cni::json::{Json, Node};
-use cni::{ALL_PROBLEMS, AddResult, Code, Command, Error, KEEP_NEXT_ADDRESS, STABLE_ADDRESSES, STRICT_PORTS, Version};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{
+    ALL_PROBLEMS, AddResult, Code, Command, Error, KEEP_NEXT_ADDRESS, STABLE_ADDRESSES, STRICT_PORTS, Version,
+};
 use linux::{Sandbox, SandboxError, named_netns};
-use plugin::delegate;
+use plugin_process::delegate;
 use serde_json::{Value, json};
 
 use crate::cache::{Attachment, Object, STARTING_UNTIL};

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use cni::Error;
-use plugin::delegate;
+use cni_protocol::Error;
+use plugin_process::delegate;
 use system::file::is_failed_read;
 
 use crate::cache::Attachment;

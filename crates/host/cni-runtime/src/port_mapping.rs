@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use cni::json::same_key;
+use cni_protocol::json::same_key;
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fs, process, thread};
 
-use cni::json::{Json, Node};
-use cni::{Code, Error};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{Code, Error};
 use model::ACCEPT_PUBLISHED_PORTS;
 use system::file::{self, Access, Durability, is_failed_read};
 

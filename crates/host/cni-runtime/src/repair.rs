@@ -15,7 +15,7 @@
 //! reopening ports that were closed on purpose, a repair reads the key from the network's current file. It also lets
 //! `firewall` delete outdated accept rules before `portmap` forwards the ports again.
 
-use cni::{Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, REPAIR, Version};
+use cni_protocol::{Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, REPAIR, Version};
 use model::{ACCEPT_PUBLISHED_PORTS, Netns};
 use serde_json::Value;
 use system::lock::lock_endpoint;

@@ -12,10 +12,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cni::{Code, Command, Error};
+use cni_protocol::{Code, Command, Error};
 use model::LockMode;
 use model::errno::is_temporary;
-use plugin::delegate;
+use plugin_process::delegate;
 use serde_json::Value;
 use system::file::copy_identity;
 use system::lock::{self, lock_file};
@@ -148,8 +148,8 @@ impl Runtime {
         delegate::find(&self.path, plugin_name).is_ok()
     }
 
-    /// Executes a plugin and returns its stdout. `command` is the name of a [`cni::Command`], or cnm's extension
-    /// [`cni::REPAIR`].
+    /// Executes a plugin and returns its stdout. `command` is the name of a [`cni_protocol::Command`], or cnm's extension
+    /// [`cni_protocol::REPAIR`].
     ///
     /// # Errors
     /// If the plugin cannot be executed, or reports an error. The plugin's name and the command are added to the

@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::path::{Component, Path, PathBuf};
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use linux::{Linux, SandboxError, named_netns};
 use model::{Kernel, KernelError, LinkName, Netns};
 use sha2::{Digest, Sha512};

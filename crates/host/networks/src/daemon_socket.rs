@@ -60,13 +60,13 @@ pub(crate) struct OnDemandDaemon {
 
 /// Returns the daemons that plugins start on demand: the resolver and the DHCP daemon.
 pub(crate) fn on_demand_daemons() -> [OnDemandDaemon; 2] {
-    let resolver = dns::Directory::unlocked().socket();
+    let resolver = resolver_client::Directory::unlocked().socket();
     let dhcp = dhcp::default_socket();
     [
         OnDemandDaemon {
-            name: dns::PROGRAM,
+            name: resolver_client::PROGRAM,
             socket: resolver,
-            ping: (dns::PING, Framing::Shutdown),
+            ping: (resolver_client::PING, Framing::Shutdown),
             is_needed: || true,
         },
         OnDemandDaemon {
@@ -117,7 +117,8 @@ impl OnDemandDaemon {
 
         let Some(process) = process else { return DaemonHealth::Fine };
         // Never kill the reference plugin's DHCP daemon, which uses the same socket path.
-        let is_cnm_daemon = self.name == dns::PROGRAM || is_own_binary(&process.path("exe")).unwrap_or(false);
+        let is_cnm_daemon =
+            self.name == resolver_client::PROGRAM || is_own_binary(&process.path("exe")).unwrap_or(false);
         if is_cnm_daemon && process.end(Signal::SIGKILL).is_ok() { DaemonHealth::Hung } else { DaemonHealth::Fine }
     }
 }

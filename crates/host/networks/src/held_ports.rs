@@ -6,12 +6,12 @@
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
-use cni::Error;
-use libcni::cache::Attachment;
-use libcni::configuration::NetworkConfig;
-use libcni::endpoint::{Locator, NetnsState};
-use libcni::plugin_chain::network_of;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::endpoint::{Locator, NetnsState};
+use cni_runtime::plugin_chain::network_of;
+use cni_runtime::runtime::Runtime;
 use netfilter::{HostFirewall, Redirection};
 
 /// A published port and its container.

@@ -2,7 +2,7 @@
 //! Docker.
 //!
 //! This crate parses no command line. Each operation takes its options as arguments, and returns what it has done.
-//! It passes warnings to the handler in the caller's [`libcni::runtime::Runtime`]. Only [`watch`] writes a log.
+//! It passes warnings to the handler in the caller's [`cni_runtime::runtime::Runtime`]. Only [`watch`] writes a log.
 //!
 //! The modules are layered: each imports only modules that come after it in this table.
 //!

@@ -3,7 +3,7 @@
 use std::env;
 use std::io::{self, ErrorKind};
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use system::process::is_root;
 use system::user_namespace::is_in_user_namespace;
 

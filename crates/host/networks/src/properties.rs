@@ -1,8 +1,8 @@
 //! Derives a network's properties from its CNI configuration, mostly in Docker's terms: the driver, the scope, the IPAM
 //! driver and the address families.
 
-use libcni::configuration::NetworkConfig;
-use libcni::plugin_kind::PluginKind;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::plugin_kind::PluginKind;
 use model::Family;
 
 /// The name of the interface in a container's network namespace if the user does not specify one.

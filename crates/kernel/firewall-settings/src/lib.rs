@@ -14,8 +14,8 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use cni::Error;
-use cni::json::{Json, Node, same_key};
+use cni_protocol::Error;
+use cni_protocol::json::{Json, Node, same_key};
 use model::{ACCEPT_PUBLISHED_PORTS, KernelError};
 use system::text;
 

@@ -18,7 +18,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use cni::Error;
+use cni_protocol::Error;
 use linux::routing_table::Packet;
 use netfilter::Conntrack;
 use netfilter::tracer::Stop;

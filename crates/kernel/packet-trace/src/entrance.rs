@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use cni::Error;
+use cni_protocol::Error;
 use linux::neighbour::{Entry, ListedEntry};
 use linux::{Injector, Linux};
 use model::{Kernel, Link, LinkKind, Mac};

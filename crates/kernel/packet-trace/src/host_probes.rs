@@ -14,7 +14,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use cni::Error;
+use cni_protocol::Error;
 use linux::Injector;
 use linux::neighbour::ListedEntry;
 use model::Link;

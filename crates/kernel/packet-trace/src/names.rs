@@ -9,9 +9,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use cni::Error;
-use dns::ResolvConf;
+use cni_protocol::Error;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use resolver_client::ResolvConf;
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 

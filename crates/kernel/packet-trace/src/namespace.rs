@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, UdpSocket};
 use std::{fs, io};
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use ipnet::IpNet;
 use linux::neighbour::{self, Entry, ListedEntry};
 use linux::routing_table::{ChosenRoute, Packet, RoutingTable};

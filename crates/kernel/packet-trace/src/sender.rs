@@ -7,7 +7,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use cni::Error;
+use cni_protocol::Error;
 use linux::Injector;
 use linux::neighbour::Entry;
 use model::{Link, LinkKind, Mac, Vxlan, is_endpoint_group, is_shared_group};

@@ -7,7 +7,7 @@
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
-use cni::Error;
+use cni_protocol::Error;
 use model::Link;
 use netfilter::tracer::{Event, HookPoint, Pattern, Stop, Tracer};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};

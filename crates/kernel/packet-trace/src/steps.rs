@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 
-use cni::Error;
+use cni_protocol::Error;
 use netfilter::tracer::{Action, HookPoint, Layer, Position};
 
 use crate::diagnosis::{policy, routing};

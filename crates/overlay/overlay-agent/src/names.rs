@@ -13,10 +13,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dns::{Directory, RemoteEntry};
 use model::KernelError;
 use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use resolver_client::{Directory, RemoteEntry};
 use tokio::sync::Notify;
 use tracing::warn;
 

@@ -58,6 +58,6 @@ pub(crate) fn migrate_firewall(firewall: &mut HostFirewall) -> Result<(), Kernel
 
 /// Converts the files that list the DNS names of other hosts' containers. 0.1.0-beta keeps one file per network,
 /// whereas later versions keep one file per host.
-pub(crate) fn migrate_dns_names(directory: &dns::Directory) -> io::Result<()> {
+pub(crate) fn migrate_dns_names(directory: &resolver_client::Directory) -> io::Result<()> {
     directory.migrate_remote_names().map_err(io::Error::other)
 }

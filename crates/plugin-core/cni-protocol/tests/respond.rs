@@ -5,7 +5,9 @@
 use std::cell::RefCell;
 use std::io;
 
-use cni::{AddResult, Attachment, Code, Command, Error, Interface, Plugin, REPAIR, Reply, Request, Version, respond};
+use cni_protocol::{
+    AddResult, Attachment, Code, Command, Error, Interface, Plugin, REPAIR, Reply, Request, Version, respond,
+};
 use proptest::prelude::*;
 
 /// A plugin that records its calls.
@@ -48,7 +50,7 @@ impl Plugin for Fake {
         let mut result = AddResult { interfaces: vec![interface], ..AddResult::default() };
         if self.addresses {
             let address = "10.1.2.3/24".parse().map_err(|_| Error::internal("address"))?;
-            result.ips.push(cni::Ip { address, gateway: None, interface: Some(0) });
+            result.ips.push(cni_protocol::Ip { address, gateway: None, interface: Some(0) });
         }
         Ok(result)
     }
@@ -94,7 +96,7 @@ fn compact(reply: &Reply) -> String {
     assert_eq!(reply.stderr, "", "nothing on stderr");
     let stdout = match reply.stdout.as_str() {
         "" => String::new(),
-        text => cni::json::Json::parse(text.as_bytes()).expect("JSON on stdout").to_string(),
+        text => cni_protocol::json::Json::parse(text.as_bytes()).expect("JSON on stdout").to_string(),
     };
     format!("{} {stdout}", reply.exit)
 }
@@ -226,10 +228,10 @@ fn unreadable_or_long_stdin_is_an_error() {
     };
     let reply = respond(&Fake::default(), &variable, &mut || Err(io::Error::other("boo")));
     assert_eq!(compact(&reply), r#"1 {"code":5,"msg":"error reading from stdin: boo"}"#);
-    let large = format!("{{\"name\":\"n\"}}{}", " ".repeat(cni::MAX_INPUT));
+    let large = format!("{{\"name\":\"n\"}}{}", " ".repeat(cni_protocol::MAX_INPUT));
     let expected = r#"1 {"code":6,"msg":"error unmarshall network config: the configuration on stdin is longer than 8388608 bytes (8 MiB)"}"#;
     assert_eq!(outcome("DEL", &large), expected);
-    assert_eq!(outcome("DEL", &large[..cni::MAX_INPUT]), "0 ");
+    assert_eq!(outcome("DEL", &large[..cni_protocol::MAX_INPUT]), "0 ");
 }
 
 #[test]
@@ -321,7 +323,7 @@ fn request(conf: &str) -> Request {
         netns_override: false,
         is_repair: false,
         stdin: conf.as_bytes().to_vec(),
-        conf: cni::json::Json::parse(conf.as_bytes()).expect("JSON"),
+        conf: cni_protocol::json::Json::parse(conf.as_bytes()).expect("JSON"),
         network: "n".into(),
         version: Version::V1_0_0,
     }
@@ -383,7 +385,7 @@ proptest! {
         let reply = respond(&fake, &variable, &mut || Ok(if raw { stdin.clone() } else { conf.clone() }));
         prop_assert_eq!(reply.stderr.is_empty(), !command.is_empty());
         if reply.exit == 0 {
-            prop_assert!(reply.stdout.is_empty() || cni::json::Json::parse(reply.stdout.as_bytes()).is_ok());
+            prop_assert!(reply.stdout.is_empty() || cni_protocol::json::Json::parse(reply.stdout.as_bytes()).is_ok());
         } else {
             prop_assert_eq!(reply.exit, 1);
             let error = Error::from_delegate(reply.stdout.as_bytes(), b"", "exit status 1");

@@ -1,7 +1,7 @@
 //! Turns kernel errors into helpful CNI errors. If configuring a link, an address or a route fails with a well-known
 //! error, the user is told the usual cause and how to fix it.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::errno::{EACCES, EADDRINUSE, EHOSTUNREACH, EINVAL, ENETUNREACH};
 use model::{Change, KernelError, Link, LinkKind, Netns};
 

@@ -9,7 +9,7 @@
 
 use std::collections::HashSet;
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use model::{Kernel, Link, LinkKind, Owner, SearchResult, network_group};
 
 /// Returns the container interfaces (endpoints) that are connected to `network`, or to any network if it is `None`.

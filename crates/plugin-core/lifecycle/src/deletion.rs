@@ -1,6 +1,6 @@
 //! Deletes links of the host. A link that does not exist any more is no error.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::errno::ENODEV;
 use model::{Change, Kernel, Link, LinkName, Netns, leaving_group};
 

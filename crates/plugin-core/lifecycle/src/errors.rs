@@ -3,7 +3,7 @@
 
 use std::fmt::Display;
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use model::{Change, Kernel, KernelError, Netns};
 
 /// The error code for a difference that CHECK has found. The CNI spec lets plugins define their own codes from 100

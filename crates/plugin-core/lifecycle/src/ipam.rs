@@ -1,6 +1,6 @@
 //! The interface through which ADD, DEL and the other CNI commands call an IPAM plugin.
 
-use cni::{AddResult, Attachment, Error};
+use cni_protocol::{AddResult, Attachment, Error};
 
 /// An IPAM plugin, bound to the current CNI request. Each method calls the plugin, and returns the plugin's error.
 pub trait Ipam {

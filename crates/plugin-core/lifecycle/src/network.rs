@@ -12,7 +12,7 @@
 //!
 //! The parameter `name` is always the network's name.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::{
     ALL_LINKS, EndpointLinks, HostLock, Kernel, Link, LinkKind, LinkLifetime, LinkName, LockMode, LockableKernel,
     Netns, Network, Owner, SearchResult, SharedResource, leaving_group, network_group, shared_group,

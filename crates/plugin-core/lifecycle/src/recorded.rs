@@ -4,7 +4,7 @@
 //! From prevResult, these commands learn the container's interface, its MAC address, and its network namespace (the
 //! *sandbox*). The parameter `owner` identifies the container and the interface for which the plugin was called.
 
-use cni::{AddResult, Code, Error, Interface};
+use cni_protocol::{AddResult, Code, Error, Interface};
 use model::{Driver, Isolation, Kernel, Mac, Netns, Owner, Resource};
 
 /// Returns prevResult (`previous`), and fails if the runtime has not passed it.

@@ -4,7 +4,7 @@
 //! queues changes, such as new addresses and routes, until [`Session::flush`] sends them in one batch for each network
 //! namespace: the host's and the container's (the *sandbox*).
 
-use cni::Error;
+use cni_protocol::Error;
 use model::errno::{EAFNOSUPPORT, EEXIST, ENOENT, EOPNOTSUPP, EROFS};
 use model::{Change, Kernel, KernelError, Link, LinkKind, LinkName, LinkSpec, Mac, Netns, Owner, Sysctl};
 

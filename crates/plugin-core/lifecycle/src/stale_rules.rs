@@ -19,7 +19,7 @@
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
-use cni::Error;
+use cni_protocol::Error;
 use model::{
     HostLock, Kernel, Link, LinkKind, LockMode, LockableKernel, Netns, Owner, OwnerTag, RuleOwner, RuleOwnerId,
     SearchResult, is_endpoint_group, is_shared_group, leaving_group, network_group, shared_group,

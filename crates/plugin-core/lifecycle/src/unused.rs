@@ -3,7 +3,7 @@
 //! The functions need only the network's name. So they also work after the network's configuration was deleted, when no
 //! plugin's DEL or GC can be called any more.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::{
     ALL_LINKS, HostLock, Kernel, Link, LinkKind, LockMode, LockableKernel, Netns, Owner, SearchResult, network_group,
 };

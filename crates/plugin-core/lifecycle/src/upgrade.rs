@@ -1,7 +1,7 @@
 //! Lets CHECK accept networks that 0.1.0-alpha and 0.1.0-beta have created. Such networks may lack the policy routing
 //! rules and `unreachable` routes of later releases.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::{Kernel, SharedResource};
 
 /// Removes the policy routing rules and `unreachable` routes from `resources`, the list of objects that CHECK expects,

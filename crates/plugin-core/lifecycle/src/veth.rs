@@ -1,6 +1,6 @@
 //! Finds the host's end of a veth pair, given the end in the sandbox (the container's network namespace).
 
-use cni::Error;
+use cni_protocol::Error;
 use model::{Kernel, Link, LinkKind, LinkName, Netns};
 
 /// Returns the host's end of a veth pair whose other end is `sandbox_end`, a link of the sandbox. `None` if

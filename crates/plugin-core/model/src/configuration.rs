@@ -2,8 +2,8 @@
 
 use std::ops::RangeInclusive;
 
-use cni::json::Node;
-use cni::{Command, Error, Request};
+use cni_protocol::json::Node;
+use cni_protocol::{Command, Error, Request};
 
 use crate::{Backend, Context, Mac, Route};
 
@@ -148,7 +148,7 @@ pub fn may_replace_gateway(request: &Request, route: &Route) -> bool {
 
     // Ignore parse errors: the IPAM plugin has already accepted `ipam.routes`, and may use another format for it.
     let entries = request.ipam().ok().flatten().and_then(|ipam| ipam.list("routes").ok()).unwrap_or_default();
-    let mut configured = entries.iter().filter_map(|entry| cni::Route::parse(entry).ok());
+    let mut configured = entries.iter().filter_map(|entry| cni_protocol::Route::parse(entry).ok());
     route.gateway.is_some() && configured.any(|entry| entry.dst.prefix_len() == 0 && entry.gw == route.gateway)
 }
 

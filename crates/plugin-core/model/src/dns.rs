@@ -1,5 +1,5 @@
 //! The interface through which the plugin `dnsname` registers a container's names with the host's DNS server, so that
-//! other containers can resolve them. `dns::HostDns` implements the trait [`DnsServer`].
+//! other containers can resolve them. `resolver_client::HostDns` implements the trait [`DnsServer`].
 
 use std::net::IpAddr;
 

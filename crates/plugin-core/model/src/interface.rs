@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use cni::{AddResult, Error, Ip};
+use cni_protocol::{AddResult, Error, Ip};
 use ipnet::IpNet;
 
 pub use crate::routing::route::Dad;
@@ -54,7 +54,7 @@ pub fn has_family(ips: &[Ip], family: Family) -> bool {
 
 /// Returns whether a route from an IPAM result is a default route for this address family.
 #[must_use]
-pub fn is_default_route(route: &cni::Route, family: Family) -> bool {
+pub fn is_default_route(route: &cni_protocol::Route, family: Family) -> bool {
     route.dst.prefix_len() == 0 && Family::of(route.dst.addr()) == family
 }
 
@@ -135,7 +135,7 @@ const SCOPE_LINK: u8 = 253;
 ///
 /// The next hop is the route's `gw`. A route without `gw` uses the first gateway in `ips` that has the route's address
 /// family, unless the route's scope says that the destination is on the link.
-fn next_hop(route: &cni::Route, ips: &[Ip]) -> Option<IpAddr> {
+fn next_hop(route: &cni_protocol::Route, ips: &[Ip]) -> Option<IpAddr> {
     if route.gw.is_none() && route.scope.is_some_and(|scope| scope >= SCOPE_LINK) {
         return None;
     }
@@ -146,13 +146,13 @@ fn next_hop(route: &cni::Route, ips: &[Ip]) -> Option<IpAddr> {
 /// Returns whether a route from an IPAM result leads out of the network: it is a default route, or its next hop is a
 /// gateway in `ips`. Internal networks omit such routes.
 #[must_use]
-pub fn leaves_network(route: &cni::Route, ips: &[Ip]) -> bool {
+pub fn leaves_network(route: &cni_protocol::Route, ips: &[Ip]) -> bool {
     next_hop(route, ips).is_some_and(|hop| ips.iter().any(|ip| ip.gateway == Some(hop))) || route.dst.prefix_len() == 0
 }
 
 /// Converts a route from an IPAM result to the route that is sent to the kernel.
-fn kernel_route(route: &cni::Route, ips: &[Ip]) -> Route {
-    let cni::Route { dst, priority, table, scope, mtu, advmss, .. } = *route;
+fn kernel_route(route: &cni_protocol::Route, ips: &[Ip]) -> Route {
+    let cni_protocol::Route { dst, priority, table, scope, mtu, advmss, .. } = *route;
     Route { priority, table, scope, mtu, advmss, ..Route::new(dst, next_hop(route, ips)) }
 }
 
@@ -167,11 +167,14 @@ mod tests {
             gateway: "10.1.2.1".parse().ok(),
             interface: None,
         };
-        let route = |scope| cni::Route { scope, ..cni::Route::new("203.0.113.0/24".parse().expect("a network"), None) };
+        let route = |scope| cni_protocol::Route {
+            scope,
+            ..cni_protocol::Route::new("203.0.113.0/24".parse().expect("a network"), None)
+        };
         let hop = |scope| next_hop(&route(scope), std::slice::from_ref(&ip));
         assert_eq!((hop(None), hop(Some(0))), (ip.gateway, ip.gateway));
         assert_eq!((hop(Some(253)), hop(Some(254))), (None, None));
-        let own = cni::Route { gw: "10.1.2.9".parse().ok(), ..route(Some(253)) };
+        let own = cni_protocol::Route { gw: "10.1.2.9".parse().ok(), ..route(Some(253)) };
         assert_eq!(next_hop(&own, std::slice::from_ref(&ip)), own.gw);
     }
 }

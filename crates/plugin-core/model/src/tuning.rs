@@ -4,8 +4,8 @@
 //! connection to one network) has its own file. The file has the format of the reference plugin, with one more key,
 //! `cnm`, from which GC learns to which network the file belongs. The reference plugin ignores that key.
 
-use cni::Error;
-use cni::json::{Json, Node};
+use cni_protocol::Error;
+use cni_protocol::json::{Json, Node};
 
 use crate::{Change, Link, LinkName, Mac, Owner, OwnerTag};
 

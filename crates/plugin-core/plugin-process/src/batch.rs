@@ -9,8 +9,8 @@
 
 use std::io::{self, BufRead, Write};
 
-use cni::json::{Json, Node};
-use cni::{Plugin, respond};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{Plugin, respond};
 
 /// The command-line argument that makes a plugin process answer many CNI calls from stdin, instead of a single call.
 pub const BATCH_ARGUMENT: &str = "--batch";

@@ -11,12 +11,12 @@ use std::net::IpAddr;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use cni::{Code, Error, Request};
-use dns::HostDns;
+use cni_protocol::{Code, Error, Request};
 use lifecycle::{Failures, Problems, Scope};
 use linux::{Linux, Sandbox, SandboxError};
 use model::errno::is_temporary;
 use model::{Context, Isolation, Kernel, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET, Owner};
+use resolver_client::HostDns;
 use system::socket::{self, Framing};
 
 use crate::delegate::refuse_to_be_ipam;

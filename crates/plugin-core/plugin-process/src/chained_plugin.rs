@@ -6,7 +6,7 @@
 
 use std::marker::PhantomData;
 
-use cni::{AddResult, Attachment, Error, Plugin, Request};
+use cni_protocol::{AddResult, Attachment, Error, Plugin, Request};
 use lifecycle::{Failures, add_chained, check_chained, check_needs, del_chained, gc_chained, repair_chained};
 use linux::{Linux, Sandbox};
 use model::{Chained, Isolation};

@@ -13,8 +13,8 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cni::json::{Json, Node};
-use cni::{AddResult, Attachment, Command, Error, Plugin, REPAIR, Request};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{AddResult, Attachment, Command, Error, Plugin, REPAIR, Request};
 use lifecycle::Ipam;
 use model::plugin_kind::PluginKind;
 use system::file::copy_identity;

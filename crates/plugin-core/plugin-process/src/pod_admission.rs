@@ -11,7 +11,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cni::{Code, Error, Request};
+use cni_protocol::{Code, Error, Request};
 use model::Owner;
 use model::pod_admission::{ADMIT, DONE, NAMESPACES, NETWORK, PREPARE, RECORD_PREFIX, RECORDS, REFRESH, SOCKET};
 use system::file::{self, Access, Durability};

@@ -23,7 +23,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use cni::{Attachment, Error};
+use cni_protocol::{Attachment, Error};
 use lifecycle::Failures;
 use model::{Cleanup, Kernel, Owner, OwnerTag, PluginRules};
 use system::file::{self, Access, Durability, file_names};

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Read, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
-use cni::{Code, Error, MAX_INPUT, Plugin, Reply, respond};
+use cni_protocol::{Code, Error, MAX_INPUT, Plugin, Reply, respond};
 
 use crate::batch::{BATCH_ARGUMENT, serve_batch};
 

@@ -1,6 +1,6 @@
 //! Tests that CHECK reports the changes of other programs.
 
-use cni::AddResult;
+use cni_protocol::AddResult;
 use fake_kernel::Fault;
 
 use crate::failures::Failures;

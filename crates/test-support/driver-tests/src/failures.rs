@@ -20,7 +20,7 @@ impl Failures {
     }
 
     /// Returns the value of a result. Adds a failure if it is an error.
-    pub fn expect_ok<T>(&mut self, what: &str, result: Result<T, cni::Error>) -> Option<T> {
+    pub fn expect_ok<T>(&mut self, what: &str, result: Result<T, cni_protocol::Error>) -> Option<T> {
         result.map_err(|error| self.0.push(format!("{what}: {error}"))).ok()
     }
 

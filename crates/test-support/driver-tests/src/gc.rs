@@ -1,6 +1,6 @@
 //! Tests which attachments GC removes, also after an error or a kill.
 
-use cni::AddResult;
+use cni_protocol::AddResult;
 use fake_kernel::Fault;
 
 use crate::case::Case;

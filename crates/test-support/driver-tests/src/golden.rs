@@ -19,8 +19,8 @@ use std::fmt::{Debug, Write};
 use std::fs;
 use std::path::Path;
 
-use cni::json::{Json, Node, same_key};
-use cni::{AddResult, COMMON_KEYS, Command, Ip, Request, Version};
+use cni_protocol::json::{Json, Node, same_key};
+use cni_protocol::{AddResult, COMMON_KEYS, Command, Ip, Request, Version};
 use fake_kernel::FakeKernel;
 use model::{
     Address, Chained, Change, Context, Driver, Host, Join, Kernel, LinkKind, LinkName, LinkSpec, Mac, Netns, Route,
@@ -76,7 +76,7 @@ pub fn del_accepts_invalid_configurations<C: Chained>(directory: &Path, cases: &
 
 /// Checks that a plugin's list of keys has all keys of the cases, and only keys that the plugin reads. It reads a key
 /// if `parse` rejects `[7]` as its value, because no key has this type.
-fn check_keys(directory: &Path, keys: &[&str], parse: &dyn Fn(&Request) -> Result<(), cni::Error>) {
+fn check_keys(directory: &Path, keys: &[&str], parse: &dyn Fn(&Request) -> Result<(), cni_protocol::Error>) {
     let mut unread = keys.to_vec();
     for case in fs::read_dir(directory).unwrap() {
         let request = request(&case.unwrap().path(), Command::Add);
@@ -102,7 +102,7 @@ fn check_keys(directory: &Path, keys: &[&str], parse: &dyn Fn(&Request) -> Resul
 }
 
 /// Compares the result of `describe` for each case with the expected file, or writes the files.
-fn compare(directory: &Path, min_cases: usize, describe: &dyn Fn(&Path) -> Result<String, cni::Error>) {
+fn compare(directory: &Path, min_cases: usize, describe: &dyn Fn(&Path) -> Result<String, cni_protocol::Error>) {
     let mut cases: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     cases.sort();
     assert!(cases.len() >= min_cases, "only {} cases in {}", cases.len(), directory.display());
@@ -129,7 +129,7 @@ fn compare(directory: &Path, min_cases: usize, describe: &dyn Fn(&Path) -> Resul
 }
 
 /// Returns what a driver describes for a case, with one line for each resource.
-fn describe_driver<D: Driver>(case: &Path, host: &dyn Host) -> Result<String, cni::Error> {
+fn describe_driver<D: Driver>(case: &Path, host: &dyn Host) -> Result<String, cni_protocol::Error> {
     let overlay_agent = |_: &str| fs::read_to_string(case.join("overlay-agent.json")).or_else(|_| answer_of_agent());
     let context = Context { overlay_agent: &overlay_agent, ..context(host) };
     let driver = D::parse(&request(case, Command::Add), &context)?;
@@ -158,7 +158,7 @@ fn describe_driver<D: Driver>(case: &Path, host: &dyn Host) -> Result<String, cn
 }
 
 /// Returns what a chained plugin describes for a case, with one line for each resource.
-fn describe_chained_plugin<C: Chained>(case: &Path) -> Result<String, cni::Error> {
+fn describe_chained_plugin<C: Chained>(case: &Path) -> Result<String, cni_protocol::Error> {
     let request = request(case, Command::Add);
     let prev_result = request.prev_result()?.unwrap_or_default();
     let mut kernel = host_after_previous_plugins(case, &prev_result);

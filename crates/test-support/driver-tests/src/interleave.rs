@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 
-use cni::{AddResult, Attachment, Command, Error};
+use cni_protocol::{AddResult, Attachment, Command, Error};
 use fake_kernel::{FakeKernel, Fault, Faults, FaultyKernel, SandboxId};
 use lifecycle::Ipam;
 use model::{LockMode, LockableKernel};

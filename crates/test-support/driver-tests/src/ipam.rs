@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use cni::{AddResult, Attachment, Error, Ip, Route};
+use cni_protocol::{AddResult, Attachment, Error, Ip, Route};
 use fake_kernel::Faults;
 use lifecycle::Ipam;
 use model::KernelError;

@@ -1,6 +1,6 @@
 //! Kills ADD and DEL after each call, and checks that the next DEL or GC removes everything.
 
-use cni::AddResult;
+use cni_protocol::AddResult;
 use fake_kernel::Fault;
 
 use crate::failures::Failures;

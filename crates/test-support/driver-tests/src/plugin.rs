@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::ops::Deref;
 
-use cni::{AddResult, Attachment, Command, Error, Interface, Request};
+use cni_protocol::{AddResult, Attachment, Command, Error, Interface, Request};
 use fake_kernel::{FakeKernel, FaultyKernel};
 use lifecycle::Ipam;
 use model::{Chained, Context, Driver, Kernel, LinkKind, LinkSpec, Mac, Netns, Owner, Peer};

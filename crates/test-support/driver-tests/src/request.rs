@@ -2,8 +2,8 @@
 
 use std::io;
 
-use cni::json::Json;
-use cni::{Command, Request, Version};
+use cni_protocol::json::Json;
+use cni_protocol::{Command, Request, Version};
 use model::{Backend, Context, FIREWALL_LAYOUT, Host, Owner};
 
 /// `CNI_CONTAINERID` of the container whose attachment is tested.

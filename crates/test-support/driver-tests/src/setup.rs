@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use cni::AddResult;
+use cni_protocol::AddResult;
 use fake_kernel::FakeKernel;
 
 use crate::case::Case;

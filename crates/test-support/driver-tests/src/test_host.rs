@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::net::IpAddr;
 
-use cni::{AddResult, Attachment, Command, Error};
+use cni_protocol::{AddResult, Attachment, Command, Error};
 use fake_kernel::{FakeKernel, Fault, Faults, FaultyKernel, SandboxId};
 use lifecycle::Ipam;
 use model::{Change, Kernel, LinkName, LockableKernel, Netns};

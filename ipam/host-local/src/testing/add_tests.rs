@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use cni::{AddResult, Code, Command, Error, Plugin};
+use cni_protocol::{AddResult, Code, Command, Error, Plugin};
 
 use super::{request, reservations};
 use crate::{DUPLICATE, HostLocal, OCCUPIED, OUT_OF_RANGE};

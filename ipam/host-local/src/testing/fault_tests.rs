@@ -23,7 +23,7 @@ fn sets() -> Vec<RangeSet> {
         .to_vec()
 }
 
-fn add<F: FileSystem>(store: &Store<F>, container: &str) -> Result<usize, cni::Error> {
+fn add<F: FileSystem>(store: &Store<F>, container: &str) -> Result<usize, cni_protocol::Error> {
     allocate(
         &mut store.lock()?,
         &sets(),
@@ -35,7 +35,7 @@ fn add<F: FileSystem>(store: &Store<F>, container: &str) -> Result<usize, cni::E
     .map(|ips| ips.len())
 }
 
-fn del<F: FileSystem>(store: &Store<F>, container: &str) -> Result<(), cni::Error> {
+fn del<F: FileSystem>(store: &Store<F>, container: &str) -> Result<(), cni_protocol::Error> {
     let Some(mut store) = store.lock_existing()? else { return Ok(()) };
     let owner = Owner::new(container, "eth0");
     let owned = store.owned_by(&owner)?;

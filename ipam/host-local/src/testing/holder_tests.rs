@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use cni::{Command, Plugin, Request};
+use cni_protocol::{Command, Plugin, Request};
 use tempfile::TempDir;
 
 use super::add_tests::{DUAL, V4, addresses, conf};

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use cni::json::Json;
-use cni::{Command, Request, Version};
+use cni_protocol::json::Json;
+use cni_protocol::{Command, Request, Version};
 
 use crate::address::Address;
 use crate::boot::Boot;
@@ -26,7 +26,7 @@ use crate::store::{Paths, Store};
 /// A request with this configuration, for the interface eth0.
 pub(crate) fn request(command: Command, container: &str, conf: &str) -> Request {
     let conf = Json::parse(conf.as_bytes()).expect("a configuration");
-    let root = cni::json::Node::root(&conf);
+    let root = cni_protocol::json::Node::root(&conf);
     let network = root.text("name").expect("text").unwrap_or("net").to_owned();
     let version = root.text("cniVersion").expect("text").map(|text| Version::from_text(text).expect("known"));
     Request {
@@ -48,7 +48,7 @@ pub(crate) fn request(command: Command, container: &str, conf: &str) -> Request 
 /// Returns a STATUS request that asks for all problems, as `cnm status` sends it.
 pub(crate) fn status_request(conf: &str) -> Request {
     let mut request = request(Command::Status, "", conf);
-    request.conf.set(cni::ALL_PROBLEMS, true.into());
+    request.conf.set(cni_protocol::ALL_PROBLEMS, true.into());
     request
 }
 

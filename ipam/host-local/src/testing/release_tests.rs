@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use cni::{Attachment, Code, Command, Error, Plugin};
+use cni_protocol::{Attachment, Code, Command, Error, Plugin};
 
 use super::add_tests::{DUAL, V4, add, addresses, conf, del};
 use super::{request, reservations};

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::thread;
 
 use crate::support::{OURS, Random, addresses, call, conf, reference, reservations};
-use cni::json::Json;
+use cni_protocol::json::Json;
 
 /// Text that is added to the object `ipam`, and the value of `CNI_ARGS`.
 const CASES: &[(&str, &str)] = &[
@@ -44,7 +44,7 @@ const CASES: &[(&str, &str)] = &[
 
 /// The values of a result that must be equal.
 fn parts(result: &Json) -> Vec<String> {
-    let root = cni::json::Node::root(result);
+    let root = cni_protocol::json::Node::root(result);
     let mut parts = addresses(result);
     for (list, keys) in [("ips", ["gateway", "interface"]), ("routes", ["dst", "gw"])] {
         for entry in root.list(list).expect("a list") {

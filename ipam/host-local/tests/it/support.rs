@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
 
-use cni::json::{Json, Node};
+use cni_protocol::json::{Json, Node};
 
 /// The plugin under test: the example `host-local`, which cargo builds before the tests.
 pub(crate) static OURS: LazyLock<&str> = LazyLock::new(|| {

@@ -5,7 +5,7 @@
 mod golden;
 
 use bandwidth::Limiter;
-use cni::{AddResult, Attachment, Command};
+use cni_protocol::{AddResult, Attachment, Command};
 use driver_tests::{
     CONTAINER, Case, DUAL, FOREIGN_VETH, Tamper, TestSetup, TestedChainedPlugin, TestedPlugin,
     check_reports_every_tamper, link_named, owner, repair_restores_every_tamper, test_hosts,

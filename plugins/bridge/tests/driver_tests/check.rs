@@ -1,6 +1,6 @@
 //! CHECK after another program has changed something: its error must name the object.
 
-use cni::{AddResult, Command};
+use cni_protocol::{AddResult, Command};
 use driver_tests::{
     CONTAINER, Case, Tamper, check_reports_every_tamper, link_named, owner, repair_restores_every_tamper,
 };

@@ -79,5 +79,5 @@ fn add_and_status_fail_if_the_server_is_not_installed() {
     assert_eq!(host.state(), before);
     let error =
         lifecycle::check_needs(&mut host.kernel, vec![model::Need::DnsServer], lifecycle::Problems::OfAdd).unwrap_err();
-    assert_eq!(error.code, cni::Code::NotAvailable);
+    assert_eq!(error.code, cni_protocol::Code::NotAvailable);
 }

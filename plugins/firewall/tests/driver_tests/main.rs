@@ -6,7 +6,7 @@ mod golden;
 
 use std::cell::RefCell;
 
-use cni::Command;
+use cni_protocol::Command;
 use driver_tests::{
     CONTAINER, Case, DUAL, FOREIGN_VETH, Tamper, TestSetup, TestedChainedPlugin, check_reports_every_tamper,
     link_named, owner, repair_restores_every_tamper, test_hosts,

@@ -1,7 +1,7 @@
 //! The links that a macvlan network has on the host: VLAN interfaces, the dummy interface of an internal network, and
 //! the host's own macvlan.
 
-use cni::AddResult;
+use cni_protocol::AddResult;
 use driver_tests::{CONTAINER, DelInput, link_named};
 use fake_kernel::Fault;
 use model::{Change, Kernel, LinkKind, LinkSpec, MacvlanMode, Netns, RouteLookup};
@@ -61,7 +61,7 @@ fn add_names_the_kernel_option_for_missing_vlan_and_dummy_interfaces() {
         let before = host.state();
         host.add_sandbox(CONTAINER);
         let error = host.add(CONTAINER, Fault::Never).result.unwrap_err();
-        assert!(error.details.contains(option) && error.code == cni::Code::UnsupportedField, "{error}");
+        assert!(error.details.contains(option) && error.code == cni_protocol::Code::UnsupportedField, "{error}");
         host.destroy_sandbox(CONTAINER);
         assert_eq!(before, host.state());
     }
@@ -104,7 +104,10 @@ fn add_names_the_interface_that_has_the_vlan_already() {
     let before = host.state();
     let error = host.add(CONTAINER, Fault::Never).result.unwrap_err();
     assert_eq!(error.msg, "master: VLAN 10 of up0 already exists as the interface vlan10");
-    assert_eq!((error.details.as_str(), error.code), ("set the key `master` to vlan10", cni::Code::InvalidConfig));
+    assert_eq!(
+        (error.details.as_str(), error.code),
+        ("set the key `master` to vlan10", cni_protocol::Code::InvalidConfig)
+    );
     assert_eq!(before, host.state());
 }
 

@@ -6,7 +6,7 @@ mod golden;
 
 use std::cell::RefCell;
 
-use cni::{AddResult, Command};
+use cni_protocol::{AddResult, Command};
 use driver_tests::{
     CONTAINER, Case, DUAL, Tamper, TestSetup, TestedChainedPlugin, check_reports_every_tamper, link_named, owner,
     repair_restores_every_tamper, test_hosts,
@@ -41,7 +41,7 @@ impl TestSetup for PortmapSetup {
     /// The previous plugin has given the link its addresses.
     fn prepare_sandbox(kernel: &mut FakeKernel, prev_result: &AddResult) {
         let eth0 = link_named("eth0");
-        let add = |ip: &cni::Ip| Change::AddAddress(eth0.clone(), Address::without_dad(ip.address));
+        let add = |ip: &cni_protocol::Ip| Change::AddAddress(eth0.clone(), Address::without_dad(ip.address));
         let changes: Vec<Change> =
             prev_result.ips.iter().map(add).chain([Change::Up(link_named("eth0"), true)]).collect();
         kernel.apply(Netns::Sandbox, &changes).into_iter().collect::<Result<(), _>>().unwrap();

@@ -4,7 +4,7 @@
 
 mod golden;
 
-use cni::AddResult;
+use cni_protocol::AddResult;
 use driver_tests::{
     CONTAINER, Case, DUAL, Tamper, TestSetup, TestedChainedPlugin, check_reports_every_tamper, link_named,
     repair_restores_every_tamper,
@@ -30,7 +30,7 @@ impl TestSetup for SbrSetup {
     fn prepare_sandbox(kernel: &mut FakeKernel, prev_result: &AddResult) {
         let eth0 = link_named("eth0");
         let link = kernel.link(Netns::Sandbox, &eth0).unwrap().unwrap().index;
-        let add = |ip: &cni::Ip| Change::AddAddress(eth0.clone(), Address::without_dad(ip.address));
+        let add = |ip: &cni_protocol::Ip| Change::AddAddress(eth0.clone(), Address::without_dad(ip.address));
         let mut changes: Vec<Change> = prev_result.ips.iter().map(add).collect();
         changes.push(Change::Up(eth0.clone(), true));
         let gateway = prev_result.ips[0].gateway;

@@ -2,7 +2,7 @@
 
 mod golden;
 
-use cni::{AddResult, Attachment, Command};
+use cni_protocol::{AddResult, Attachment, Command};
 use driver_tests::{
     CONTAINER, Case, DUAL, Tamper, TestSetup, TestedChainedPlugin, check_reports_every_tamper, link_named,
     repair_restores_every_tamper,

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::path::Path;
 
 use agent_protocol::{AdmitRequest, HostSubnets, LinkSettings, Request, Response};
-use cni::Command;
+use cni_protocol::Command;
 use fake_kernel::FakeKernel;
 use model::{
     Address, Change, Context, Driver, FIREWALL_LAYOUT, Kernel, LinkKind, LinkName, LinkSpec, Mac, Netns, Route,
@@ -43,7 +43,7 @@ fn an_encrypted_network_is_refused_with_the_name_of_the_missing_module() {
 
 /// Parses a configuration with all keys that concern the agent, against a mock agent with a fixed response. Also
 /// returns the request that the agent received.
-fn parse_with_agent(response: &Response) -> (Result<Overlay, cni::Error>, serde_json::Value) {
+fn parse_with_agent(response: &Response) -> (Result<Overlay, cni_protocol::Error>, serde_json::Value) {
     let conf = r#"{"cniVersion": "1.1.0", "name": "web", "type": "vxlan-overlay", "vni": 94, "port": 4790,
         "encrypted": true, "ingress": true, "isGateway": true, "runtimeConfig": {"ips": ["10.94.9.9"]},
         "ipam": {"type": "host-local", "subnet": "10.94.0.0/16"}}"#;
@@ -107,7 +107,7 @@ fn request_and_responses_match_agent_protocol() {
 
     let problem = Problem::error("what", "remedy");
     let error = parse_with_agent(&Response::Refused { error: problem }).0.unwrap_err();
-    assert_eq!(error, cni::Error::config("what").with_details("remedy"));
+    assert_eq!(error, cni_protocol::Error::config("what").with_details("remedy"));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use agent_protocol::CONFIG_FILE;
-use cni::{Code, Command, Error};
+use cni_protocol::{Code, Command, Error};
 use driver_tests::TestSetup;
 use fake_kernel::FakeKernel;
 use model::{Context, Driver};

@@ -1,7 +1,7 @@
 use std::net::IpAddr;
 
 use cnm_tests::{Host, eventually};
-use dns::RemoteEntry;
+use resolver_client::RemoteEntry;
 
 use super::*;
 use crate::testing::while_unreadable;

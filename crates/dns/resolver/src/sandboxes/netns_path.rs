@@ -4,7 +4,7 @@ use std::os::fd::AsFd;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
-use dns::SandboxFile;
+use resolver_client::SandboxFile;
 use system::file::file_names;
 
 use crate::redirection::in_sandbox;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use dns::SandboxFile;
+use resolver_client::SandboxFile;
 
 use crate::handler::Handler;
 use crate::inherited_sockets::InheritedSockets;

@@ -12,7 +12,7 @@ use networks::connect::target::Selector;
 
 use super::candidates;
 use super::parsers::{KeyValues, parse_args, parse_capabilities, parse_csv_options, unsupported};
-use libcni::cache::Object;
+use cni_runtime::cache::Object;
 
 pub(super) const CONNECT_HELP: &str = "\
 Options of the interface (--driver-opt):

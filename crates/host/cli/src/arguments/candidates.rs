@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use clap_complete::CompletionCandidate;
 use linux::named_netns;
 
-use libcni::container;
-use libcni::runtime::Runtime;
+use cni_runtime::container;
+use cni_runtime::runtime::Runtime;
 use networks::new_network::Driver;
 use networks::store;
 

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use clap::Args;
 use clap_complete::ArgValueCandidates;
-use cni::Error;
+use cni_protocol::Error;
+use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
-use libcni::runtime::Runtime;
 
 use super::candidates;
 use super::parsers::{

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use libcni::cache::Object;
+use cni_runtime::cache::Object;
 use networks::new_network::Route;
 
 /// The `KEY=VALUE` pairs in one command-line argument.

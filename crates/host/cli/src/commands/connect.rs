@@ -1,12 +1,12 @@
 //! `cnm connect`, `cnm disconnect` and `cnm check`, which run the CNI commands ADD, DEL and CHECK for a sandbox (a
 //! network namespace). `networks::connect` calls the plugins; this file passes the arguments and formats the output.
 
-use cni::{AddResult, Error};
-use libcni::cache::Attachment;
-use libcni::endpoint::Locator;
-use libcni::plugin_chain::parse_result;
-use libcni::port_mapping::PortMapping;
-use libcni::runtime::Runtime;
+use cni_protocol::{AddResult, Error};
+use cni_runtime::cache::Attachment;
+use cni_runtime::endpoint::Locator;
+use cni_runtime::plugin_chain::parse_result;
+use cni_runtime::port_mapping::PortMapping;
+use cni_runtime::runtime::Runtime;
 use networks::connect::target::Selector;
 use networks::connect::{self, Checked, ConnectOptions, DisconnectOptions, Disconnected, mistakes};
 use networks::default_drop::ufw_advice_for;
@@ -150,7 +150,7 @@ fn result_text(style: Style, heading: &str, sandbox: &str, result: &AddResult) -
 
 #[cfg(test)]
 mod tests {
-    use cni::{Interface, Ip, Route};
+    use cni_protocol::{Interface, Ip, Route};
 
     use super::*;
 

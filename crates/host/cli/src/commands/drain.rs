@@ -4,12 +4,12 @@
 //! containers that serve the port.
 
 use agent_protocol::Request;
-use cni::{Code, Error};
-use libcni::cache::Attachment;
-use libcni::container;
-use libcni::endpoint::Locator;
-use libcni::runtime::Runtime;
-use libcni::sandbox::Sandbox;
+use cni_protocol::{Code, Error};
+use cni_runtime::cache::Attachment;
+use cni_runtime::container;
+use cni_runtime::endpoint::Locator;
+use cni_runtime::runtime::Runtime;
+use cni_runtime::sandbox::Sandbox;
 use model::Owner;
 use networks::cluster::agent;
 use serde::Deserialize;

@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use agent_protocol::status::Status;
-use cni::Error;
-use libcni::cache::Attachment;
-use libcni::configuration::NetworkConfig;
-use libcni::container;
-use libcni::endpoint::{Locator, NetnsState};
-use libcni::metadata::Origin;
-use libcni::parallel;
-use libcni::plugin_chain::network_of;
-use libcni::port_mapping::PortMapping;
-use libcni::repair::{RepairMode, repair};
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::container;
+use cni_runtime::endpoint::{Locator, NetnsState};
+use cni_runtime::metadata::Origin;
+use cni_runtime::parallel;
+use cni_runtime::plugin_chain::network_of;
+use cni_runtime::port_mapping::PortMapping;
+use cni_runtime::repair::{RepairMode, repair};
+use cni_runtime::runtime::Runtime;
 use linux::Linux;
 use networks::cluster::agent;
 use networks::ingress::has_ingress;

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 
 use agent_protocol::CONFIG_FILE;
 use clap_complete::Shell;
-use cni::Error;
-use libcni::runtime::{DEFAULT_CNI_PATH, Runtime, multicall_binary_path};
+use cni_protocol::Error;
+use cni_runtime::runtime::{DEFAULT_CNI_PATH, Runtime, multicall_binary_path};
 use networks::privileges::require_root;
 use networks::remove::uninstall::STATE_DIRECTORIES;
 use networks::store::podman::DRIVERS;
@@ -110,7 +110,10 @@ fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result
     let mut files = vec![
         // Install cnm's DNS server, `cnm-resolver`, in the plugin directory, where the plugin `dnsname` searches for
         // it. Install it before the plugins, because the new `dnsname` needs the same version of `cnm-resolver`.
-        Item::Binary { source: plugin_binary.with_file_name(dns::PROGRAM), path: plugin_dir.join(dns::PROGRAM) },
+        Item::Binary {
+            source: plugin_binary.with_file_name(resolver_client::PROGRAM),
+            path: plugin_dir.join(resolver_client::PROGRAM),
+        },
         Item::Plugins { source: plugin_binary.clone(), directory: plugin_dir, names: plugin_names },
         Item::Drivers { source: plugin_binary.with_file_name("cnm"), directory: driver_dir, names: driver_names },
     ];

@@ -8,14 +8,14 @@
 //!
 //! An *endpoint* is one container's connection to a network. CNI calls it an attachment.
 
-use cni::{Code, Error};
-use libcni::cache::Attachment;
-use libcni::configuration::{NetworkConfig, find_exact_network, find_network};
-use libcni::endpoint::{Locator, NetnsState};
-use libcni::id::short_id;
-use libcni::metadata::Origin;
-use libcni::runtime::Runtime;
-use libcni::sandbox::short_name;
+use cni_protocol::{Code, Error};
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::{NetworkConfig, find_exact_network, find_network};
+use cni_runtime::endpoint::{Locator, NetnsState};
+use cni_runtime::id::short_id;
+use cni_runtime::metadata::Origin;
+use cni_runtime::runtime::Runtime;
+use cni_runtime::sandbox::short_name;
 use networks::cluster::definitions;
 use networks::create::remote_overlays::{self, is_remote_overlay};
 use networks::properties::{driver, scope};

@@ -4,8 +4,8 @@
 
 use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
 use agent_protocol::{OverlayDefinition, Vni};
-use cni::Error;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::runtime::Runtime;
 use networks::cluster::{agent, definitions};
 use problem::Problem;
 use serde::Serialize;

@@ -1,11 +1,11 @@
 //! `cnm prune`: removes the links, firewall rules and address reservations of deleted containers. Also removes the
 //! networks that no container uses.
 
-use cni::Error;
-use libcni::cache::Attachment;
-use libcni::configuration::NetworkConfig;
-use libcni::runtime::Runtime;
-use libcni::sandbox::short_name;
+use cni_protocol::Error;
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::runtime::Runtime;
+use cni_runtime::sandbox::short_name;
 use networks::remove::prune::{self, PruneOptions, Report};
 use networks::remove::remove_unused;
 use serde_json::{Value, json};

@@ -4,13 +4,13 @@
 //! `networks::repair` checks and repairs each attachment (a container's connection to one network). This module calls
 //! it and formats the outcomes. In the output, an attachment is called a "connection".
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
+use cni_runtime::cache::Attachment;
+use cni_runtime::container;
+use cni_runtime::endpoint::Locator;
+use cni_runtime::repair::RepairMode;
+use cni_runtime::runtime::Runtime;
 use docker_driver::Containers;
-use libcni::cache::Attachment;
-use libcni::container;
-use libcni::endpoint::Locator;
-use libcni::repair::RepairMode;
-use libcni::runtime::Runtime;
 use networks::repair::{self, Outcome, advice};
 use networks::store;
 use serde_json::{Value, json};

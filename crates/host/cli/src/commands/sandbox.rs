@@ -4,7 +4,7 @@
 
 use std::io;
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use linux::named_netns;
 use networks::connect::name_files;
 use networks::remove::IfInUse;
@@ -13,9 +13,9 @@ use serde_json::json;
 
 use crate::inspect::endpoints_json;
 use crate::output::{Output, Style};
-use libcni::cache::Attachment;
-use libcni::runtime::Runtime;
-use libcni::sandbox::Sandbox;
+use cni_runtime::cache::Attachment;
+use cni_runtime::runtime::Runtime;
+use cni_runtime::sandbox::Sandbox;
 
 /// Creates a named network namespace, for `cnm sandbox create NAME`.
 ///

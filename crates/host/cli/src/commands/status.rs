@@ -4,9 +4,9 @@
 //! include *findings* (problems, warnings, and lists of what was and was not examined) and *probes* (test packets,
 //! which show whether containers can connect to the outside, and whether published ports can be reached).
 
-use cni::Error;
+use cni_protocol::Error;
+use cni_runtime::runtime::Runtime;
 use docker_driver::Containers;
-use libcni::runtime::Runtime;
 use networks::default_drop;
 use networks::status::{self, Findings, NetworkReport, NetworkStatus};
 use networks::trace::probes::{ProbedConnection, Probes};

@@ -2,8 +2,8 @@
 //!
 //! The crate `networks` runs the trace. This file passes the arguments to it, and formats its report as text and JSON.
 
-use cni::Error;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::runtime::Runtime;
 use model::Family;
 use networks::trace::{self, Continuation, TraceOptions};
 use packet_trace::{Cause, Protocol, Report, StepKind, Verdict};

@@ -7,8 +7,8 @@
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
-use cni::{Code, Error};
-use libcni::runtime::Runtime;
+use cni_protocol::{Code, Error};
+use cni_runtime::runtime::Runtime;
 use networks::connect::name_files;
 use networks::privileges::require_root;
 use networks::remove::revert_to_reference::{RevertReport, revert_to_reference};

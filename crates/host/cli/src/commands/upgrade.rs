@@ -6,9 +6,9 @@
 use std::io;
 use std::path::Path;
 
-use cni::Error;
-use libcni::repair::RepairMode;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::repair::RepairMode;
+use cni_runtime::runtime::Runtime;
 use networks::default_drop::default_drop_chains;
 use networks::repair::mark_endpoints::mark_endpoints;
 use networks::upgrade::{FirewallUpgrade, find_cut_off_networks};

@@ -8,8 +8,8 @@ use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use cni::Error;
-use libcni::plugin_choice::UNIQUE_PLUGIN;
+use cni_protocol::Error;
+use cni_runtime::plugin_choice::UNIQUE_PLUGIN;
 use networks::repair::mark_endpoints::REPLACED;
 use system::file::{self, copy_identity};
 use system::programs::is_own_binary;

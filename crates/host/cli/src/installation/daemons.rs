@@ -10,7 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cni::Error;
+use cni_protocol::Error;
 use system::daemon::{UPGRADE_INTERVAL, has_systemd};
 use system::file::is_same_file;
 use system::programs::{is_own_binary, is_own_daemon};
@@ -87,7 +87,7 @@ impl OldDaemon {
     fn of_process(process: RunningProcess) -> Option<Self> {
         let mut program = deleted_binary(&process)?;
         let kind = match program.file_name()?.to_str()? {
-            dns::PROGRAM => DaemonKind::Resolver,
+            resolver_client::PROGRAM => DaemonKind::Resolver,
             "overlay-agent" => DaemonKind::Agent,
             "dhcp" | "cnm-plugins" if process.arguments().first()? == "daemon" => DaemonKind::Dhcp,
             _ => return None,
@@ -140,7 +140,7 @@ impl OldDaemon {
         // Start the new resolver while the old one still runs. The new resolver takes over the sockets, and then
         // terminates the old process.
         if *kind == DaemonKind::Resolver && process.shares_namespace("user") {
-            return dns::start_resolver(program).map_err(io::Error::other);
+            return resolver_client::start_resolver(program).map_err(io::Error::other);
         }
         // Here, the old resolver runs in a different user namespace than this process, so it belongs to a rootless
         // user. Start the new resolver as that user, and in the old resolver's namespaces.

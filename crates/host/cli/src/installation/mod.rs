@@ -18,7 +18,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use cni::Error;
+use cni_protocol::Error;
 use networks::repair::mark_endpoints::REPLACED;
 use serde::{Deserialize, Serialize};
 use system::file;

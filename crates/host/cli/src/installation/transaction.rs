@@ -10,7 +10,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, symlink};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use cni::Error;
+use cni_protocol::Error;
 use system::file;
 
 /// The staging subdirectory. It holds the new files, and the old files for a rollback.

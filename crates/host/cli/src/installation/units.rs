@@ -4,8 +4,8 @@
 use std::io;
 use std::path::Path;
 
-use cni::Error;
-use libcni::runtime::DEFAULT_CNI_PATH;
+use cni_protocol::Error;
+use cni_runtime::runtime::DEFAULT_CNI_PATH;
 use system::process::{self, Call};
 use system::programs;
 

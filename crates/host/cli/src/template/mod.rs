@@ -12,7 +12,7 @@ mod time;
 
 use std::sync::Arc;
 
-use cni::Error;
+use cni_protocol::Error;
 use gotmpl::{MissingKey, Template, TemplateError, Value as GoValue};
 use regex_lite::Regex;
 use serde_json::{Map, Value};

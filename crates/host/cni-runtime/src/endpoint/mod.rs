@@ -17,7 +17,7 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use linux::{Linux, Sandbox, SandboxError, named_netns};
 use model::{Kernel, KernelError, Link, LinkKind, LinkName, Netns, OwnerTag, SearchResult, leaving_group};
 use serde_json::Value;

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use cni::json::Node;
+use cni_protocol::json::Node;
 use serde_json::json;
 
 use crate::configuration::NetworkConfig;

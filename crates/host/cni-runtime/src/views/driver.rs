@@ -3,8 +3,8 @@
 
 use std::net::IpAddr;
 
-use cni::Error;
-use cni::json::Node;
+use cni_protocol::Error;
+use cni_protocol::json::Node;
 use model::Family;
 
 use crate::configuration::{NetworkConfig, Plugin};

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use cni::Error;
-use cni::json::{Json, Node};
+use cni_protocol::Error;
+use cni_protocol::json::{Json, Node};
 use ipnet::IpNet;
 
 use crate::configuration::{NetworkConfig, Plugin};

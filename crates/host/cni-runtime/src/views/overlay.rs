@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cni::Error;
-use cni::json::Node;
+use cni_protocol::Error;
+use cni_protocol::json::Node;
 use ipnet::IpNet;
 
 use crate::configuration::NetworkConfig;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use agent_protocol::status::Status;
 use agent_protocol::{CONFIG_FILE, ProblemJson, Request};
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use model::{FIREWALL_LAYOUT, OVERLAY_AGENT_SOCKET};
 use problem::Problem;
 use serde::de::DeserializeOwned;
@@ -25,7 +25,7 @@ pub const PROGRAM: &str = "overlay-agent";
 /// # Errors
 /// [`Code::NotAvailable`] if the agent does not answer, and a configuration error if the agent refuses the request.
 pub fn ask<T: DeserializeOwned>(request: &Request) -> Result<T, Error> {
-    let response = plugin::ask_overlay_agent(&json!(request).to_string())
+    let response = plugin_process::ask_overlay_agent(&json!(request).to_string())
         .map_err(|error| Error::new(Code::NotAvailable, format!("overlay-agent does not answer: {error}")))?;
     let response: Value = serde_json::from_str(&response).map_err(invalid_response)?;
     match serde_json::from_value::<ProblemJson>(response["error"].clone()).map(Problem::from) {

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use agent_protocol::token::Token;
 use agent_protocol::{AGENT_PORT, CONFIG_FILE};
-use cni::Error;
+use cni_protocol::Error;
 use model::{OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};

@@ -13,13 +13,13 @@ use std::net::IpAddr;
 use std::time::SystemTime;
 
 use agent_protocol::{CreateFlags, Creator, Difference, OverlayDefinition, Request, VXLAN_PORT};
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::metadata::Origin;
+use cni_runtime::plugin_kind::PluginKind;
+use cni_runtime::runtime::Runtime;
+use cni_runtime::views::OverlaySettings;
 use ipnet::IpNet;
-use libcni::configuration::NetworkConfig;
-use libcni::metadata::Origin;
-use libcni::plugin_kind::PluginKind;
-use libcni::runtime::Runtime;
-use libcni::views::OverlaySettings;
 use model::default_host_prefix;
 use serde::Deserialize;
 

@@ -1,8 +1,8 @@
 //! Explains subnet conflicts of the built-in network `bridge`, whose fixed subnet may overlap a subnet that the host
 //! already uses.
 
-use cni::Error;
-use libcni::configuration::NetworkConfig;
+use cni_protocol::Error;
+use cni_runtime::configuration::NetworkConfig;
 
 use crate::store::subnets::{find_overlap, of_host};
 

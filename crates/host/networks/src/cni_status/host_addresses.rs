@@ -5,14 +5,14 @@
 
 use std::net::IpAddr;
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use linux::Linux;
 use model::{Family, Kernel, Netns};
 
 use crate::new_network::error::NetworkError;
 use crate::new_network::options::replace_key_with_option;
-use libcni::configuration::NetworkConfig;
-use libcni::runtime::is_rootless_podman;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::runtime::is_rootless_podman;
 
 /// Fails if the host lacks an address that the configuration names.
 ///

@@ -8,10 +8,10 @@ pub(crate) mod host_addresses;
 pub(crate) mod safety_keys;
 pub(crate) mod unknown_keys;
 
-use cni::{ALL_PROBLEMS, Code, Command, Error, OWN_IPAM_ONLY, Version};
-use libcni::configuration::{NetworkConfig, Plugin};
-use libcni::runtime::{ContainerVariables, Runtime};
-use libcni::version_response::parse_supported_versions;
+use cni_protocol::{ALL_PROBLEMS, Code, Command, Error, OWN_IPAM_ONLY, Version};
+use cni_runtime::configuration::{NetworkConfig, Plugin};
+use cni_runtime::runtime::{ContainerVariables, Runtime};
+use cni_runtime::version_response::parse_supported_versions;
 use serde_json::{Value, json};
 use system::process::is_root;
 

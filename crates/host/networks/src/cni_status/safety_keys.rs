@@ -1,12 +1,12 @@
 //! Finds the keys that should protect a network, but are empty, repeated or in the wrong place. The plugins cannot
 //! report these mistakes: each sees only its own keys, after the runtime has dropped repeated ones.
 
-use cni::Error;
-use cni::json::Json;
-use libcni::configuration::{NetworkConfig, Plugin};
-use libcni::plugin_kind::PluginKind;
-use libcni::published_ports::accept_published_ports_of;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_protocol::json::Json;
+use cni_runtime::configuration::{NetworkConfig, Plugin};
+use cni_runtime::plugin_kind::PluginKind;
+use cni_runtime::published_ports::accept_published_ports_of;
+use cni_runtime::runtime::Runtime;
 use model::ACCEPT_PUBLISHED_PORTS;
 
 use crate::new_network::safety_options::{find_conflicting_names, opening_key};

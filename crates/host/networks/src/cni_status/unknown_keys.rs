@@ -1,12 +1,12 @@
 //! Warnings about unknown keys in a configuration. Plugins have to ignore such keys, so a misspelt key has no effect
 //! and causes no error.
 
-use cni::COMMON_KEYS;
-use cni::json::{Node, same_key};
+use cni_protocol::COMMON_KEYS;
+use cni_protocol::json::{Node, same_key};
 
 use crate::text::misspelling::most_similar;
-use libcni::configuration::NetworkConfig;
-use libcni::runtime::Runtime;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::runtime::Runtime;
 
 /// Reports a warning for each key that a plugin of the network does not support. Checks the IPAM plugins, too.
 ///

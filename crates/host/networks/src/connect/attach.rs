@@ -7,12 +7,12 @@
 
 use std::fs::File;
 
-use cni::Error;
-use libcni::cache::{Attachment, Object};
-use libcni::configuration::NetworkConfig;
-use libcni::plugin_chain::{IfnameState, attach, detach};
-use libcni::runtime::{Runtime, lock_network};
-use libcni::sandbox::{self, Sandbox};
+use cni_protocol::Error;
+use cni_runtime::cache::{Attachment, Object};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::plugin_chain::{IfnameState, attach, detach};
+use cni_runtime::runtime::{Runtime, lock_network};
+use cni_runtime::sandbox::{self, Sandbox};
 use model::{Kernel, Link, LockMode, Netns};
 
 use crate::connect::gateway_order::GatewayOrder;

@@ -1,9 +1,9 @@
 //! The options of `cnm connect` that change the network's configuration for one container: `--driver-opt` and
 //! `--gw-priority`.
 
-use cni::Error;
-use libcni::configuration::NetworkConfig;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::runtime::Runtime;
 use model::{Family, Mac};
 use serde_json::{Map, Value, json};
 

@@ -13,12 +13,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::iter::once;
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use linux::Linux;
 use model::{Change, Family, Kernel, LinkName, Netns, Route};
 
-use libcni::cache::Attachment;
-use libcni::sandbox::Sandbox;
+use cni_runtime::cache::Attachment;
+use cni_runtime::sandbox::Sandbox;
 
 use crate::connect::endpoint_options::gateway_priority;
 

@@ -5,9 +5,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 
-use cni::{Code, Error};
-use libcni::container;
-use libcni::port_mapping::PortMapping;
+use cni_protocol::{Code, Error};
+use cni_runtime::container;
+use cni_runtime::port_mapping::PortMapping;
 use linux::Linux;
 use model::{ALL_LINKS, Kernel, Netns};
 use nix::errno::Errno;
@@ -32,7 +32,7 @@ pub(crate) fn check_host_ports(
 ) -> Result<(), Error> {
     // COMPAT(0.1.0-beta): containers that were connected by 0.1.0-beta send DNS queries to their gateway address, so
     // `cnm-resolver` listens on port 53 there. Those sockets must not prevent publishing port 53.
-    let resolver_addresses = dns::gateways()?;
+    let resolver_addresses = resolver_client::gateways()?;
     for mapping in mappings {
         let port = mapping.host_port;
         let protocol = mapping.protocol.as_str();

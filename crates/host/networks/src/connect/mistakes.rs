@@ -10,11 +10,11 @@
 use std::path::Path;
 
 use agent_protocol::{CONFIG_FILE, Request};
-use cni::{Code, Error};
-use libcni::configuration::NetworkConfig;
-use libcni::container;
-use libcni::runtime::Runtime;
-use libcni::sandbox::Sandbox;
+use cni_protocol::{Code, Error};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::container;
+use cni_runtime::runtime::Runtime;
+use cni_runtime::sandbox::Sandbox;
 use serde::de::IgnoredAny;
 
 use crate::cluster::agent;

@@ -9,11 +9,11 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use cni::Version;
-use libcni::cache::Attachment;
-use libcni::plugin_chain::parse_result;
-use libcni::runtime::Runtime;
-use libcni::sandbox::{Sandbox, short_name};
+use cni_protocol::Version;
+use cni_runtime::cache::Attachment;
+use cni_runtime::plugin_chain::parse_result;
+use cni_runtime::runtime::Runtime;
+use cni_runtime::sandbox::{Sandbox, short_name};
 use system::file::{self, Access, Durability};
 use system::user_namespace::is_in_user_namespace;
 

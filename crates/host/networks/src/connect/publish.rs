@@ -5,10 +5,10 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use cni::{Code, Error};
-use libcni::cache::Attachment;
-use libcni::configuration::NetworkConfig;
-use libcni::port_mapping::PortMapping;
+use cni_protocol::{Code, Error};
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::port_mapping::PortMapping;
 
 use crate::connect::host_ports::check_host_ports;
 

@@ -7,12 +7,12 @@
 
 use std::path::Path;
 
-use cni::{Code, Error};
-use libcni::cache::{Attachment, Object};
-use libcni::container;
-use libcni::endpoint::Locator;
-use libcni::runtime::Runtime;
-use libcni::sandbox::{Sandbox, short_name};
+use cni_protocol::{Code, Error};
+use cni_runtime::cache::{Attachment, Object};
+use cni_runtime::container;
+use cni_runtime::endpoint::Locator;
+use cni_runtime::runtime::Runtime;
+use cni_runtime::sandbox::{Sandbox, short_name};
 
 use crate::store;
 
@@ -70,9 +70,9 @@ impl<'a> ResolvedSelector<'a> {
         }
 
         let container_id = selector.id.clone().unwrap_or(container_id);
-        cni::validate_network_name(&network)?;
-        cni::validate_container_id(&container_id)?;
-        selector.ifname.as_deref().map_or(Ok(()), cni::validate_ifname)?;
+        cni_protocol::validate_network_name(&network)?;
+        cni_protocol::validate_container_id(&container_id)?;
+        selector.ifname.as_deref().map_or(Ok(()), cni_protocol::validate_ifname)?;
         Ok(Self { selector, network, sandbox, container_id, container_name, container_ifname })
     }
 

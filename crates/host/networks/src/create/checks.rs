@@ -1,10 +1,10 @@
 //! Checks a new network for invalid settings and for conflicts with other networks, and adds missing subnets.
 
-use cni::{Command, Error, Version};
+use cni_protocol::{Command, Error, Version};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::runtime::{ContainerVariables, Runtime};
+use cni_runtime::views::BandwidthLimit;
 use ipnet::IpNet;
-use libcni::configuration::NetworkConfig;
-use libcni::runtime::{ContainerVariables, Runtime};
-use libcni::views::BandwidthLimit;
 use model::Family;
 use serde_json::json;
 

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use cni::Error;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::runtime::Runtime;
 use model::Family;
 use serde_json::Value;
 

@@ -14,10 +14,10 @@ pub mod settings;
 
 use std::net::IpAddr;
 
-use cni::{Code, Error};
-use libcni::configuration::{NetworkConfig, RESERVED_NETWORK_NAME, find_exact_network};
-use libcni::metadata::Origin;
-use libcni::runtime::Runtime;
+use cni_protocol::{Code, Error};
+use cni_runtime::configuration::{NetworkConfig, RESERVED_NETWORK_NAME, find_exact_network};
+use cni_runtime::metadata::Origin;
+use cni_runtime::runtime::Runtime;
 
 use crate::cluster::definitions;
 use crate::cni_status::default_bridge;
@@ -87,7 +87,7 @@ fn create_with_defaults(
     new.driver = new.driver.with_mode(&new.options)?;
     let driver = new.driver;
     let name = &new.name;
-    cni::validate_network_name(name).map_err(|error| {
+    cni_protocol::validate_network_name(name).map_err(|error| {
         error.with_details(format!("{name:?}: use only a-z, A-Z, 0-9, `_`, `.` and `-`; begin with a letter or digit"))
     })?;
     if flags.scope.as_ref().is_some_and(|scope| scope != "local") && driver != Driver::Overlay {

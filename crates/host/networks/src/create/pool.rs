@@ -5,7 +5,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use cni::Error;
+use cni_protocol::Error;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use model::Family;
 use serde::Deserialize;

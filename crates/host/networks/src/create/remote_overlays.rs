@@ -4,10 +4,10 @@
 //! container is connected to that overlay.
 
 use agent_protocol::{Creator, OverlayDefinition};
-use cni::Error;
-use libcni::configuration::{NetworkConfig, find_network};
-use libcni::plugin_kind::PluginKind;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::configuration::{NetworkConfig, find_network};
+use cni_runtime::plugin_kind::PluginKind;
+use cni_runtime::runtime::Runtime;
 use model::{ACCEPT_PUBLISHED_PORTS, Family};
 
 use crate::cluster::definitions;

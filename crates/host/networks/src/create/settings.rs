@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cni::Error;
+use cni_protocol::Error;
 use serde::Deserialize;
 use serde_json::Value;
 use system::text;

@@ -9,10 +9,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use agent_protocol::Request;
 use agent_protocol::status::Status;
-use cni::Error;
+use cni_protocol::Error;
+use cni_runtime::cache::{Attachment, Cache};
+use cni_runtime::runtime::state_directory;
 use firewall_settings::FILE;
-use libcni::cache::{Attachment, Cache};
-use libcni::runtime::state_directory;
 use model::{Family, Protocol, ingress_addresses};
 use netfilter::{HostFirewall, Redirection};
 use serde::{Serialize, Serializer};

@@ -7,11 +7,11 @@
 //! An overlay's *definition* is only a part of its configuration: the settings that must be equal on all hosts.
 
 use agent_protocol::Difference;
-use cni::Error;
-use libcni::configuration::NetworkConfig;
-use libcni::metadata::Origin;
-use libcni::published_ports;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::metadata::Origin;
+use cni_runtime::published_ports;
+use cni_runtime::runtime::Runtime;
 use model::ACCEPT_PUBLISHED_PORTS;
 use serde_json::{Map, Value, json};
 

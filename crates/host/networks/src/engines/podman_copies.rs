@@ -7,10 +7,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cni::{Code, Error};
-use libcni::configuration::NetworkConfig;
-use libcni::metadata::Origin;
-use libcni::runtime::{Runtime, is_rootless_podman};
+use cni_protocol::{Code, Error};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::metadata::Origin;
+use cni_runtime::runtime::{Runtime, is_rootless_podman};
 use system::file::{self, Access, Durability, is_failed_read};
 
 use crate::cluster::definitions;

@@ -8,9 +8,9 @@
 //!
 //! IPv6 forwarding can be enabled only host-wide, so cnm delays it while Docker is starting.
 
-use cni::{Code, Error};
-use libcni::configuration::NetworkConfig;
-use libcni::runtime::Runtime;
+use cni_protocol::{Code, Error};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::runtime::Runtime;
 use linux::Linux;
 use model::errno::ENOENT;
 use model::{Family, Kernel, Netns};

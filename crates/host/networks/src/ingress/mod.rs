@@ -15,14 +15,14 @@ mod forwarding;
 use std::io;
 use std::path::Path;
 
-use cni::{Code, Command, Error, Version};
-use libcni::cache::Attachment;
-use libcni::configuration::NetworkConfig;
-use libcni::endpoint::Locator;
-use libcni::metadata::Origin;
-use libcni::plugin_chain::{IfnameState, attach, detach, join_errors};
-use libcni::repair::{RepairMode, repair};
-use libcni::runtime::{ContainerVariables, Runtime, lock_network};
+use cni_protocol::{Code, Command, Error, Version};
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::endpoint::Locator;
+use cni_runtime::metadata::Origin;
+use cni_runtime::plugin_chain::{IfnameState, attach, detach, join_errors};
+use cni_runtime::repair::{RepairMode, repair};
+use cni_runtime::runtime::{ContainerVariables, Runtime, lock_network};
 use linux::{Linux, named_netns};
 use model::{LockMode, network_group};
 

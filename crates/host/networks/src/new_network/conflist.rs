@@ -3,8 +3,8 @@
 //! The first plugin is the driver's, such as `bridge`. `portmap`, `firewall`, `bandwidth`, `tuning` and `dnsname`
 //! follow as needed.
 
-use cni::{Error, Version};
-use libcni::id::network_id;
+use cni_protocol::{Error, Version};
+use cni_runtime::id::network_id;
 use model::Family;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
@@ -42,7 +42,7 @@ impl NewNetwork {
     /// # Errors
     /// As [`NewNetwork::conflist`].
     pub(crate) fn conflist_with_ipam(&self, ipam: Option<Value>) -> Result<Conflist, NetworkError> {
-        cni::validate_network_name(&self.name)?;
+        cni_protocol::validate_network_name(&self.name)?;
         if self.dhcp {
             self.check_dhcp()?;
         }

@@ -1,4 +1,4 @@
-//! Edits the JSON of a `.conflist`, a network's list of plugins. Code that only reads a network uses `libcni::views`.
+//! Edits the JSON of a `.conflist`, a network's list of plugins. Code that only reads a network uses `cni_runtime::views`.
 //!
 //! An edited list becomes either the network's file, or one container's copy, which is saved with the container's CNI
 //! result. The *main plugin* is the plugin that creates the container's interface, such as `bridge`.
@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use cni::json::{Json, same_key};
-use cni::{Error, STABLE_ADDRESSES};
-use libcni::configuration::NetworkConfig;
-use libcni::metadata::{CNM, CREATED_BY, DOCKER_ID, PODMAN_ID};
-use libcni::plugin_kind::PluginKind;
+use cni_protocol::json::{Json, same_key};
+use cni_protocol::{Error, STABLE_ADDRESSES};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::metadata::{CNM, CREATED_BY, DOCKER_ID, PODMAN_ID};
+use cni_runtime::plugin_kind::PluginKind;
 use serde_json::{Map, Value, json};
 
 use super::safety_options::opening_key;

@@ -3,7 +3,7 @@
 //! `--driver` needs a main plugin, which creates a container's interface, and `--ipam-driver` needs an IPAM plugin. CNI
 //! has no way to ask a plugin for its role. So this module lists the known plugins by role, to refuse a wrong choice.
 
-use libcni::runtime::Runtime;
+use cni_runtime::runtime::Runtime;
 
 /// The known IPAM plugins. `--driver` refuses these names.
 const IPAM_PLUGINS: [&str; 5] = ["host-local", "host-local-ipam", "static", "dhcp", "whereabouts"];

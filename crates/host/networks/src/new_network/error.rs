@@ -1,6 +1,6 @@
 //! The error type for creating a network. It records the cause, so that each caller can add suitable advice.
 
-use cni::Error;
+use cni_protocol::Error;
 
 /// Why a network cannot be created.
 #[derive(Debug, Clone)]

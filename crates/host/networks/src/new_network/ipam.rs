@@ -6,11 +6,11 @@
 
 use std::net::IpAddr;
 
-use cni::Error;
-use cni::json::{Json, Node};
+use cni_protocol::Error;
+use cni_protocol::json::{Json, Node};
+use cni_runtime::metadata::IPAM_OPTIONS;
+use cni_runtime::views::{AUX_ADDRESSES, IpamConf, StaticAddress};
 use ipnet::IpNet;
-use libcni::metadata::IPAM_OPTIONS;
-use libcni::views::{AUX_ADDRESSES, IpamConf, StaticAddress};
 use model::interface::first_address;
 use model::{Family, default_host_prefix};
 use serde_json::{Value, json};

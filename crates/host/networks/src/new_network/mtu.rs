@@ -6,7 +6,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use libcni::plugin_kind::PluginKind;
+use cni_runtime::plugin_kind::PluginKind;
 use linux::Linux;
 use model::{Kernel, LinkName, Netns};
 use serde_json::{Value, json};

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use cni::Error;
+use cni_protocol::Error;
 
 use self::DefaultValue::{Off, On, Word, ZeroBits};
 use self::Scope::{Cluster, Field, FieldWithHostDefault, Host};

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use cni::Error;
-use libcni::views::BANDWIDTH_KEYS;
+use cni_protocol::Error;
+use cni_runtime::views::BANDWIDTH_KEYS;
 use serde_json::{Map, Value, json};
 
 use super::driver::Driver;
@@ -79,7 +79,7 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
                 if name == INTERFACE_PREFIX {
                     // The value is a prefix for interface names: `net` gives `net0`, `net1` and so on. Check that it
                     // gives a valid name.
-                    cni::validate_ifname(&format!("{value}0")).map_err(context)?;
+                    cni_protocol::validate_ifname(&format!("{value}0")).map_err(context)?;
                 }
             }
             // podman also accepts `isolate=strict`, which additionally blocks networks that are not isolated

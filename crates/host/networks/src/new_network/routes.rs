@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use cni::Error;
+use cni_protocol::Error;
+use cni_runtime::plugin_kind::PluginKind;
 use ipnet::IpNet;
-use libcni::plugin_kind::PluginKind;
 use serde_json::{Value, json};
 
 use super::document::{Conflist, kind_of};

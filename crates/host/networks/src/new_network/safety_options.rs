@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use cni::Error;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::runtime::Runtime;
 use model::ACCEPT_PUBLISHED_PORTS;
 
 use super::driver::Driver;

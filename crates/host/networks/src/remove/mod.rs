@@ -14,14 +14,14 @@ mod unknown;
 
 use std::collections::BTreeSet;
 
-use cni::Error;
-use libcni::cache::Attachment;
-use libcni::configuration::NetworkConfig;
-use libcni::container;
-use libcni::endpoint::Locator;
-use libcni::metadata::Origin;
-use libcni::plugin_chain::{detach, network_of};
-use libcni::runtime::{Runtime, lock_network};
+use cni_protocol::Error;
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::container;
+use cni_runtime::endpoint::Locator;
+use cni_runtime::metadata::Origin;
+use cni_runtime::plugin_chain::{detach, network_of};
+use cni_runtime::runtime::{Runtime, lock_network};
 use linux::Linux;
 use model::{LockMode, Owner};
 use system::progress;

@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cni::{Code, Error};
-use libcni::configuration::NetworkConfig;
-use libcni::endpoint::{Locator, NetnsState};
-use libcni::metadata::Origin;
-use libcni::runtime::Runtime;
+use cni_protocol::{Code, Error};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::endpoint::{Locator, NetnsState};
+use cni_runtime::metadata::Origin;
+use cni_runtime::runtime::Runtime;
 use linux::Linux;
 use system::progress;
 use system::wait::try_wait_until;
@@ -40,7 +40,7 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
 
     // The DNS server `cnm-resolver` has sockets in the containers' namespaces, which keep the namespaces alive. Ask it
     // to close the sockets of deleted containers.
-    dns::close_deleted_sandboxes();
+    resolver_client::close_deleted_sandboxes();
     // Poll instead of waiting for a notification. A macvlan container has no link on the host, so the host gets no
     // notification when that container's namespace is destroyed.
     try_wait_until(DELETION_TIMEOUT, DELETION_INTERVAL, || {
@@ -80,7 +80,7 @@ pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
 /// If there is no such network, or something cannot be removed.
 pub fn prune(runtime: &Runtime, argument: &str, options: &PruneOptions) -> Result<Report, Error> {
     let name = store::network_name(runtime, argument);
-    cni::validate_network_name(&name)?;
+    cni_protocol::validate_network_name(&name)?;
     Pruner::with_lock(runtime, options, &name, |pruner| match store::network(runtime, &name) {
         Ok(network) => pruner.prune_network(&network),
         // The network has no usable configuration, but may have left state behind.

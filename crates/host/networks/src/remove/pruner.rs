@@ -10,15 +10,15 @@
 //!
 //! If a network's configuration was deleted, GC cannot be called. This module then deletes the network's links itself.
 
-use cni::{Command, Error};
-use libcni::cache::Attachment;
-use libcni::configuration::NetworkConfig;
-use libcni::endpoint::Locator;
-use libcni::metadata::Origin;
-use libcni::plugin_chain::{detach, join_errors};
-use libcni::plugin_kind::PluginKind;
-use libcni::runtime::{ContainerVariables, Runtime, lock_network};
-use libcni::sandbox::lock;
+use cni_protocol::{Command, Error};
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::endpoint::Locator;
+use cni_runtime::metadata::Origin;
+use cni_runtime::plugin_chain::{detach, join_errors};
+use cni_runtime::plugin_kind::PluginKind;
+use cni_runtime::runtime::{ContainerVariables, Runtime, lock_network};
+use cni_runtime::sandbox::lock;
 use linux::Linux;
 use model::{LockMode, Owner};
 use serde_json::{Value, json};
@@ -52,8 +52,8 @@ impl Keep {
     /// Parses `ID` or `ID:INTERFACE`. A container id has no colon.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (id, ifname) = text.split_once(':').map_or((text, None), |(id, ifname)| (id, Some(ifname)));
-        cni::validate_container_id(id)
-            .and_then(|()| ifname.map_or(Ok(()), cni::validate_ifname))
+        cni_protocol::validate_container_id(id)
+            .and_then(|()| ifname.map_or(Ok(()), cni_protocol::validate_ifname))
             .map_err(|error| error.to_string())?;
         Ok(Self { container_id: id.to_owned(), ifname: ifname.map(str::to_owned) })
     }

@@ -11,15 +11,15 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use cni::Error;
-use libcni::cache::Attachment;
-use libcni::configuration::NetworkConfig;
-use libcni::container;
-use libcni::endpoint::{LinkState, Locator};
-use libcni::metadata::Origin;
-use libcni::plugin_chain::network_of;
-use libcni::plugin_choice::PluginOrigin;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::container;
+use cni_runtime::endpoint::{LinkState, Locator};
+use cni_runtime::metadata::Origin;
+use cni_runtime::plugin_chain::network_of;
+use cni_runtime::plugin_choice::PluginOrigin;
+use cni_runtime::runtime::Runtime;
 use linux::Linux;
 use model::{Change, ENCRYPTED_UNDERLAY, Kernel, LinkName, Netns, OVERLAY_AGENT_SOCKET, RoutingRule};
 use netfilter::HostFirewall;
@@ -52,7 +52,7 @@ const OWN_STATE: [&str; 7] = [
     "/run/cnm-repaired",
     OVERLAY_AGENT_SOCKET,
     "/run/overlay-agent.lock",
-    libcni::published_ports::APPLIED_VALUES_DIRECTORY,
+    cni_runtime::published_ports::APPLIED_VALUES_DIRECTORY,
     "/run/overlay-agent.drained",
     "/run/docker/plugins/cnm-overlay.sock",
 ];
@@ -175,7 +175,7 @@ pub fn clear_host(runtime: &Runtime) -> Result<Cleared, Error> {
         );
     }
 
-    let resolver = dns::Directory::unlocked();
+    let resolver = resolver_client::Directory::unlocked();
     host_local::delete_all_holders()?;
     OWN_STATE.iter().chain(&LOCK_FILES).map(Path::new).chain([resolver.path()]).try_for_each(delete_path)?;
     Ok(Cleared { networks, has_left_cluster })

@@ -3,12 +3,12 @@
 //! Only a veth on the host reveals such a container. `cnm prune` and `cnm network rm` look for that veth, so that they
 //! do not release the addresses of a running container.
 
-use cni::Error;
-use libcni::cache::Attachment;
-use libcni::configuration::NetworkConfig;
-use libcni::endpoint::recorded_veths;
-use libcni::plugin_kind::PluginKind;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::endpoint::recorded_veths;
+use cni_runtime::plugin_kind::PluginKind;
+use cni_runtime::runtime::Runtime;
 use linux::Linux;
 use model::errno::ENODEV;
 use model::{Kernel, Link, LinkName, Netns};

@@ -1,11 +1,11 @@
 //! Detects that a DHCP server has changed a container's address or routes since ADD. The CNI result that was saved
 //! after ADD is then outdated, so this module builds an updated result for `cnm repair`.
 
-use cni::{AddResult, Code, Error, Ip};
-use libcni::cache::Attachment;
-use libcni::plugin_chain::{network_of, parse_result};
-use libcni::plugin_kind::PluginKind;
-use libcni::runtime::Runtime;
+use cni_protocol::{AddResult, Code, Error, Ip};
+use cni_runtime::cache::Attachment;
+use cni_runtime::plugin_chain::{network_of, parse_result};
+use cni_runtime::plugin_kind::PluginKind;
+use cni_runtime::runtime::Runtime;
 use model::interface::addresses_of;
 
 /// The error code with which CHECK reports a difference from the expected state.

@@ -6,8 +6,8 @@
 //! network directory changes. systemd misses changes that happen while the command is running, so `cnm repair --watch`
 //! makes the comparison, too.
 
-use cni::Error;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::runtime::Runtime;
 
 use crate::engines::podman_copies::{self, is_saved, outdated, overlays};
 use crate::remove::{IfInUse, remove_network};

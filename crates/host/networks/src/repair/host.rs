@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use cni::Error;
+use cni_protocol::Error;
 use linux::Linux;
 use model::{Kernel, Netns, RuleOwnerId};
 use netfilter::{GatewayRedirection, HostFirewall};
@@ -41,7 +41,7 @@ pub(crate) fn delete_stale_rules(is_selected: &dyn Fn(&RuleOwnerId) -> bool) -> 
     // `GatewayRedirection` is the nftables table that redirects DNS queries for gateway addresses to `cnm-resolver`. If
     // the resolver's control socket does not exist, no resolver is running, so the table is stale. A running resolver
     // keeps the table up to date itself.
-    if matches!(Listener::at(&dns::Directory::unlocked().socket()), Listener::Absent) {
+    if matches!(Listener::at(&resolver_client::Directory::unlocked().socket()), Listener::Absent) {
         GatewayRedirection::delete()?;
     }
     let owners = lifecycle::delete_selected_stale_rules(&mut Linux::open(None)?, is_selected)?;

@@ -16,15 +16,15 @@ pub mod mark_endpoints;
 
 use std::collections::HashSet;
 
-use cni::Error;
-use libcni::cache::Attachment;
-use libcni::configuration::NetworkConfig;
-use libcni::endpoint::{LinkState, Locator, NetnsState};
-use libcni::metadata::Origin;
-use libcni::parallel;
-use libcni::repair::{RepairMode, RepairReport};
-use libcni::runtime::Runtime;
-use libcni::sandbox::{lock, short_name};
+use cni_protocol::Error;
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
+use cni_runtime::metadata::Origin;
+use cni_runtime::parallel;
+use cni_runtime::repair::{RepairMode, RepairReport};
+use cni_runtime::runtime::Runtime;
+use cni_runtime::sandbox::{lock, short_name};
 use linux::Linux;
 use model::Kernel;
 use serde_json::json;
@@ -241,7 +241,7 @@ fn repair_attachment(
         Some(changed) => (changed.attachment, Some(changed.difference)),
         None => (attachment, None),
     };
-    let mut report = libcni::repair::repair(runtime, locator, &attachment, mode)?;
+    let mut report = cni_runtime::repair::repair(runtime, locator, &attachment, mode)?;
     // If the DHCP lease has changed, report that as a difference, and write the new lease into the saved result.
     // `cnm repair --watch` (`HostOnly`) skips this step, so CHECK keeps reporting the changed lease until the user runs
     // `cnm repair`.

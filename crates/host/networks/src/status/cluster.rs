@@ -4,7 +4,7 @@
 
 use agent_protocol::Vni;
 use agent_protocol::status::{Host, Status};
-use libcni::configuration::NetworkConfig;
+use cni_runtime::configuration::NetworkConfig;
 use problem::{Problem, Severity};
 
 use super::findings::Findings;

@@ -6,12 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cni::Error;
-use libcni::cache::Attachment;
-use libcni::container::describe;
-use libcni::endpoint::{Locator, NetnsState};
-use libcni::repair::RepairMode;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::cache::Attachment;
+use cni_runtime::container::describe;
+use cni_runtime::endpoint::{Locator, NetnsState};
+use cni_runtime::repair::RepairMode;
+use cni_runtime::runtime::Runtime;
 use linux::Linux;
 use system::message::and_more;
 

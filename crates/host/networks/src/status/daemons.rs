@@ -1,8 +1,8 @@
 //! The part of `cnm status` that checks cnm's daemons and systemd units on this host, except `overlay-agent`.
 
-use cni::Error;
-use libcni::configuration::NetworkConfig;
-use libcni::metadata::Origin;
+use cni_protocol::Error;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::metadata::Origin;
 use problem::{Problem, Severity};
 use serde::Serialize;
 use system::daemon::has_systemd;

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use cni::Error;
+use cni_protocol::Error;
 use problem::Problem;
 use system::programs;
 

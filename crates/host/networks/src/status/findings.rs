@@ -1,6 +1,6 @@
 //! Collects the problems that `cnm status` finds, and lists which checks it has run or skipped.
 
-use cni::Error;
+use cni_protocol::Error;
 use problem::{Problem, Severity};
 use serde::{Serialize, Serializer};
 

@@ -3,17 +3,17 @@
 //! For example, the reference plugin `bridge` silently ignores `"internal": true`, so its containers are not isolated.
 //! `cnm status` reports such keys.
 
-use cni::Error;
-use cni::json::Node;
-use libcni::cache::Attachment;
-use libcni::configuration::NetworkConfig;
-use libcni::container::describe;
-use libcni::endpoint::Locator;
-use libcni::metadata::Origin;
-use libcni::own_keys::{self, Purpose};
-use libcni::plugin_chain::network_of;
-use libcni::plugin_choice::has_foreign_link;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_protocol::json::Node;
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::container::describe;
+use cni_runtime::endpoint::Locator;
+use cni_runtime::metadata::Origin;
+use cni_runtime::own_keys::{self, Purpose};
+use cni_runtime::plugin_chain::network_of;
+use cni_runtime::plugin_choice::has_foreign_link;
+use cni_runtime::runtime::Runtime;
 use problem::{Problem, Severity};
 use system::message::and_more;
 

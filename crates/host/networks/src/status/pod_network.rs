@@ -3,8 +3,8 @@
 
 use std::io::ErrorKind;
 
-use cni::Error;
-use libcni::configuration::NetworkConfig;
+use cni_protocol::Error;
+use cni_runtime::configuration::NetworkConfig;
 use pod_routes::{NETWORK, status};
 use problem::{Problem, Severity};
 

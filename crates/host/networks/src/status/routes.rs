@@ -6,9 +6,9 @@
 //! to the container, from the container to the Internet, and back from the Internet. The *gateway link* is the host's
 //! link that has the gateway address, usually the bridge.
 
-use cni::Error;
-use libcni::cache::Attachment;
-use libcni::container::describe;
+use cni_protocol::Error;
+use cni_runtime::cache::Attachment;
+use cni_runtime::container::describe;
 use linux::outside_address;
 use linux::routing_table::{ChosenRoute, Packet, RoutingTable, Source};
 use model::{Family, LinkKind, OwnerTag};

@@ -1,12 +1,12 @@
 //! The checks of `cnm status` for settings that may open a network or its ports against the administrator's intention.
 
-use cni::Error;
-use cni::json::Json;
+use cni_protocol::Error;
+use cni_protocol::json::Json;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::metadata::Origin;
+use cni_runtime::plugin_kind::PluginKind;
+use cni_runtime::published_ports::accept_published_ports_of;
 use firewall_settings::{FILE, FirewallSettings};
-use libcni::configuration::NetworkConfig;
-use libcni::metadata::Origin;
-use libcni::plugin_kind::PluginKind;
-use libcni::published_ports::accept_published_ports_of;
 use model::{ACCEPT_PUBLISHED_PORTS, Family};
 use problem::{Problem, Severity};
 

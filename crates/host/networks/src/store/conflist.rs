@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use cni::Error;
-use libcni::configuration::first_file;
+use cni_protocol::Error;
+use cni_runtime::configuration::first_file;
 use system::file::{self, Access, Durability};
 
 use crate::new_network::Conflist;

@@ -9,11 +9,11 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
+use cni_runtime::configuration::{Directory, NetworkConfig};
+use cni_runtime::id::short_id;
+use cni_runtime::plugin_kind::PluginKind;
 use ipnet::IpNet;
-use libcni::configuration::{Directory, NetworkConfig};
-use libcni::id::short_id;
-use libcni::plugin_kind::PluginKind;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -45,7 +45,7 @@ pub const PLACEHOLDER: &str = "docker-";
 /// The made-up interface name for an IP address that is reserved before its container is connected. A reservation needs
 /// a container id and an interface name. For the made-up container id, see [`PLACEHOLDER`].
 pub const PLACEHOLDER_IFNAME: &str = "address";
-pub use libcni::cache::START_TIMEOUT;
+pub use cni_runtime::cache::START_TIMEOUT;
 
 /// The saved settings of a Docker network that uses the driver `cnm-overlay`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

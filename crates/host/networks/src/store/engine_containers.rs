@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::Path;
 
-use libcni::id::is_prefix_of;
+use cni_runtime::id::is_prefix_of;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use system::file::file_names;

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use system::file::{file_names, is_failed_read};
 
 /// Returns the sorted paths of the `.json` files in a directory. There are none if the directory is missing, or is not

@@ -1,8 +1,8 @@
 //! Maintains the files in which `host-local` remembers each address's *holder*: the container that had it last.
 
-use cni::Error;
+use cni_protocol::Error;
+use cni_runtime::runtime::{Runtime, is_rootless_podman};
 pub use host_local::take_over_holders as take_over;
-use libcni::runtime::{Runtime, is_rootless_podman};
 
 use super::read_networks;
 

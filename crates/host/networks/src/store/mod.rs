@@ -17,12 +17,12 @@ pub(crate) mod unlisted;
 use std::fs;
 use std::path::Path;
 
-use cni::Error;
-use libcni::cache::{Attachment, attached_to};
-use libcni::configuration::{Directory, NetworkConfig, RESERVED_NETWORK_NAME, find_network, read_directory};
-use libcni::id::{SHORT_ID_LENGTH, is_prefix_of, network_id};
-use libcni::metadata::Origin;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::cache::{Attachment, attached_to};
+use cni_runtime::configuration::{Directory, NetworkConfig, RESERVED_NETWORK_NAME, find_network, read_directory};
+use cni_runtime::id::{SHORT_ID_LENGTH, is_prefix_of, network_id};
+use cni_runtime::metadata::Origin;
+use cni_runtime::runtime::Runtime;
 use linux::named_netns;
 use system::process::is_root;
 
@@ -95,7 +95,7 @@ pub fn network_among(runtime: &Runtime, known: &[NetworkConfig], argument: &str)
 /// Use [`network`] where that advice makes no sense, as when removing a network.
 pub fn network_or_suggest_create(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
     // Do not suggest a name that `cnm network create` would refuse.
-    if argument == RESERVED_NETWORK_NAME || cni::validate_network_name(argument).is_err() {
+    if argument == RESERVED_NETWORK_NAME || cni_protocol::validate_network_name(argument).is_err() {
         return network(runtime, argument);
     }
     network_or_advice(

@@ -3,10 +3,10 @@
 //! These networks have no file in cnm's configuration directory: nerdctl and Apptainer use other directories, Nomad and
 //! BuildKit use no files, and Multus stores its networks in the Kubernetes API.
 
-use libcni::cache::Attachment;
-use libcni::configuration::NetworkConfig;
-use libcni::endpoint::{Locator, NetnsState};
-use libcni::runtime::Runtime;
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::endpoint::{Locator, NetnsState};
+use cni_runtime::runtime::Runtime;
 
 /// Adds to `networks` each network that is known only from a saved CNI result. `attachments` lists the saved results,
 /// each with a copy of its network's configuration. Results of deleted containers are ignored.

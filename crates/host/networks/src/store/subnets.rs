@@ -1,10 +1,10 @@
 //! Finds the subnets that networks and the host use, so that a new network gets a free one.
 
-use cni::Error;
+use cni_protocol::Error;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::id::short_id;
+use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
-use libcni::configuration::NetworkConfig;
-use libcni::id::short_id;
-use libcni::runtime::Runtime;
 use linux::Linux;
 use model::{ALL_LINKS, Kernel, Netns};
 

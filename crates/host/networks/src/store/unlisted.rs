@@ -4,10 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use cni::Error;
+use cni_protocol::Error;
+use cni_runtime::configuration::{Directory, NetworkConfig, read_directory};
+use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
-use libcni::configuration::{Directory, NetworkConfig, read_directory};
-use libcni::runtime::Runtime;
 use system::file::{file_names, is_failed_read};
 
 use super::read_networks;

@@ -11,8 +11,8 @@ mod target;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use cni::{Code, Error};
-use libcni::runtime::Runtime;
+use cni_protocol::{Code, Error};
+use cni_runtime::runtime::Runtime;
 use model::Family;
 use packet_trace::{Cause, Container, Namespace, Report, Request, Resolution, Source, Step, StepKind, resolve};
 

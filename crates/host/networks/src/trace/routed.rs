@@ -7,11 +7,11 @@
 
 use std::net::IpAddr;
 
-use cni::Version;
+use cni_protocol::Version;
+use cni_runtime::cache::Attachment;
+use cni_runtime::endpoint::recorded_veths;
+use cni_runtime::plugin_chain::parse_result;
 use ipnet::IpNet;
-use libcni::cache::Attachment;
-use libcni::endpoint::recorded_veths;
-use libcni::plugin_chain::parse_result;
 use model::interface::is_default_route;
 use model::{Family, Link};
 use packet_trace::{Cause, CauseKind, Namespace};

@@ -8,9 +8,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
-use cni::Error;
+use cni_protocol::Error;
+use cni_runtime::configuration::NetworkConfig;
 use ipnet::IpNet;
-use libcni::configuration::NetworkConfig;
 use linux::Linux;
 use model::{Kernel, LinkName, Netns, is_endpoint_group, is_shared_group};
 use netfilter::{HostFirewall, Redirection};

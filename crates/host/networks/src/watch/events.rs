@@ -14,7 +14,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use libcni::cache::Attachment;
+use cni_runtime::cache::Attachment;
 use linux::{HostChange, HostMonitor, Linux};
 use model::{Kernel, Link, LinkKind, LinkName, Netns, Owner, OwnerTag, leaving_group};
 use netfilter::{FirewallChange, FirewallDamage, FirewallMonitor, SandboxChange, SandboxMonitor};

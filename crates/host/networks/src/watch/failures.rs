@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use cni::Error;
+use cni_protocol::Error;
 use model::Owner;
 use system::log;
 

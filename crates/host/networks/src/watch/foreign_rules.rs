@@ -11,10 +11,10 @@
 //! - cnm marks its bridges with a link alias, but the alias stays when `cnm uninstall --restore-plugins` brings the
 //!   reference plugins back.
 
-use cni::Error;
-use libcni::plugin_choice::PluginOrigin;
-use libcni::plugin_kind::PluginKind;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::plugin_choice::PluginOrigin;
+use cni_runtime::plugin_kind::PluginKind;
+use cni_runtime::runtime::Runtime;
 use model::RuleOwnerId;
 
 use crate::store;

@@ -22,8 +22,8 @@ use std::convert::Infallible;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use cni::Error;
-use libcni::runtime::Runtime;
+use cni_protocol::Error;
+use cni_runtime::runtime::Runtime;
 use system::daemon::{UPGRADE_INTERVAL, watch_binary};
 use system::{lock, log};
 
@@ -181,7 +181,7 @@ impl<'a> Watcher<'a> {
         if self.is_first_round {
             self.is_first_round = false;
             let watched = if monitors.watches_firewall() { "the firewall and the links" } else { "the links" };
-            log::info(format!("cnm {} is watching {watched} of this host", cni::OWN_VERSION));
+            log::info(format!("cnm {} is watching {watched} of this host", cni_protocol::OWN_VERSION));
         }
     }
 

@@ -6,11 +6,11 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::SystemTime;
 use std::{fs, io, thread};
 
-use cni::json::Json;
+use cni_protocol::json::Json;
+use cni_runtime::configuration::read_directory;
+use cni_runtime::published_ports::accept_published_ports_of;
+use cni_runtime::runtime::Runtime;
 use firewall_settings::FirewallSettings;
-use libcni::configuration::read_directory;
-use libcni::published_ports::accept_published_ports_of;
-use libcni::runtime::Runtime;
 use model::KernelError;
 use system::daemon::UPGRADE_INTERVAL;
 

@@ -5,7 +5,7 @@
 //! checkpoint and the rules that matched the packet before the next checkpoint. So if a rule has dropped the packet, it
 //! is the last rule of the last hop.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::{is_endpoint_group, is_shared_group};
 use netfilter::tracer::{Action, HookPoint, Layer, MatchedRule, Position};
 

@@ -16,7 +16,7 @@ mod server;
 
 use std::io;
 
-use cni::Error;
+use cni_protocol::Error;
 use model::Link;
 use netfilter::tracer::{HookPoint, Layer, Position};
 use nix::libc::EMSGSIZE;

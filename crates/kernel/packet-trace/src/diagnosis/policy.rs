@@ -7,7 +7,7 @@
 //! As in Kubernetes, a pod is *isolated* if a policy selects it. It then gets only the connections that a policy
 //! allows.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::pod_policy::Direction;
 use netfilter::policy_table::{self, Decision};
 

@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use cni::Error;
+use cni_protocol::Error;
 use linux::routing_table::{Packet, Source};
 use netfilter::tracer::{HookPoint, Layer, Position};
 

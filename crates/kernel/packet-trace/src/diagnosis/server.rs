@@ -5,7 +5,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use cni::Error;
+use cni_protocol::Error;
 
 use super::routing;
 use crate::path::Hop;

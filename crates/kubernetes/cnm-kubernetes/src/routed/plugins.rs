@@ -9,7 +9,7 @@
 //! for other nodes' pods would then take the default route. cnm's `ptp` prevents this by adding `unreachable` routes
 //! for the pod subnets, but other `ptp` plugins do not.
 
-use libcni::runtime::Runtime;
+use cni_runtime::runtime::Runtime;
 use pod_routes::{Advertisement, Mode};
 use problem::{Problem, Severity};
 use serde_json::Value;

@@ -5,12 +5,12 @@
 //! namespace.
 
 use anyhow::Context;
+use cni_runtime::cache::Attachment;
+use cni_runtime::container::describe;
+use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
+use cni_runtime::plugin_chain::detach;
+use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
-use libcni::cache::Attachment;
-use libcni::container::describe;
-use libcni::endpoint::{LinkState, Locator, NetnsState};
-use libcni::plugin_chain::detach;
-use libcni::runtime::Runtime;
 use linux::{Linux, Sandbox};
 use model::{Change, Kernel, LinkName, Netns};
 use pod_routes::NETWORK;
@@ -116,7 +116,7 @@ fn set_mtu(runtime: &Runtime, attachment: &Attachment, netns: &str, mtu: u32) ->
 
     // `cnm repair` resets a pod's MTU to the value in the CNI cache. Hold the sandbox's lock until the cache is
     // updated, so that a concurrent repair cannot restore the old MTU.
-    let _lock = libcni::sandbox::lock(netns)?;
+    let _lock = cni_runtime::sandbox::lock(netns)?;
     let sandbox = Sandbox::open(netns).ok().with_context(|| format!("open {netns}"))?;
     let mut kernel = Linux::open(Some(sandbox))?;
     for (netns, name) in [(Netns::Sandbox, attachment.ifname.clone()), (Netns::Host, attachment.owner().host_link())] {

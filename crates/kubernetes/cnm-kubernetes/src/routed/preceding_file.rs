@@ -9,8 +9,8 @@
 use std::fs;
 use std::path::Path;
 
-use libcni::configuration::first_file;
-use libcni::runtime::Runtime;
+use cni_runtime::configuration::first_file;
+use cni_runtime::runtime::Runtime;
 use linux::Linux;
 use model::{Kernel, LinkName, Netns, Owner};
 use pod_routes::NETWORK;

@@ -3,8 +3,8 @@
 //! When cnm changes a running pod's MTU, it must change this cached copy too. Otherwise `cnm repair` would restore the
 //! old MTU from it.
 
-use libcni::cache::Attachment;
-use libcni::plugin_kind::PluginKind;
+use cni_runtime::cache::Attachment;
+use cni_runtime::plugin_kind::PluginKind;
 use serde_json::Value;
 
 use crate::conflist;

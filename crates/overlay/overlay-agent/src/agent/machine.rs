@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use dns::Directory;
 use model::KernelError;
+use resolver_client::Directory;
 use tokio::sync::Notify;
 
 use super::dataplane::Dataplane;

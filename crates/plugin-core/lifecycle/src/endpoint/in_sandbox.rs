@@ -14,7 +14,7 @@
 
 use std::collections::HashSet;
 
-use cni::{Error, Interface};
+use cni_protocol::{Error, Interface};
 use model::errno::{ENODEV, ESRCH};
 use model::{
     ALL_LINKS, Change, HostLock, Kernel, Link, LinkInOtherNetns, LinkLifetime, LinkName, LinkSpec, LockMode,

@@ -14,7 +14,7 @@ pub(crate) mod in_sandbox;
 pub(crate) mod moved;
 pub(crate) mod on_host;
 
-use cni::{Error, Interface};
+use cni_protocol::{Error, Interface};
 use model::errno::{EEXIST, ENODEV, EXFULL};
 use model::{
     ALL_LINKS, CreatedLink, EndpointLinks, HostLock, KernelError, Link, LinkKind, LinkLifetime, LinkName, LinkSpec,

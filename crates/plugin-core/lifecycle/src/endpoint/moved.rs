@@ -8,7 +8,7 @@
 
 use std::collections::HashSet;
 
-use cni::Error;
+use cni_protocol::Error;
 use model::configuration::MAX_LINK_NAME;
 use model::errno::{EEXIST, ENODEV};
 use model::{

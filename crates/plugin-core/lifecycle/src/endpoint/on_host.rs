@@ -17,7 +17,7 @@
 
 use std::collections::HashSet;
 
-use cni::{AddResult, Error, Interface};
+use cni_protocol::{AddResult, Error, Interface};
 use model::errno::ENODEV;
 use model::{
     Change, Intent, Kernel, Link, LinkKind, LinkName, LinkSpec, LockableKernel, Netns, Network, Owner, OwnerTag,

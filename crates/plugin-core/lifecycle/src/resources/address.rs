@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use cni::Error;
+use cni_protocol::Error;
 use ipnet::IpNet;
 use model::errno::{EADDRNOTAVAIL, EEXIST};
 use model::{Address, Change, Kernel, Link, LinkKind, LinkName, Netns, Route};

@@ -1,6 +1,6 @@
 //! Registers a container's names with the host's DNS server and checks them, for the plugin `dnsname`.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::DnsEntry;
 
 use crate::errors::DRIFT;

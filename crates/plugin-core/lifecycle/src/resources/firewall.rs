@@ -8,7 +8,7 @@
 //! can seem to be gone while it still runs. In such doubtful cases the rule is called *unproven*. [`DeleteUnproven`]
 //! selects the networks in which unproven rules are treated as stale.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::errno::{EADDRINUSE, EEXIST};
 use model::{HostLock, Intent, Kernel, KernelError, LinkName, LockMode, LockableKernel, Netns, Owner, Resource};
 

@@ -13,7 +13,7 @@
 //!
 //! See `docs/design/ingress.md`.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::{IngressTarget, Kernel, Owner};
 
 use crate::errors::missing;

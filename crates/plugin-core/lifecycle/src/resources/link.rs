@@ -5,7 +5,7 @@
 //! marks each link that it creates in two ways. The link's alias has the network's name, and its link group
 //! (`IFLA_GROUP`) is a number derived from that name. A link that another program has created is called *foreign*.
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use model::errno::{EEXIST, EOPNOTSUPP};
 use model::{
     Change, KernelError, Link, LinkKind, LinkLifetime, LinkName, LinkSpec, Mac, Netns, Owner, OwnerTag, SharedResource,

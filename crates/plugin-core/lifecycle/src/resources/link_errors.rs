@@ -10,7 +10,7 @@
 //! - In error messages, `master` is the configuration key that names the parent interface of a macvlan or ipvlan.
 //! - The field `Link::master` has the kernel's meaning: the bridge, bond or VRF that a link is in.
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use model::errno::{EBUSY, EINVAL};
 use model::{
     ALL_LINKS, KernelError, Link, LinkInOtherNetns, LinkKind, LinkName, LinkSpec, MacvlanMode, Netns, Owner, OwnerTag,

@@ -3,7 +3,7 @@
 //! Both plugins only bring up `lo`. In ADD, `loopback` requires that `lo` has only loopback addresses. In CHECK, `none`
 //! requires that `lo` is the only link that is up.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::{ALL_LINKS, LinkName, Netns};
 
 use crate::errors::{drift, missing};

@@ -29,7 +29,7 @@ mod up;
 
 use std::slice;
 
-use cni::Error;
+use cni_protocol::Error;
 use model::{Change, LinkLifetime, Netns, Resource, SharedResource};
 
 use crate::errors::is_different;

@@ -7,7 +7,7 @@
 //! Error messages call the parent "master", after its configuration key. The field `Link::master` is unrelated: it is
 //! the device, such as a bridge, to which a link is enslaved.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::{ALL_LINKS, Change, Kernel, KernelError, Link, LinkInOtherNetns, LinkName, LinkSpec, Netns, SearchResult};
 
 use super::link::{self, is_created_by_cnm};

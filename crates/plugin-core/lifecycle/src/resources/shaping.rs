@@ -15,7 +15,7 @@ mod compare;
 mod earlier;
 mod ifb;
 
-use cni::{AddResult, Error, Interface};
+use cni_protocol::{AddResult, Error, Interface};
 use model::errno::{EEXIST, EINVAL, ENODEV, ENOENT};
 use model::{
     Change, Classification, HtbClass, Kernel, KernelError, LIMITED_CLASS, LimitedTraffic, Link, LinkKind, LinkName,

@@ -1,6 +1,6 @@
 //! Writes and checks sysctls, on the host and in the container's network namespace (the *sandbox*).
 
-use cni::Error;
+use cni_protocol::Error;
 use model::{Change, LinkName, Netns, Sysctl};
 
 use crate::errors::drift;

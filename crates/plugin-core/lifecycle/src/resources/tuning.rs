@@ -8,7 +8,7 @@
 use std::collections::HashSet;
 use std::fmt::Display;
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use model::errno::ENOENT;
 use model::{Attributes, Kernel, KernelError, Link, LinkName, Netns, Owner, OwnerTag, SavedAttributes, Tuning};
 

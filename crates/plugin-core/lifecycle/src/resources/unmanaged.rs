@@ -1,7 +1,7 @@
 //! Checks *unmanaged* links: host links, such as a bridge or a VRF, that a network uses but cnm does not create. The
 //! administrator must have created them.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::Netns;
 
 use crate::errors::{drift, missing};

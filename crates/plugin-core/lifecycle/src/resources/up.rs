@@ -1,6 +1,6 @@
 //! Brings links up, and checks that they are up.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::{Change, LinkName, Netns};
 
 use crate::errors::{drift, missing};

@@ -8,7 +8,7 @@
 //! - `Driver::endpoint`: the endpoint's link, and the resources that do not depend on its IP addresses.
 //! - `Driver::join`: everything that depends on the IP addresses, such as the gateway and the routes.
 
-use cni::{AddResult, Error, Request};
+use cni_protocol::{AddResult, Error, Request};
 use model::interface::has_family;
 use model::{Change, Driver, Endpoint, Family, LinkName, LockableKernel, Netns, Network, Owner, Sysctl};
 

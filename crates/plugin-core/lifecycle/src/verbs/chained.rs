@@ -12,7 +12,7 @@
 use std::cell::RefCell;
 use std::net::IpAddr;
 
-use cni::{AddResult, Attachment, Error};
+use cni_protocol::{AddResult, Attachment, Error};
 use model::{
     Adjustment, Backend, Chained, Cleanup, Hairpin, Intent, Kernel, LinkLifetime, LockableKernel, Owner, Resource,
 };

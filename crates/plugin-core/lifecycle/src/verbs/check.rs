@@ -14,7 +14,7 @@
 //! - `Essentials`: only the container's interface and its addresses. This scope is for Nomad, which kills a container
 //!   whose CHECK fails.
 
-use cni::{AddResult, Error};
+use cni_protocol::{AddResult, Error};
 use model::interface::addresses_of;
 use model::{Driver, Intent, Isolation, Kernel, Mac, Netns, Owner, OwnerTag, SharedResource};
 

@@ -8,7 +8,7 @@
 //! DEL uses the container's IP addresses to find its firewall rules and neighbour entries. The runtime may call DEL
 //! without prevResult, so ADD also stores these addresses in the alias of the host-side veth.
 
-use cni::{AddResult, Error, Ip};
+use cni_protocol::{AddResult, Error, Ip};
 use model::errno::ENODEV;
 use model::{Change, Driver, Intent, Kernel, Link, LinkName, LockableKernel, Mac, Netns, Owner, OwnerTag, Resource};
 

@@ -1,7 +1,7 @@
 //! The CNI command GC. The runtime lists the attachments of a network that are still valid. GC removes the links,
 //! firewall rules and address reservations of all other attachments.
 
-use cni::{Attachment, Error};
+use cni_protocol::{Attachment, Error};
 use model::{Driver, EndpointLinks, LinkLifetime, LockableKernel, Mac, Owner};
 
 use crate::Verbs;

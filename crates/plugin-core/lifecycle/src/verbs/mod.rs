@@ -10,7 +10,7 @@ mod repair;
 mod report;
 pub(crate) mod status;
 
-use cni::Request;
+use cni_protocol::Request;
 
 use crate::{Ipam, Scope};
 

@@ -10,7 +10,7 @@
 //! work are not interrupted. The container's interface is never deleted, and its addresses are never released. The
 //! caller holds a file lock for the endpoint, so a DEL of the same endpoint cannot run at the same time.
 
-use cni::{AddResult, Code, Error, Interface, Request};
+use cni_protocol::{AddResult, Code, Error, Interface, Request};
 use model::{
     Driver, Endpoint, HostLock, Intent, Join, Kernel, Link, LinkKind, LinkSpec, LockMode, LockableKernel, Mac, Netns,
     Network, Owner, OwnerTag, SharedResource, leaving_group,

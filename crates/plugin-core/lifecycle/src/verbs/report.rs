@@ -1,6 +1,6 @@
 //! Completes the result of ADD with the interfaces' actual MAC addresses and MTUs, which are read from the kernel.
 
-use cni::{AddResult, Error, Interface, Ip};
+use cni_protocol::{AddResult, Error, Interface, Ip};
 use model::{ALL_LINKS, ExistingLinks, Join, Link, Netns};
 
 use crate::session::Session;

@@ -1,6 +1,6 @@
 //! CHECK: what it accepts, and what it reports.
 
-use cni::{AddResult, Code, Interface, Ip};
+use cni_protocol::{AddResult, Code, Interface, Ip};
 use fake_kernel::FakeKernel;
 use model::{
     Address, Change, FdbEntry, Intent, IpvlanFlag, IpvlanMode, Kernel, LinkKind, LinkSpec, Mac, MacvlanMode, Netns,

@@ -1,6 +1,6 @@
 //! DEL.
 
-use cni::AddResult;
+use cni_protocol::AddResult;
 use fake_kernel::{EBUSY, ENODEV, FakeKernel, FaultyKernel};
 use model::{
     BridgeEntries, Change, EndpointLinks, Kernel, LinkKind, LinkLifetime, LinkSpec, Mac, MacvlanMode, Netns, Owner,
@@ -32,7 +32,7 @@ fn del_of_one_interface_keeps_the_masquerading_of_the_other() {
         let mut memory = FakeKernel::new();
         let mut result = driver.add(&mut memory).unwrap();
         // Interfaces of other plugins: only eth0 in the sandbox tells the MAC address.
-        let other = |name: &str, sandbox: &str| cni::Interface {
+        let other = |name: &str, sandbox: &str| cni_protocol::Interface {
             mac: "02:00:00:00:00:77".into(),
             ..crate::described::interface(name, sandbox)
         };

@@ -1,6 +1,6 @@
 //! A driver that describes what a test wants.
 
-use cni::{AddResult, Attachment, Error, Interface, Ip, Request};
+use cni_protocol::{AddResult, Attachment, Error, Interface, Ip, Request};
 use fake_kernel::{FakeKernel, Fault, Faults, FaultyKernel};
 use lifecycle::Ipam;
 use model::{

@@ -1,6 +1,6 @@
 //! What ADD says when the kernel refuses something: which object is the reason, and what to do about it.
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use fake_kernel::{FakeKernel, Fault, Faults, FaultyKernel};
 use model::errno::{EBUSY, EINVAL, ENETUNREACH, EPERM, EXFULL};
 use model::{

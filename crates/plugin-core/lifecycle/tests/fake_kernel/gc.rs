@@ -1,6 +1,6 @@
 //! GC.
 
-use cni::AddResult;
+use cni_protocol::AddResult;
 use fake_kernel::FakeKernel;
 use model::{
     Change, Kernel, LinkKind, LinkLifetime, LinkSpec, Netns, Owner, Peer, SharedResource, network_group, shared_group,

@@ -14,7 +14,7 @@ mod shaping;
 mod status;
 mod unused_links;
 
-use cni::Attachment;
+use cni_protocol::Attachment;
 use fake_kernel::FakeKernel;
 use model::{Address, Change, Kernel, LinkName, Netns, Owner, Parent, Route};
 

@@ -210,7 +210,7 @@ fn del_and_gc_delete_the_hosts_routes_to_endpoints_that_are_gone() {
     memory.select_sandbox(None);
     driver.del(&mut memory, &owners[0], None);
     assert_eq!(left(&mut memory), ([false, true, true, true], [false, true, true]));
-    let valid = [cni::Attachment { container_id: "b".into(), ifname: "eth0".into() }];
+    let valid = [cni_protocol::Attachment { container_id: "b".into(), ifname: "eth0".into() }];
     lifecycle::Verbs::new(&driver, None).gc(&mut memory, "db", &[]).unwrap();
     assert_eq!(left(&mut memory).1, [false, true, true]);
     lifecycle::Verbs::new(&driver, None).gc(&mut memory, "web", &valid).unwrap();

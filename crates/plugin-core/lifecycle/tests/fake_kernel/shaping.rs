@@ -1,6 +1,6 @@
 //! Limits for the traffic of a sandbox.
 
-use cni::{AddResult, Attachment, Error, Request};
+use cni_protocol::{AddResult, Attachment, Error, Request};
 use fake_kernel::{EBUSY, FakeKernel, FaultyKernel};
 use lifecycle::{del_chained, gc_chained};
 use model::{

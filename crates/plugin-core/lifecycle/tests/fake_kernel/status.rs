@@ -1,6 +1,6 @@
 //! STATUS: what a driver needs from the host.
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
 use fake_kernel::{EBUSY, FakeKernel, FaultyKernel};
 use lifecycle::{Problems, check_needs};
 use model::{

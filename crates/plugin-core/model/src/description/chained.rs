@@ -5,7 +5,7 @@
 //! `lifecycle` creates them. An *attachment* is one interface of a container in one network; an `Owner` identifies it.
 //! The *sandbox* is the container's network namespace.
 
-use cni::{AddResult, Error, Request};
+use cni_protocol::{AddResult, Error, Request};
 
 use crate::{Context, Host, Need, Owner, PluginRules, Resource, SharedResource};
 
@@ -52,7 +52,7 @@ pub trait Chained: Sized {
     const TYPE: &'static str;
     /// The help text.
     const HELP: &'static str;
-    /// The configuration's keys that the plugin reads. [`cni::COMMON_KEYS`] are not listed.
+    /// The configuration's keys that the plugin reads. [`cni_protocol::COMMON_KEYS`] are not listed.
     const KEYS: &'static [&'static str];
     /// The error message with which ADD and CHECK fail if prevResult is missing. The text is the same as in the
     /// reference plugin.

@@ -12,8 +12,8 @@
 use std::io;
 use std::path::Path;
 
-use cni::json::Json;
-use cni::{AddResult, Error, Request};
+use cni_protocol::json::Json;
+use cni_protocol::{AddResult, Error, Request};
 
 use crate::{Backend, ForwardingBackend, Host, KernelFeature, Mac, Owner, Resource, SharedResource};
 
@@ -192,7 +192,7 @@ pub trait Driver: Sized {
     const TYPE: &'static str;
     /// The text that the plugin prints for `--help`.
     const HELP: &'static str;
-    /// The configuration's keys that the driver reads. [`cni::COMMON_KEYS`] are not listed.
+    /// The configuration's keys that the driver reads. [`cni_protocol::COMMON_KEYS`] are not listed.
     const KEYS: &'static [&'static str];
 
     /// Which network namespaces the driver accepts as sandbox.

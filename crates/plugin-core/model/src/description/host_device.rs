@@ -1,7 +1,7 @@
 //! Finds the host's interface that leads to a container, usually the bridge. Chained plugins need its name for their
 //! firewall rules, but get only `prevResult`, which may list several host interfaces.
 
-use cni::{AddResult, Interface};
+use cni_protocol::{AddResult, Interface};
 
 use crate::{Host, KernelError, LinkName, Owner};
 

@@ -1,8 +1,8 @@
 //! The parent interface of macvlan and ipvlan networks: how configurations name it, and how ADD creates a missing VLAN
 //! interface.
 
-use cni::Error;
-use cni::json::Node;
+use cni_protocol::Error;
+use cni_protocol::json::Node;
 
 use crate::configuration::link_name;
 use crate::{Host, LinkKind, LinkSpec, Netns, Parent, SharedResource};

@@ -61,7 +61,7 @@ impl fmt::Display for KernelError {
 }
 
 /// Converts to a CNI error, with advice for error numbers that usually have a single cause.
-impl From<KernelError> for cni::Error {
+impl From<KernelError> for cni_protocol::Error {
     fn from(error: KernelError) -> Self {
         let advice = match error.errno {
             EPERM | EACCES => {

@@ -1,8 +1,8 @@
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::sync::Mutex;
 
-use cni::json::Json;
-use cni::{Code, Version};
+use cni_protocol::json::Json;
+use cni_protocol::{Code, Version};
 
 use super::*;
 

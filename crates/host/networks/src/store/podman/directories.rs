@@ -3,8 +3,8 @@
 use std::env;
 use std::path::PathBuf;
 
-use libcni::configuration::NetworkConfig;
-use libcni::runtime::is_rootless_podman;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::runtime::is_rootless_podman;
 use system::process::is_root;
 
 /// Where podman with root privileges saves its networks.

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use cni::Error;
+use cni_protocol::Error;
+use cni_runtime::runtime::{is_rootless_podman, state_directory};
 use ipnet::IpNet;
-use libcni::runtime::{is_rootless_podman, state_directory};
 use model::interface::first_address;
 use serde::Deserialize;
 

@@ -6,10 +6,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
+use cni_runtime::configuration::{Directory, NetworkConfig};
+use cni_runtime::runtime::is_rootless_podman;
 use ipnet::IpNet;
-use libcni::configuration::{Directory, NetworkConfig};
-use libcni::runtime::is_rootless_podman;
 use serde::Deserialize;
 use serde_json::Value;
 

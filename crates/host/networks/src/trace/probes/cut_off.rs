@@ -10,11 +10,11 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use cni::{Code, Error};
+use cni_protocol::{Code, Error};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::plugin_kind::PluginKind;
 use firewall_settings::{FILE, FirewallSettings};
 use ipnet::IpNet;
-use libcni::configuration::NetworkConfig;
-use libcni::plugin_kind::PluginKind;
 use model::Family;
 use packet_trace::{Cause, CauseKind, DroppingRule};
 

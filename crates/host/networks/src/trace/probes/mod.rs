@@ -11,10 +11,10 @@ mod ports;
 
 use std::net::{IpAddr, SocketAddr};
 
-use cni::Error;
-use libcni::cache::Attachment;
-use libcni::configuration::NetworkConfig;
-use libcni::runtime::is_rootless_podman;
+use cni_protocol::Error;
+use cni_runtime::cache::Attachment;
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::runtime::is_rootless_podman;
 use packet_trace::{Cause, CauseKind, HostProbes, Namespace, Protocol, Verdict};
 use serde::Serialize;
 

@@ -6,10 +6,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use cni::Error;
-use libcni::cache::{Attachment, attached_to};
-use libcni::configuration::NetworkConfig;
-use libcni::container;
+use cni_protocol::Error;
+use cni_runtime::cache::{Attachment, attached_to};
+use cni_runtime::configuration::NetworkConfig;
+use cni_runtime::container;
 use model::Family;
 use packet_trace::{Entrance, Protocol, Verdict};
 

@@ -6,9 +6,9 @@
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 
-use cni::Error;
-use libcni::cache::{Attachment, attached_to};
-use libcni::configuration::NetworkConfig;
+use cni_protocol::Error;
+use cni_runtime::cache::{Attachment, attached_to};
+use cni_runtime::configuration::NetworkConfig;
 use model::{Family, ingress_addresses};
 use netfilter::{HostFirewall, Redirection};
 use packet_trace::{Cause, CauseKind, Observation, Protocol};

@@ -7,8 +7,8 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, bail};
-use libcni::endpoint::Locator;
-use libcni::runtime::Runtime;
+use cni_runtime::endpoint::Locator;
+use cni_runtime::runtime::Runtime;
 use linux::{Sandbox, SandboxError};
 use model::Protocol;
 use model::pod_admission::NETWORK;

@@ -6,8 +6,8 @@ use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use dns::RemoteEntry;
 use model::KernelError;
+use resolver_client::RemoteEntry;
 
 use crate::names::NameFiles;
 

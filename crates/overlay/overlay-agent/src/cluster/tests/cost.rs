@@ -60,7 +60,7 @@ async fn create_everywhere(lab: &mut Lab, numbers: std::ops::Range<u16>) {
 /// the writing took.
 async fn write_names(lab: &mut Lab, time: Duration) -> Duration {
     let (all_changes, local) = (lab.run(time).await.remove(&0).unwrap(), lab.hosts[0].local.clone());
-    let (files, round_trips) = (&dns::Directory::unlocked(), &Default::default());
+    let (files, round_trips) = (&resolver_client::Directory::unlocked(), &Default::default());
     let (remote, start) = (lab.agent(0).remote(), Instant::now());
     for changes in all_changes {
         match changes {
@@ -103,7 +103,7 @@ async fn measure() {
     let names_time = run(&mut lab, CHANGES).await / u32::from(CHANGES);
     let busy = used(&lab);
     assert_eq!(lab.difference(), None);
-    let known_names = dns::Directory::unlocked().remote_lines("network7").unwrap().lines().count();
+    let known_names = resolver_client::Directory::unlocked().remote_lines("network7").unwrap().lines().count();
     assert_eq!(known_names, lab.agent(0).remote()[&7].endpoints.len());
 
     let count = u32::from(CHANGES) * u32::from(HOSTS);

@@ -8,7 +8,7 @@
 use std::collections::HashSet;
 use std::net::IpAddr;
 
-use cni::{AddResult, Error};
+use cni_protocol::{AddResult, Error};
 use model::errno::{ENODEV, ENOENT};
 use model::{BridgeEntries, Change, FdbEntry, Kernel, Link, LinkName, Mac, Neighbour, Netns, OwnerTag};
 

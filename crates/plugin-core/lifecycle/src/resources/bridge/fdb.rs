@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use cni::Error;
+use cni_protocol::Error;
 use model::errno::ENOENT;
 use model::{Change, FdbEntry, LinkName, Netns};
 

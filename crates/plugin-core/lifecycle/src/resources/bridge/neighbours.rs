@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use cni::Error;
+use cni_protocol::Error;
 use model::{Change, LinkName, Neighbour, Netns};
 
 use crate::errors::missing;

@@ -1,6 +1,6 @@
 //! Sets and checks the flags of bridge ports, such as hairpin mode and isolation (`bridge link set`).
 
-use cni::Error;
+use cni_protocol::Error;
 use model::{Change, LinkName, Netns, PortFlags};
 
 use crate::errors::drift;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use cni::Error;
+use cni_protocol::Error;
 use model::{Change, LinkName, Netns, PortVlan, VlanRange};
 
 use crate::errors::drift;

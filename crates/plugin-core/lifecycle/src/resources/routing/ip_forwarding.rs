@@ -4,7 +4,7 @@
 //! module also sets that value on the *uplinks*, the interfaces with a default route. It also finds the uplinks that
 //! appear later, so that `cnm repair` can set the value on them.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::{Family, Kernel, Link, LinkKind, LinkName, Netns, Sysctl};
 
 use crate::session::{CallState, Session};

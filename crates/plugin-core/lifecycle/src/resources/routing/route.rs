@@ -9,7 +9,7 @@
 //!
 //! REPAIR is cnm's own addition to the CNI commands. It restores whatever CHECK finds missing or different.
 
-use cni::{Error, Request};
+use cni_protocol::{Error, Request};
 use model::configuration::may_replace_gateway;
 use model::{Change, DefaultRoute, Family, Netns, Resource, Route};
 

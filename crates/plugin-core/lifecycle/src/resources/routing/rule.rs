@@ -1,7 +1,7 @@
 //! Checks and deletes the host's policy routing rules (`ip rule`) that keep an internal network's packets from reaching
 //! other networks.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::errno::ENOENT;
 use model::{Change, Kernel, Netns, RoutingRule};
 

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use cni::Error;
+use cni_protocol::Error;
 use ipnet::IpNet;
 use model::errno::{ENOENT, ESRCH};
 use model::{ALL_LINKS, Change, KeptRoutes, Kernel, LinkName, Netns, Owner, Route, Source, SourceRouting, SourceRule};

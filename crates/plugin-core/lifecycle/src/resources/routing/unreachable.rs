@@ -5,7 +5,7 @@
 //! The metric (`priority`) also shows whom a route belongs to. On the host, it is a hash of the network's name. In a
 //! container's network namespace (sandbox), it is a hash of the container id and the interface name.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::errno::ESRCH;
 use model::{Change, Kernel, Netns, Owner, Route};
 

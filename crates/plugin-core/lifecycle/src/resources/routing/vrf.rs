@@ -6,7 +6,7 @@
 //! When an interface joins a VRF, the kernel brings it down and up, which deletes its routes and IPv6 addresses. This
 //! module restores them, and moves the routes of the table `main` to the VRF's table.
 
-use cni::Error;
+use cni_protocol::Error;
 use ipnet::IpNet;
 use model::errno::{EEXIST, EINVAL, ENODEV, ESRCH};
 use model::{ALL_LINKS, Address, Change, Kernel, Link, LinkKind, LinkName, LinkSpec, Netns, Owner, Route, VrfPort};

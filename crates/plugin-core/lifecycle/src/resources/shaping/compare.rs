@@ -4,7 +4,7 @@
 //! A tbf qdisc can limit all traffic of a link. If the limit depends on subnets (`shapedSubnets`, `unshapedSubnets`),
 //! an htb qdisc is needed: its filters sort the packets into a rate-limited class and an unlimited class.
 
-use cni::Error;
+use cni_protocol::Error;
 use ipnet::IpNet;
 use model::{
     Classification, Kernel, LIMITED_CLASS, LimitedTraffic, PacketAddress, Qdiscs, RateLimit, RootQdisc, Shaping,

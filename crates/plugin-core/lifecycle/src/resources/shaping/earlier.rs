@@ -1,6 +1,6 @@
 //! Deletes the rate limits of an earlier ADD, so that a repeated ADD of the plugin `bandwidth` replaces them.
 
-use cni::Error;
+use cni_protocol::Error;
 use model::errno::EOPNOTSUPP;
 use model::{Change, IngressQdisc, Kernel, KernelError, Link, LinkName, QdiscChange, Qdiscs, RootQdisc, Shaping};
 

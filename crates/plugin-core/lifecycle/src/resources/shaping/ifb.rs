@@ -12,7 +12,7 @@
 
 use std::collections::HashSet;
 
-use cni::Error;
+use cni_protocol::Error;
 use model::errno::EEXIST;
 use model::{ALL_LINKS, Kernel, Link, LinkKind, LinkName, LinkSpec, Mac, Netns, Owner, leaving_group, network_group};
 

@@ -15,8 +15,8 @@ mod sample_lease;
 
 use std::collections::BTreeSet;
 
-use cni::json::Json;
-use cni::{AddResult, Code, Error, Request};
+use cni_protocol::json::Json;
+use cni_protocol::{AddResult, Code, Error, Request};
 use model::errno::EOPNOTSUPP;
 use model::{
     Driver, Endpoint, Join, Kernel, KernelFeature, Link, LinkKind, LinkName, LinkSpec, Mac, MacvlanMode, Need, Netns,

@@ -8,7 +8,7 @@
 //! - Nomad does not call DEL after STATUS has failed. A problem that only a DEL can solve, such as a full bridge, would
 //!   then remain.
 
-use cni::Error;
+use cni_protocol::Error;
 use ipnet::IpNet;
 use model::{Join, LinkKind, LinkSpec, Netns, Resource, SharedResource};
 

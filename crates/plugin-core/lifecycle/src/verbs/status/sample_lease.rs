@@ -1,8 +1,8 @@
 //! Builds a sample of the IPAM result (the *lease*) that ADD would get, from the configuration alone. STATUS uses the
 //! sample in place of a real result, because CNI has no command that returns addresses without reserving them.
 
-use cni::json::{Json, Node};
-use cni::{AddResult, Ip, Request};
+use cni_protocol::json::{Json, Node};
+use cni_protocol::{AddResult, Ip, Request};
 use model::interface::first_address;
 use model::plugin_kind::PluginKind;
 
