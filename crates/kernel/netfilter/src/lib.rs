@@ -18,6 +18,7 @@ pub mod pod_table;
 pub mod policy_table;
 mod redirection;
 mod sandbox_monitor;
+pub mod settings;
 mod socket;
 #[cfg(test)]
 mod testing;

@@ -8,6 +8,7 @@
 //! | [`programs`] | finds and runs programs of other packages, for example iptables |
 //! | [`daemon`] | starts a daemon; lets it execute its new binary after an upgrade |
 //! | [`docker_start`] | detects that Docker is still starting; IPv6 forwarding must then stay off |
+//! | [`monitoring`] | ICMP echo packets, and the HTTP response of a metrics server |
 //! | [`notify`] | reports to systemd that a daemon is ready |
 //! | [`socket`] | the Unix socket of a daemon, and requests to it |
 //! | [`log`] | the log of a daemon |
@@ -30,6 +31,7 @@ pub mod grace_period;
 pub mod lock;
 pub mod log;
 pub mod message;
+pub mod monitoring;
 pub mod notify;
 pub mod process;
 pub mod programs;

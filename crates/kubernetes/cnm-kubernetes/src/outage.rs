@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use problem::Severity;
+use model::Severity;
 
 /// How long cnm's pod stays ready while its node is behind the API. The API server ends or refuses single requests in
 /// ordinary operation, for example when one of its replicas restarts.

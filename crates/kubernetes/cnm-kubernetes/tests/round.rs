@@ -13,7 +13,7 @@ use cnm_kubernetes::{files, network_file};
 use cnm_tests::{Host, Lan, eventually};
 use futures_util::FutureExt;
 use pod_routes::{Node, Nodes, Update};
-use problem::Problem;
+use model::Problem;
 use serde_json::{Value, json};
 
 /// A daemon on its host, and the host's Node object in the API.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use linux::Linux;
 use model::{Kernel, LinkName, Netns, Route};
-use problem::{Problem, Severity};
+use model::{Problem, Severity};
 use system::message::and_more;
 
 use crate::entries::{NO_LINK, overrides_pod_route};

@@ -15,7 +15,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use model::{Family, Mac, OwnerTag};
-use problem::Problem;
+use model::Problem;
 use wireguard::PublicKey;
 
 use crate::node::{Advertisement, Mode, Node, TUNNEL_ADDRESS_ANNOTATION};

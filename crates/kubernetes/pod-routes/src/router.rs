@@ -22,7 +22,7 @@ use linux::routing_table::RoutingTable;
 use model::pod_admission::SOCKET;
 use model::{Family, Kernel, Link, Netns, Route};
 use netfilter::pod_table::{PodRules, PodTable, VxlanEndpoint};
-use problem::{Problem, Severity};
+use model::{Problem, Severity};
 use system::log;
 
 use crate::device::{self, Uplink, VNI, VXLAN_DEVICE, WIREGUARD_DEVICE};

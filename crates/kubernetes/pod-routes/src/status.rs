@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use problem::{Problem, Severity};
+use model::{Problem, Severity};
 use serde::{Deserialize, Serialize};
 use system::file::{Access, Durability};
 

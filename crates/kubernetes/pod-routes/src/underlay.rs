@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use linux::Linux;
 use model::Route;
 use model::interface::first_address;
-use problem::Problem;
+use model::Problem;
 
 use crate::device;
 use crate::node::{Node, Nodes};

@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
-use problem::Problem;
+use model::Problem;
 use serde::{Deserialize, Serialize};
 
 pub use crate::definition::{CreateFlags, Creator, OverlayDefinition};

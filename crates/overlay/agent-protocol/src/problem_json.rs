@@ -1,7 +1,7 @@
 //! The JSON form of a [`Problem`]. `overlay-agent` sends problems in this form over its Unix socket, and
 //! `cnm overlay --json` prints the same form.
 
-use problem::{Problem, Severity};
+use model::{Problem, Severity};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::Vni;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
-use problem::Problem;
+use model::Problem;
 use serde::{Deserialize, Serialize};
 
 use crate::{LinkSettings, Vni, problem_json};

@@ -4,7 +4,7 @@
 //! In each constructor, the parameter `details` is the advice on how to correct the fault.
 
 use agent_protocol::Vni;
-pub(crate) use problem::Problem;
+pub(crate) use model::Problem;
 
 /// Returns an error report about `host` as a whole, rather than about one of its networks.
 pub(crate) fn host_problem(host: &str, msg: impl Into<String>, details: impl Into<String>) -> Problem {

@@ -10,7 +10,7 @@ use model::{
     Address, Change, Context, Driver, FIREWALL_LAYOUT, Kernel, LinkKind, LinkName, LinkSpec, Mac, Netns, Route,
     SharedResource,
 };
-use problem::Problem;
+use model::Problem;
 use vxlan_overlay::Overlay;
 
 #[test]

@@ -16,7 +16,7 @@ use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
 use networks::cluster::agent;
 use networks::cluster::membership::{self, Removed, Started};
-use problem::Problem;
+use model::Problem;
 use serde_json::json;
 
 use crate::arguments::ClusterCommand;

@@ -7,7 +7,7 @@ use agent_protocol::{OverlayDefinition, Vni};
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
 use networks::cluster::{agent, definitions};
-use problem::Problem;
+use model::Problem;
 use serde::Serialize;
 use serde_json::json;
 

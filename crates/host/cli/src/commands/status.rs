@@ -10,7 +10,7 @@ use docker_driver::Containers;
 use networks::default_drop;
 use networks::status::{self, Findings, NetworkReport, NetworkStatus};
 use networks::trace::probes::{ProbedConnection, Probes};
-use problem::Problem;
+use model::Problem;
 use serde_json::json;
 use system::process::is_root;
 

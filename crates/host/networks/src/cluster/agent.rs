@@ -8,7 +8,7 @@ use agent_protocol::status::Status;
 use agent_protocol::{CONFIG_FILE, ProblemJson, Request};
 use cni_protocol::{Code, Error};
 use model::{FIREWALL_LAYOUT, OVERLAY_AGENT_SOCKET};
-use problem::Problem;
+use model::Problem;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use system::daemon::has_systemd;

@@ -12,7 +12,7 @@ use agent_protocol::status::Status;
 use cni_protocol::Error;
 use cni_runtime::cache::{Attachment, Cache};
 use cni_runtime::runtime::state_directory;
-use firewall_settings::FILE;
+use netfilter::settings::FILE;
 use model::{Family, Protocol, ingress_addresses};
 use netfilter::{HostFirewall, Redirection};
 use serde::{Serialize, Serializer};

@@ -303,8 +303,8 @@ pub fn advice(locator: &Locator, attachment: &Attachment) -> String {
     if locator.netns_state(attachment) == NetnsState::Deleted {
         return format!("remove the deleted container's stale state: cnm prune {}", quote(network));
     }
-    if firewall_settings::FirewallSettings::read().is_err() {
-        return format!("correct {}, and repeat the repair", firewall_settings::FILE);
+    if netfilter::settings::FirewallSettings::read().is_err() {
+        return format!("correct {}, and repeat the repair", netfilter::settings::FILE);
     }
     // The container ids that `cnm connect` and cnitool generate begin with `cnitool-`. Assume that any other id belongs
     // to a runtime's container, which a restart connects again.

@@ -5,7 +5,7 @@
 use agent_protocol::Vni;
 use agent_protocol::status::{Host, Status};
 use cni_runtime::configuration::NetworkConfig;
-use problem::{Problem, Severity};
+use model::{Problem, Severity};
 
 use super::findings::Findings;
 use crate::cluster::definitions;

@@ -3,7 +3,7 @@
 use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::Origin;
-use problem::{Problem, Severity};
+use model::{Problem, Severity};
 use serde::Serialize;
 use system::daemon::has_systemd;
 use system::programs::systemctl;

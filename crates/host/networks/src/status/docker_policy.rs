@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use cni_protocol::Error;
-use problem::Problem;
+use model::Problem;
 use system::programs;
 
 use super::findings::Findings;

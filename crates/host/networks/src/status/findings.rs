@@ -1,7 +1,7 @@
 //! Collects the problems that `cnm status` finds, and lists which checks it has run or skipped.
 
 use cni_protocol::Error;
-use problem::{Problem, Severity};
+use model::{Problem, Severity};
 use serde::{Serialize, Serializer};
 
 use crate::trace::probes::Probes;

@@ -14,7 +14,7 @@ use cni_runtime::own_keys::{self, Purpose};
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::plugin_choice::has_foreign_link;
 use cni_runtime::runtime::Runtime;
-use problem::{Problem, Severity};
+use model::{Problem, Severity};
 use system::message::and_more;
 
 use super::findings::{Findings, network_problem};

@@ -29,7 +29,7 @@ use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use model::OVERLAY_AGENT_SOCKET;
-use problem::{Problem, Severity};
+use model::{Problem, Severity};
 use serde::Serialize;
 use system::process::is_root;
 use system::progress;

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
 use pod_routes::{NETWORK, status};
-use problem::{Problem, Severity};
+use model::{Problem, Severity};
 
 use super::findings::{Findings, network_problem};
 use crate::properties::has_pod_routes;

@@ -6,9 +6,9 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::published_ports::accept_published_ports_of;
-use firewall_settings::{FILE, FirewallSettings};
+use netfilter::settings::{FILE, FirewallSettings};
 use model::{ACCEPT_PUBLISHED_PORTS, Family};
-use problem::{Problem, Severity};
+use model::{Problem, Severity};
 
 use super::cluster::Coverage;
 use super::findings::{Findings, network_problem};

@@ -25,7 +25,7 @@ use cni_runtime::published_ports::accept_published_ports_of;
 use cni_runtime::repair::RepairMode;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::views::GatewayMode;
-use firewall_settings::{FILE, FirewallSettings, UPGRADE_STAMP};
+use netfilter::settings::{FILE, FirewallSettings, UPGRADE_STAMP};
 use linux::Linux;
 use model::{ACCEPT_PUBLISHED_PORTS, Family, ingress_addresses};
 use netfilter::{Redirection, is_settings_upgrade_pending};

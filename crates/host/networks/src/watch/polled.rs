@@ -10,7 +10,7 @@ use cni_protocol::json::Json;
 use cni_runtime::configuration::read_directory;
 use cni_runtime::published_ports::accept_published_ports_of;
 use cni_runtime::runtime::Runtime;
-use firewall_settings::FirewallSettings;
+use netfilter::settings::FirewallSettings;
 use model::KernelError;
 use system::daemon::UPGRADE_INTERVAL;
 

@@ -14,7 +14,7 @@
 //!   *chain's owners*. cnm lists them in an nftables map, and deletes the chain when its last owner is gone.
 //! - A *layout* is a version of the chains and sets in cnm's nftables tables.
 
-use firewall_settings::FirewallSettings;
+use crate::settings::FirewallSettings;
 use model::errno::{EAFNOSUPPORT, EINVAL, ENOENT, EOPNOTSUPP};
 use model::{Backend, Family, Intent, KernelError, Owner, RuleConflict};
 use nix::libc::EPROTONOSUPPORT;

@@ -24,7 +24,7 @@ pub use host::HostFirewall;
 use std::collections::HashSet;
 use std::net::IpAddr;
 
-use firewall_settings::FirewallSettings;
+use crate::settings::FirewallSettings;
 use model::errno::EEXIST;
 use model::{
     Backend, Firewall, ForwardingBackend, Intent, KernelError, Owner, OwnerTag, PluginRules, RuleConflict, RuleOwner,

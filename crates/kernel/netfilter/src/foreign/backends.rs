@@ -20,7 +20,7 @@
 
 use std::collections::HashSet;
 
-use firewall_settings::FirewallSettings;
+use crate::settings::FirewallSettings;
 use model::{Backend, Firewall, Forwarding, ForwardingBackend, Intent, KernelError, LockMode, Owner, OwnerTag};
 use system::lock::lock_host;
 

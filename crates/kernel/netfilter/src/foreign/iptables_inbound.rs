@@ -24,7 +24,7 @@
 //! - cnm's firewall setting `acceptPublishedPorts` is false.
 //! - That setting is unset, and ufw is active.
 
-use firewall_settings::FirewallSettings;
+use crate::settings::FirewallSettings;
 use ipnet::IpNet;
 use model::{Family, KernelError};
 

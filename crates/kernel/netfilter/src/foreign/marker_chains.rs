@@ -17,7 +17,7 @@
 
 use std::slice::Iter;
 
-use firewall_settings::FirewallSettings;
+use crate::settings::FirewallSettings;
 use ipnet::IpNet;
 use model::{Forwarding, Ingress, KernelError, Owner, OwnerTag, ingress_addresses};
 

@@ -9,7 +9,7 @@
 //! VPN's *kill switch*, which containers must not bypass. The lists `allowedTables` and `forbiddenTables` in
 //! `cnm-firewall.json` override this guess.
 
-use firewall_settings::FirewallSettings;
+use crate::settings::FirewallSettings;
 use model::{Family, KernelError};
 
 use crate::foreign::chain_default::{ChainDefault, Effect};

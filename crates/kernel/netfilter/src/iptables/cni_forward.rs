@@ -14,7 +14,7 @@
 
 use std::collections::HashSet;
 
-use firewall_settings::FirewallSettings;
+use crate::settings::FirewallSettings;
 use ipnet::IpNet;
 use model::{Family, Forwarding, Ingress, KernelError, Owner, OwnerTag};
 

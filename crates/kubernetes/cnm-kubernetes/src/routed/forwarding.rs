@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 use linux::Sandbox;
-use problem::Problem;
+use model::Problem;
 use serde::Deserialize;
 use serde_json::Value;
 use system::process::{self, Call};

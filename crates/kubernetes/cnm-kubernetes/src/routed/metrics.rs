@@ -75,5 +75,5 @@ fn respond(mut client: TcpStream, text: &str) -> std::io::Result<()> {
     // Read the request although its content is ignored. Closing a socket with unread data sends a TCP reset, and the
     // client could lose the response.
     let _ = client.read(&mut [0; 8192])?;
-    client.write_all(monitoring::http::response("text/plain; version=0.0.4", text).as_bytes())
+    client.write_all(system::monitoring::http::response("text/plain; version=0.0.4", text).as_bytes())
 }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use model::Family;
-use monitoring::echo;
+use system::monitoring::echo;
 use netfilter::policy_table::PROBE_TTL;
 use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};

@@ -11,7 +11,7 @@
 
 use cni_runtime::runtime::Runtime;
 use pod_routes::{Advertisement, Mode};
-use problem::{Problem, Severity};
+use model::{Problem, Severity};
 use serde_json::Value;
 
 use crate::conflist::plugin_types;

@@ -14,7 +14,7 @@ use ipnet::IpNet;
 use linux::{Linux, Sandbox};
 use model::{Change, Kernel, LinkName, Netns};
 use pod_routes::NETWORK;
-use problem::Problem;
+use model::Problem;
 use system::log;
 
 use super::forwarding::PodAddress;

@@ -14,7 +14,7 @@ use cni_runtime::runtime::Runtime;
 use linux::Linux;
 use model::{Kernel, LinkName, Netns, Owner};
 use pod_routes::NETWORK;
-use problem::Problem;
+use model::Problem;
 use serde_json::Value;
 
 use crate::conflist;

@@ -15,7 +15,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use model::Family;
 use model::interface::first_address;
 use pod_routes::{Nodes, Path, Wiring};
-use problem::{Problem, Severity};
+use model::{Problem, Severity};
 use system::message::and_more;
 
 use super::ping::{NO_PADDING, ping_all};

@@ -18,7 +18,7 @@ use anyhow::Context;
 use model::Family;
 use model::interface::first_address;
 use pod_routes::{NETWORK, Nodes, PodCidrOverlap, Router, Update, policies};
-use problem::Problem;
+use model::Problem;
 use system::log;
 
 use super::forwarding::Forwarding;

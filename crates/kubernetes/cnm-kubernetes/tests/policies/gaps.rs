@@ -5,7 +5,7 @@ use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use cnm_kubernetes::policy::Enforcer;
-use monitoring::echo;
+use system::monitoring::echo;
 use serde_json::json;
 use socket2::{Domain, Protocol, Socket, Type};
 

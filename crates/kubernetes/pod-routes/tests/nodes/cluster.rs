@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use cnm_tests::{Conf, Host, Lan, Sandbox};
 use pod_routes::{Mode, NETWORK, Node, Nodes, Router, Settings, Update};
-use problem::Problem;
+use model::Problem;
 
 pub(crate) struct Machine {
     pub(crate) pod: Sandbox,

@@ -3,7 +3,7 @@
 use cnm_tests::{Host, Lan};
 use pod_routes::Mode::Vxlan;
 use pod_routes::{Node, Nodes, PodCidrOverlap, Router, Settings};
-use problem::Severity;
+use model::Severity;
 
 use crate::cluster::{Cluster, node};
 

@@ -2,7 +2,7 @@
 
 use pod_routes::Mode::{Direct, Vxlan};
 use pod_routes::{Mode, Settings};
-use problem::Severity;
+use model::Severity;
 
 use crate::cluster::{Cluster, Machine};
 

@@ -30,7 +30,7 @@ fn wireguard_encrypts_all_packets_of_pods_or_drops_them() {
     let machine = &mut cluster.machines[0];
     machine.update("node2", cluster.nodes.remove("node2"));
     let problems = machine.synchronize();
-    assert_eq!(problems[0].severity, problem::Severity::Error);
+    assert_eq!(problems[0].severity, model::Severity::Error);
     assert!(problems[0].msg.contains("has the mode vxlan"));
     machine.pod.assert_cannot_reach("10.244.2.2");
 

@@ -52,7 +52,7 @@ async fn respond(mut stream: TcpStream, client: Client) -> io::Result<()> {
     let Some(Response::Status(status)) = client.send(Request::Status {}).await else { return Ok(()) };
     let body = encode_metrics(&status).map_err(io::Error::other)?;
     let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    stream.write_all(monitoring::http::response(content_type, &body).as_bytes()).await
+    stream.write_all(system::monitoring::http::response(content_type, &body).as_bytes()).await
 }
 
 /// Writes the metrics in the OpenMetrics text format.

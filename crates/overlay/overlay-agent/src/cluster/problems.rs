@@ -6,7 +6,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use problem::Severity;
+use model::Severity;
 
 use super::members::{ANSWER_TIMEOUT, Members};
 use super::records::NetworkRecord;

@@ -39,7 +39,7 @@ use linux::Linux;
 use model::errno::{EEXIST, ESRCH};
 use model::{Change, Kernel as _, KernelError, LinkName, Netns, Protocol, Route, is_ingress_address};
 use netfilter::{HeldPort, HostFirewall, IngressPorts};
-use problem::Problem;
+use model::Problem;
 use tokio::time::Instant;
 
 use crate::clock::RESTART_GRACE_PERIOD;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use monitoring::echo;
+use system::monitoring::echo;
 use tokio::task::JoinSet;
 use tokio::time::{self, Instant};
 

@@ -11,7 +11,7 @@ use agent_protocol::{Request, Response};
 use overlay_agent::api::metrics;
 use overlay_agent::api::socket::Server;
 use overlay_agent::networks::{self, LinkSettings};
-use problem::Problem;
+use model::Problem;
 use serde_json::{Value, json};
 
 use crate::block_on;

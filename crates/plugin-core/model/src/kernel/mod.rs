@@ -2,6 +2,7 @@
 //! types that its methods use, such as `Change` and `KernelError`. The crate `linux` implements the trait.
 
 pub(crate) mod change;
+pub mod errno;
 pub(crate) mod error;
 pub(crate) mod feature;
 pub(crate) mod netns;

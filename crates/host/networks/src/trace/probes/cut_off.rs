@@ -13,7 +13,7 @@ use std::net::{IpAddr, SocketAddr};
 use cni_protocol::{Code, Error};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_kind::PluginKind;
-use firewall_settings::{FILE, FirewallSettings};
+use netfilter::settings::{FILE, FirewallSettings};
 use ipnet::IpNet;
 use model::Family;
 use packet_trace::{Cause, CauseKind, DroppingRule};

@@ -29,7 +29,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::path::Path;
 
-use firewall_settings::UPGRADE_STAMP;
+use crate::settings::UPGRADE_STAMP;
 use model::{Family, KernelError, OwnerTag};
 
 use crate::foreign::firewalld::Member;

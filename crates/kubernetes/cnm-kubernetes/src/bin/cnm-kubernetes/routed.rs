@@ -18,7 +18,7 @@ use cnm_kubernetes::{files, network_file};
 use futures_util::StreamExt;
 use kube::Client;
 use pod_routes::{NETWORK, Update};
-use problem::Problem;
+use model::Problem;
 use system::log;
 use tokio::signal::unix::Signal;
 use tokio::time::{Instant, sleep_until};

@@ -15,7 +15,7 @@ use anyhow::Context;
 use netfilter::policy_table::{Integrity, PolicyTable};
 use network_policy::{Cluster, Evaluator};
 use pod_routes::policies::LAST_SEEN_FILE;
-use problem::Problem;
+use model::Problem;
 
 use self::connections::EndedConnections;
 

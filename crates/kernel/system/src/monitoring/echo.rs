@@ -5,10 +5,12 @@
 
 use std::net::IpAddr;
 
-use smoltcp::wire::{IPV4_HEADER_LEN, Icmpv4Message, Icmpv4Packet, Icmpv6Message, Ipv4Packet};
+use smoltcp::wire::{IPV4_HEADER_LEN, Icmpv4Message, Icmpv4Packet, Ipv4Packet};
 
 /// The length of an echo request without data.
 pub const HEADER_LENGTH: usize = 8;
+const ICMP6_ECHO_REQUEST: u8 = 128;
+const ICMP6_ECHO_REPLY: u8 = 129;
 
 /// Builds an echo request without data. `number` fills the request's identifier and sequence number. For a larger
 /// packet, the caller can append zeros, which do not change the checksum.
@@ -16,7 +18,7 @@ pub const HEADER_LENGTH: usize = 8;
 pub fn request(destination: IpAddr, number: u32) -> Vec<u8> {
     let message_type = match destination {
         IpAddr::V4(_) => u8::from(Icmpv4Message::EchoRequest),
-        IpAddr::V6(_) => u8::from(Icmpv6Message::EchoRequest),
+        IpAddr::V6(_) => ICMP6_ECHO_REQUEST,
     };
     let mut packet = [[message_type, 0, 0, 0], number.to_be_bytes()].concat();
 
@@ -33,7 +35,7 @@ pub fn request(destination: IpAddr, number: u32) -> Vec<u8> {
 pub fn reply_number(packet: &[u8], sender: IpAddr) -> Option<u32> {
     let (message, reply_type) = match sender {
         IpAddr::V4(_) => (skip_ipv4_header(packet)?, u8::from(Icmpv4Message::EchoReply)),
-        IpAddr::V6(_) => (packet, u8::from(Icmpv6Message::EchoReply)),
+        IpAddr::V6(_) => (packet, ICMP6_ECHO_REPLY),
     };
     let &[message_type, _code, _, _, number @ ..] = message.first_chunk::<HEADER_LENGTH>()?;
     (message_type == reply_type).then_some(u32::from_be_bytes(number))

@@ -1,10 +1,8 @@
 //! The type `Problem`: a fault that cnm's daemons or `cnm status` report to an administrator, with advice.
 //!
-//! This crate defines no JSON format for the type, because problems appear in three formats that must not change: in
+//! This module defines no JSON format for the type, because problems appear in three formats that must not change: in
 //! the output of `cnm status --json`, on the socket of `overlay-agent`, and in the Kubernetes daemon's status file. The
 //! code that writes each format converts the problems itself.
-
-#![forbid(unsafe_code)]
 
 use std::fmt;
 
