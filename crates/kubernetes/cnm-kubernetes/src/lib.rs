@@ -1,4 +1,4 @@
-//! Sets up the Kubernetes pod network on one node. Most clusters use [`routed`]; [`overlay`] is for clusters that were
+//! Sets up the Kubernetes pod network on one node. Most clusters use [`routed`]; [`upgrade`] has the mode `overlay`, for clusters that were
 //! installed with cnm 0.2.0.
 //!
 //! The binary `cnm-kubernetes` runs as a daemon on each node, and connects this library to the Kubernetes API. The
@@ -14,7 +14,7 @@ pub mod install;
 pub mod network_file;
 pub mod node_api;
 mod outage;
-pub mod overlay;
+pub mod upgrade;
 pub mod policy;
 pub mod routed;
 pub mod settings;

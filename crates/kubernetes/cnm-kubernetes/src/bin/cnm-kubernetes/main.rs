@@ -8,7 +8,7 @@
 #![forbid(unsafe_code)]
 
 mod api;
-mod overlay;
+mod upgrade;
 mod policy;
 mod routed;
 
@@ -27,7 +27,7 @@ use system::lock::{HOST_LOCK, NETWORK_LOCKS, SANDBOX_LOCKS};
 use system::log;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::overlay::PodNetwork;
+use crate::upgrade::PodNetwork;
 
 const USAGE: &str = "usage: cnm-kubernetes install DIRECTORY | run | ready | alive";
 /// The lock files that the manifest mounts from the node, so that this pod and the node's CNI plugins take the same
@@ -57,12 +57,12 @@ async fn execute(arguments: &[&str]) -> anyhow::Result<()> {
         ["ready"] => files::check_ready(),
         ["alive"] => files::check_alive(),
         // In the mode `overlay`, the daemon starts `cnm-kubernetes agent` as a child process with fewer privileges.
-        ["agent"] => overlay::agent::run(&settings()?).await,
+        ["agent"] => upgrade::agent::run(&settings()?).await,
         // COMPAT(0.2.0): that release's DaemonSet does not use `run`. It has two containers instead, one for the
         // subcommand `agent` and one for `network`.
         ["network"] => {
             prepare()?;
-            overlay::network::run(None).await
+            upgrade::network::run(None).await
         }
         _ => bail!(USAGE),
     }
@@ -76,10 +76,10 @@ async fn run(settings: &Settings) -> anyhow::Result<()> {
     let client = api::connect()?;
     let pod_network = tokio::select! {
         _ = terminate.recv() => return Ok(()),
-        pod_network = overlay::choose_pod_network(settings, &client) => pod_network?,
+        pod_network = upgrade::choose_pod_network(settings, &client) => pod_network?,
     };
     match pod_network {
-        PodNetwork::Overlay(overlay) => overlay::run(settings, overlay, client).await,
+        PodNetwork::Overlay(overlay) => upgrade::run(settings, overlay, client).await,
         PodNetwork::Routed => routed::run(settings, &client, terminate).await,
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use agent_protocol::Request;
 use agent_protocol::status::Status;
-use cnm_kubernetes::overlay::nodes::is_stale;
+use cnm_kubernetes::upgrade::nodes::is_stale;
 use model::OVERLAY_AGENT_POD_SOCKET;
 use pod_routes::Nodes;
 use serde_json::{Value, json};

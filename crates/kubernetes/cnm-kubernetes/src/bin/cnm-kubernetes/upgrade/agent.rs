@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 use caps::{CapSet, Capability};
 use cnm_kubernetes::daemon::{Daemon, LastFailure, run_command};
 use cnm_kubernetes::files;
-use cnm_kubernetes::overlay::{network, nodes};
+use cnm_kubernetes::upgrade::{network, nodes};
 use cnm_kubernetes::settings::Settings;
 use model::OVERLAY_AGENT_POD_SOCKET;
 use system::file::Access;
@@ -104,7 +104,7 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
         files::write(files::AGENT_CONFIG, &new_config, Access::Private)?;
     }
     // This process lacks the privileges to install the CNI configuration on the node. So it writes the configuration to
-    // `DESIRED_CONFLIST`. A more privileged `cnm-kubernetes` process (the module `overlay::network`) polls that file,
+    // `DESIRED_CONFLIST`. A more privileged `cnm-kubernetes` process (the module `upgrade::network`) polls that file,
     // and installs the configuration.
     files::write(files::DESIRED_CONFLIST, &format!("{network:#}\n"), Access::Private)?;
 

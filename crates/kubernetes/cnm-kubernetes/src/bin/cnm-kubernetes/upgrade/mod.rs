@@ -24,7 +24,7 @@ use cnm_kubernetes::conflist::parse_overlay_settings;
 use cnm_kubernetes::daemon::{Daemon, LastFailure};
 use cnm_kubernetes::files;
 use cnm_kubernetes::node_api::{Connectivity, NodeEvent, NodePatch};
-use cnm_kubernetes::overlay::settings_from_nodes;
+use cnm_kubernetes::upgrade::settings_from_nodes;
 use cnm_kubernetes::policy::Enforcement;
 use cnm_kubernetes::settings::Settings;
 use futures_util::StreamExt;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use cnm_kubernetes::daemon::{Daemon, LastFailure, run_command};
-use cnm_kubernetes::overlay::network::is_compatible;
+use cnm_kubernetes::upgrade::network::is_compatible;
 use cnm_kubernetes::{files, network_file};
 use model::OVERLAY_AGENT_POD_SOCKET;
 use pod_routes::NETWORK;
