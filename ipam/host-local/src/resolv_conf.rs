@@ -1,8 +1,8 @@
 //! Implements `host-local`'s key `resolvConf`: reads the DNS settings for the CNI result from a file like
 //! /etc/resolv.conf.
 //!
-//! This parser follows the reference plugin, in which `search` lines accumulate. The crate `resolver-client` has a separate parser
-//! that follows resolv.conf(5), in which the last `search` line wins.
+//! This parser follows the reference plugin, in which `search` lines accumulate. The crate `resolver-client` has a
+//! separate parser that follows resolv.conf(5), in which the last `search` line wins.
 
 use std::fs::File;
 use std::io::{self, Read};

@@ -1,8 +1,8 @@
 //! The CNI plugin `dnsname`: containers of a network find each other by name. They query the daemon `cnm-resolver` (the
 //! *resolver*) at 127.0.0.11. It forwards queries for other names to *upstream* servers.
 //!
-//! This crate only parses the configuration and describes a container's DNS entry. The crate `resolver-client` writes the entry to
-//! the files that the resolver reads, and starts the resolver.
+//! This crate only parses the configuration and describes a container's DNS entry. The crate `resolver-client` writes
+//! the entry to the files that the resolver reads, and starts the resolver.
 //!
 //! The plugin implements the trait [`Chained`]. The method `adjust` gets the previous plugin's result (prevResult), and
 //! returns the DNS entry that ADD must create. The method `cleanups` lists what DEL and GC must remove.

@@ -1,4 +1,5 @@
-//! Every key of cnm's plugins is a key of the reference plugin, or is listed in `crates/host/cni-runtime/src/own_keys.rs`.
+//! Every key of cnm's plugins is a key of the reference plugin, or is listed in
+//! `crates/host/cni-runtime/src/own_keys.rs`.
 
 use std::path::Path;
 

@@ -125,9 +125,9 @@ async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) 
     // Get the PID of the CNI plugin that has sent the request. The path of a container's network namespace may exist
     // only in that plugin's mount namespace, and can then be opened only with the help of this PID.
     let plugin_pid = stream.peer_cred()?.pid();
-    // A request is a verb, optionally followed by a tag; see `crates/dns/resolver-client/src/request.rs`. The tag identifies a
-    // container's connection to a network. The file `/run/cnm-dns/sandboxes/TAG` holds the path of that container's
-    // network namespace.
+    // A request is a verb, optionally followed by a tag; see `crates/dns/resolver-client/src/request.rs`. The tag
+    // identifies a container's connection to a network. The file `/run/cnm-dns/sandboxes/TAG` holds the path of that
+    // container's network namespace.
     let line = request.trim();
     // COMPAT(0.1.0): the requests `add` and `version` let a caller detect a resolver of 0.1.0, which rejects them.
     // Here, `add` does the same as `update`, and `version` does the same as `ready`.

@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use cni_protocol::{Code, Error};
 use ipnet::IpNet;
-use networks::trace::{EngineContainer, processes_named};
+use networks::store::engine_containers::EngineContainer;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use system::running::processes_named;
 
 use crate::http;
 use crate::messages::parse;

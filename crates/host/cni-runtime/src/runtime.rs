@@ -148,8 +148,8 @@ impl Runtime {
         delegate::find(&self.path, plugin_name).is_ok()
     }
 
-    /// Executes a plugin and returns its stdout. `command` is the name of a [`cni_protocol::Command`], or cnm's extension
-    /// [`cni_protocol::REPAIR`].
+    /// Executes a plugin and returns its stdout. `command` is the name of a [`cni_protocol::Command`], or cnm's
+    /// extension [`cni_protocol::REPAIR`].
     ///
     /// # Errors
     /// If the plugin cannot be executed, or reports an error. The plugin's name and the command are added to the

@@ -18,7 +18,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The state of a daemon, as found by connecting to its socket.
 #[derive(Debug)]
-pub(crate) enum Listener {
+pub enum Listener {
     /// The daemon is running. Its process is `None` if it runs in another PID namespace.
     Running(Option<RunningProcess>),
     /// The daemon has exited without deleting its socket.
@@ -30,7 +30,8 @@ pub(crate) enum Listener {
 }
 
 impl Listener {
-    pub(crate) fn at(socket: &Path) -> Self {
+    /// Connects to `socket`, to find out who listens on it.
+    pub fn at(socket: &Path) -> Self {
         Self::from_connection(&UnixStream::connect(socket))
     }
 
@@ -46,9 +47,11 @@ impl Listener {
 }
 
 /// A daemon that plugins start when a container needs it.
-pub(crate) struct OnDemandDaemon {
-    pub(crate) name: &'static str,
-    pub(crate) socket: PathBuf,
+pub struct OnDemandDaemon {
+    /// The daemon's name in messages.
+    pub name: &'static str,
+    /// The socket on which the daemon listens.
+    pub socket: PathBuf,
     /// The request that tests whether the daemon responds; it has no side effects. `Framing` says how the end of the
     /// request is marked on the socket.
     ping: (&'static str, Framing),
@@ -59,7 +62,7 @@ pub(crate) struct OnDemandDaemon {
 }
 
 /// Returns the daemons that plugins start on demand: the resolver and the DHCP daemon.
-pub(crate) fn on_demand_daemons() -> [OnDemandDaemon; 2] {
+pub fn on_demand_daemons() -> [OnDemandDaemon; 2] {
     let resolver = resolver_client::Directory::unlocked().socket();
     let dhcp = dhcp::default_socket();
     [
@@ -80,7 +83,7 @@ pub(crate) fn on_demand_daemons() -> [OnDemandDaemon; 2] {
 
 /// The result of [`OnDemandDaemon::ping_and_kill_if_hung`], which pings a daemon through its Unix socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DaemonHealth {
+pub enum DaemonHealth {
     /// cnm has found nothing that it could restart. This covers three cases:
     ///
     /// - The daemon has answered.
@@ -96,7 +99,7 @@ pub(crate) enum DaemonHealth {
 
 impl OnDemandDaemon {
     /// Pings the daemon, and kills it if it does not answer in time.
-    pub(crate) fn ping_and_kill_if_hung(&self) -> DaemonHealth {
+    pub fn ping_and_kill_if_hung(&self) -> DaemonHealth {
         if !(self.is_needed)() {
             return DaemonHealth::Fine;
         }

@@ -15,9 +15,11 @@ use cni_runtime::runtime::Runtime;
 use netfilter::{HostFirewall, Redirection};
 
 /// A published port and its container.
-pub(crate) struct HeldPort<'a> {
-    pub(crate) port: Redirection,
-    pub(crate) holder: &'a Attachment,
+pub struct HeldPort<'a> {
+    /// The port's forwarding in the firewall.
+    pub port: Redirection,
+    /// The attachment that publishes the port.
+    pub holder: &'a Attachment,
 }
 
 impl HeldPort<'_> {
@@ -27,7 +29,7 @@ impl HeldPort<'_> {
     /// The ports collide if their host addresses overlap. A wildcard address (`0.0.0.0` or `::`) overlaps with every
     /// address of its IP family. If `host` is `None`, it stands for all addresses of both families, so the ports always
     /// collide.
-    pub(crate) fn collides_at(&self, host: Option<IpAddr>) -> bool {
+    pub fn collides_at(&self, host: Option<IpAddr>) -> bool {
         let Some(host) = host else { return true };
         let container_address = self.port.target.ip();
         if host.is_ipv6() != container_address.is_ipv6() {
@@ -41,7 +43,7 @@ impl HeldPort<'_> {
 ///
 /// Skips networks whose `portmap` has `ingress`, `conditionsV4` or `conditionsV6`, because several containers can
 /// publish the same host port there.
-pub(crate) fn list<'a>(runtime: &Runtime, attachments: &'a [Attachment]) -> Result<Vec<HeldPort<'a>>, Error> {
+pub fn list<'a>(runtime: &Runtime, attachments: &'a [Attachment]) -> Result<Vec<HeldPort<'a>>, Error> {
     list_by_netns_state(runtime, attachments, NetnsState::Exists)
 }
 
@@ -49,7 +51,7 @@ pub(crate) fn list<'a>(runtime: &Runtime, attachments: &'a [Attachment]) -> Resu
 ///
 /// Skips networks whose `portmap` has `ingress`, `conditionsV4` or `conditionsV6`, because several containers can
 /// publish the same host port there.
-pub(crate) fn list_by_netns_state<'a>(
+pub fn list_by_netns_state<'a>(
     runtime: &Runtime,
     attachments: &'a [Attachment],
     state: NetnsState,

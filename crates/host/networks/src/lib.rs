@@ -2,22 +2,20 @@
 //! Docker.
 //!
 //! This crate parses no command line. Each operation takes its options as arguments, and returns what it has done.
-//! It passes warnings to the handler in the caller's [`cni_runtime::runtime::Runtime`]. Only [`watch`] writes a log.
+//! It passes warnings to the handler in the caller's [`cni_runtime::runtime::Runtime`].
 //!
 //! The modules are layered: each imports only modules that come after it in this table.
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`watch`] | `cnm repair --watch` |
-//! | [`status`] | `cnm status` |
 //! | [`upgrade`] | `cnm upgrade`: migrates firewall settings, and reports the effect on published ports |
 //! | [`repair`] | restores containers' links, addresses, routes and firewall rules that other programs have changed |
 //! | [`connect`] | `cnm connect`, `cnm disconnect` and `cnm check` |
 //! | [`create`] | creates networks, including overlays that so far exist only on other hosts |
 //! | [`remove`] | removes networks, prunes, uninstalls, and reverts to the reference plugins |
-//! | `held_ports` | which container publishes each host port |
+//! | [`held_ports`] | which container publishes each host port |
 //! | [`cni_status`] | CNI's STATUS: whether containers can be connected to a network |
-//! | [`trace`] | `cnm trace`, and the test packets of `cnm status` |
+//! | [`probes`] | the test packets of `cnm status`, `cnm check` and `cnm upgrade` |
 //! | [`default_drop`] | which networks and published ports are blocked by firewalls that drop by default |
 //! | [`ingress`] | sets up an overlay's links and rules on a host that has no container in the overlay |
 //! | [`engines`] | keeps track of the overlay configurations that `cnm`, podman and Docker each store |
@@ -26,7 +24,7 @@
 //! | [`properties`] | the driver, scope and address families of a network |
 //! | [`new_network`] | translates the options of Docker and podman to a CNI configuration, and writes its JSON |
 //! | [`privileges`] | checks that the user is root |
-//! | `daemon_socket` | whether a daemon runs and answers |
+//! | [`daemon_socket`] | whether a daemon runs and answers |
 //! | [`text`] | suggestions for misspelt words, and JSON with its keys in the usual order |
 
 #![warn(clippy::print_stderr)]
@@ -35,19 +33,17 @@ pub mod cluster;
 pub mod cni_status;
 pub mod connect;
 pub mod create;
-mod daemon_socket;
+pub mod daemon_socket;
 pub mod default_drop;
 pub mod engines;
-mod held_ports;
+pub mod held_ports;
 pub mod ingress;
 pub mod new_network;
 pub mod privileges;
+pub mod probes;
 pub mod properties;
 pub mod remove;
 pub mod repair;
-pub mod status;
 pub mod store;
 pub mod text;
-pub mod trace;
 pub mod upgrade;
-pub mod watch;

@@ -22,7 +22,7 @@ pub fn driver(network: &NetworkConfig) -> &str {
 
 /// Whether the network is cnm's Kubernetes pod network in its routed form: `ptp` connects the pods, and the node has
 /// routes to the other nodes' pods.
-pub(crate) fn has_pod_routes(network: &NetworkConfig) -> bool {
+pub fn has_pod_routes(network: &NetworkConfig) -> bool {
     network.name == pod_routes::NETWORK && network.main_plugin().kind() == PluginKind::Ptp
 }
 

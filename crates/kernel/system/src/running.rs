@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use model::errno::is_temporary;
@@ -190,6 +191,24 @@ impl RunningProcess {
             _ => Ok(()),
         }
     }
+}
+
+/// Returns the `/proc/PID` directories of the processes that are called `name` and run as root.
+///
+/// A process counts only if it is in the same network namespace and the same user namespace as the calling process.
+/// That leaves out rootless container engines, and engines that run inside a container.
+pub fn processes_named(name: &str) -> Vec<String> {
+    let inode = |path: &str| fs::metadata(path).ok().map(|metadata| metadata.ino());
+    let entries = file_names(Path::new("/proc")).unwrap_or_default();
+    let mut processes = Vec::from_iter(entries.iter().map(|entry| format!("/proc/{entry}")));
+    processes.retain(|process| {
+        let is_shared = |kind| inode(&format!("{process}/ns/{kind}")) == inode(&format!("/proc/self/ns/{kind}"));
+        fs::read_to_string(format!("{process}/comm")).is_ok_and(|comm| comm.trim_end() == name)
+            && fs::metadata(process).is_ok_and(|metadata| metadata.uid() == 0)
+            && is_shared("net")
+            && is_shared("user")
+    });
+    processes
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 //! need not know the keys. The main plugin is the first in the list.
 //!
 //! Other programs edit these files, so a file may be incomplete or invalid. This module therefore works on the raw
-//! JSON, unlike [`cni_runtime::views`], which needs a successfully parsed network. Also unlike `cni_runtime::views`, this module
-//! treats keys as case-sensitive.
+//! JSON, unlike [`cni_runtime::views`], which needs a successfully parsed network. Also unlike `cni_runtime::views`,
+//! this module treats keys as case-sensitive.
 
 use cni_runtime::plugin_kind::PluginKind;
 use ipnet::IpNet;

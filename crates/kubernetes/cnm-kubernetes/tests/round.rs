@@ -12,8 +12,8 @@ use cnm_kubernetes::settings::Settings;
 use cnm_kubernetes::{files, network_file};
 use cnm_tests::{Host, Lan, eventually};
 use futures_util::FutureExt;
-use pod_routes::{Node, Nodes, Update};
 use model::Problem;
+use pod_routes::{Node, Nodes, Update};
 use serde_json::{Value, json};
 
 /// A daemon on its host, and the host's Node object in the API.

@@ -14,8 +14,8 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use model::{Family, Mac, OwnerTag};
 use model::Problem;
+use model::{Family, Mac, OwnerTag};
 use wireguard::PublicKey;
 
 use crate::node::{Advertisement, Mode, Node, TUNNEL_ADDRESS_ANNOTATION};

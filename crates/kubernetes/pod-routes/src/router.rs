@@ -21,8 +21,8 @@ use linux::Linux;
 use linux::routing_table::RoutingTable;
 use model::pod_admission::SOCKET;
 use model::{Family, Kernel, Link, Netns, Route};
-use netfilter::pod_table::{PodRules, PodTable, VxlanEndpoint};
 use model::{Problem, Severity};
+use netfilter::pod_table::{PodRules, PodTable, VxlanEndpoint};
 use system::log;
 
 use crate::device::{self, Uplink, VNI, VXLAN_DEVICE, WIREGUARD_DEVICE};

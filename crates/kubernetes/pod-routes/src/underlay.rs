@@ -9,9 +9,9 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use linux::Linux;
+use model::Problem;
 use model::Route;
 use model::interface::first_address;
-use model::Problem;
 
 use crate::device;
 use crate::node::{Node, Nodes};

@@ -1,7 +1,7 @@
 //! The CNI protocol between a container runtime and a plugin, versions 0.1.0 to 1.1.0.
 //!
-//! This crate opens no file, starts no process and makes no system call. The crate `plugin-process` reads stdin, prints the
-//! reply and executes other plugins.
+//! This crate opens no file, starts no process and makes no system call. The crate `plugin-process` reads stdin, prints
+//! the reply and executes other plugins.
 
 #![forbid(unsafe_code)]
 

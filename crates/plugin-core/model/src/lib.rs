@@ -57,6 +57,7 @@ pub use firewall::rule_owner::{RuleConflict, RuleOwner, RuleOwnerId};
 pub use firewall::traits::{Firewall, PluginRules};
 pub use host_settings::HostSettings;
 pub use kernel::change::Change;
+pub use kernel::errno;
 pub use kernel::error::KernelError;
 pub use kernel::feature::KernelFeature;
 pub use kernel::netns::Netns;
@@ -75,7 +76,6 @@ pub use overlay_agent::{
 pub use owner::Owner;
 pub use owner::link_group::{is_endpoint_group, is_shared_group, leaving_group, network_group, shared_group};
 pub use owner::tag::OwnerTag;
-pub use kernel::errno;
 pub use problem::{Problem, Severity};
 pub use routing::route::{Address, Route};
 pub use routing::rule::{RoutingRule, RuleAction};

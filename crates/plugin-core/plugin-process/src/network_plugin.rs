@@ -45,8 +45,8 @@ impl<D: Driver> NetworkPlugin<D> {
 
     /// Finds the IPAM plugin for CHECK, GC and STATUS.
     ///
-    /// When the `cnm` tool sends these commands, it sets the key [`cni_protocol::OWN_IPAM_ONLY`] to keep them from reaching a
-    /// third-party IPAM plugin. This function then returns `None` for such a plugin.
+    /// When the `cnm` tool sends these commands, it sets the key [`cni_protocol::OWN_IPAM_ONLY`] to keep them from
+    /// reaching a third-party IPAM plugin. This function then returns `None` for such a plugin.
     fn permitted_ipam<'a>(&self, driver: &D, request: &'a Request) -> Result<Option<Delegate<'a>>, Error> {
         Ok(self.ipam(driver, request)?.filter(|ipam| !request.is_own_ipam_only() || ipam.is_cnm_plugin()))
     }

@@ -6,11 +6,11 @@ use std::path::Path;
 use agent_protocol::{AdmitRequest, HostSubnets, LinkSettings, Request, Response};
 use cni_protocol::Command;
 use fake_kernel::FakeKernel;
+use model::Problem;
 use model::{
     Address, Change, Context, Driver, FIREWALL_LAYOUT, Kernel, LinkKind, LinkName, LinkSpec, Mac, Netns, Route,
     SharedResource,
 };
-use model::Problem;
 use vxlan_overlay::Overlay;
 
 #[test]

@@ -2,7 +2,7 @@
 
 use clap::{Args, value_parser};
 use clap_complete::ArgValueCandidates;
-use networks::trace::Target;
+use diagnosis::trace::Target;
 
 use super::candidates;
 

@@ -14,9 +14,9 @@ use agent_protocol::{CONFIG_FILE, ProblemJson, VXLAN_PORT};
 use cni_protocol::{Code, Error};
 use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
+use model::Problem;
 use networks::cluster::agent;
 use networks::cluster::membership::{self, Removed, Started};
-use model::Problem;
 use serde_json::json;
 
 use crate::arguments::ClusterCommand;

@@ -6,8 +6,8 @@ use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
 use agent_protocol::{OverlayDefinition, Vni};
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
-use networks::cluster::{agent, definitions};
 use model::Problem;
+use networks::cluster::{agent, definitions};
 use serde::Serialize;
 use serde_json::json;
 

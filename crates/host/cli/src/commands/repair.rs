@@ -41,7 +41,7 @@ pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Styl
 /// `cnm repair --watch`. Returns only if it fails.
 pub(crate) fn watch(runtime: &Runtime, arguments: &RepairArguments) -> Result<Output, Error> {
     // The `match` is empty because `watch` never returns `Ok`.
-    match networks::watch::watch(runtime, network_name(runtime, arguments)?.as_deref())? {}
+    match watcher::watch(runtime, network_name(runtime, arguments)?.as_deref())? {}
 }
 
 /// Returns the name of the network that the command line selects, or `None` if the command applies to all networks.

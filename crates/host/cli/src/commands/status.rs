@@ -1,16 +1,16 @@
 //! Implements `cnm status`, which checks the whole host or one network.
 //!
-//! The module `networks::status` runs the checks. This file formats their results as text and as JSON. The results
+//! The module `diagnosis::status` runs the checks. This file formats their results as text and as JSON. The results
 //! include *findings* (problems, warnings, and lists of what was and was not examined) and *probes* (test packets,
 //! which show whether containers can connect to the outside, and whether published ports can be reached).
 
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
+use diagnosis::status::{self, Findings, NetworkReport, NetworkStatus};
 use docker_driver::Containers;
-use networks::default_drop;
-use networks::status::{self, Findings, NetworkReport, NetworkStatus};
-use networks::trace::probes::{ProbedConnection, Probes};
 use model::Problem;
+use networks::default_drop;
+use networks::probes::{ProbedConnection, Probes};
 use serde_json::json;
 use system::process::is_root;
 

@@ -4,8 +4,8 @@
 
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
+use diagnosis::trace::{self, Continuation, TraceOptions};
 use model::Family;
-use networks::trace::{self, Continuation, TraceOptions};
 use packet_trace::{Cause, Protocol, Report, StepKind, Verdict};
 use serde_json::json;
 

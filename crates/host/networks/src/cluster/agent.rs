@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use agent_protocol::status::Status;
 use agent_protocol::{CONFIG_FILE, ProblemJson, Request};
 use cni_protocol::{Code, Error};
-use model::{FIREWALL_LAYOUT, OVERLAY_AGENT_SOCKET};
 use model::Problem;
+use model::{FIREWALL_LAYOUT, OVERLAY_AGENT_SOCKET};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use system::daemon::has_systemd;
@@ -114,7 +114,7 @@ pub(crate) fn diagnose() -> String {
 }
 
 /// Returns the last log line of a failed systemd unit, or else the unit's `Result`. `None` if the unit has not failed.
-pub(crate) fn failure_in_journal(unit: &str) -> Option<String> {
+pub fn failure_in_journal(unit: &str) -> Option<String> {
     if !has_systemd() {
         return None;
     }

@@ -325,7 +325,7 @@ fn creator(network: &NetworkConfig, overlay: &OverlayDefinition) -> Option<Creat
 }
 
 /// Whether a network is a valid overlay that uses `overlay-agent`.
-pub(crate) fn is_agent_overlay(network: &NetworkConfig) -> bool {
+pub fn is_agent_overlay(network: &NetworkConfig) -> bool {
     definition(network).is_some()
 }
 

@@ -5,7 +5,7 @@
 
 pub(crate) mod default_bridge;
 pub(crate) mod host_addresses;
-pub(crate) mod safety_keys;
+pub mod safety_keys;
 pub(crate) mod unknown_keys;
 
 use cni_protocol::{ALL_PROBLEMS, Code, Command, Error, OWN_IPAM_ONLY, Version};

@@ -46,7 +46,7 @@ pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
 
 /// Returns a message for each of a network's safety keys that is empty, has different values, or is in a place where
 /// nothing reads it.
-pub(crate) fn find_mistakes(network: &NetworkConfig) -> Vec<Error> {
+pub fn find_mistakes(network: &NetworkConfig) -> Vec<Error> {
     // A network's `bytes` have been parsed before.
     let document = Json::parse(&network.bytes).unwrap_or(Json::Null);
     // Another project's plugin may have a key of the same name.

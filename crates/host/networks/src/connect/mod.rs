@@ -43,9 +43,9 @@ use crate::connect::publish::Publish;
 use crate::connect::target::{ResolvedSelector, Selector};
 use crate::create::remote_overlays;
 use crate::new_network::INTERFACE_PREFIX;
+use crate::probes::{self, ProbedPorts};
 use crate::properties::DEFAULT_IFNAME;
 use crate::text::misspelling::most_similar;
-use crate::trace::probes::{self, ProbedPorts};
 use crate::{held_ports, store};
 
 /// The options of `cnm connect`, which are modelled on `docker network connect`.

@@ -49,14 +49,14 @@ pub fn find(runtime: &Runtime, argument: &str) -> Option<NetworkConfig> {
 }
 
 /// Returns the `local` networks that hide an overlay of the cluster: they have the overlay's name, but another driver.
-pub(crate) fn networks_hiding_overlays(local: &[NetworkConfig]) -> impl Iterator<Item = &NetworkConfig> {
+pub fn networks_hiding_overlays(local: &[NetworkConfig]) -> impl Iterator<Item = &NetworkConfig> {
     let overlays = definitions::list_remote();
     let non_overlays = local.iter().filter(|network| network.main_plugin().kind() != PluginKind::Overlay);
     non_overlays.filter(move |network| overlays.iter().any(|overlay| overlay.name == network.name))
 }
 
 /// Returns the error for a local network that has the same name as an overlay of the cluster, but another driver.
-pub(crate) fn hidden_overlay_error(network: &NetworkConfig) -> Error {
+pub fn hidden_overlay_error(network: &NetworkConfig) -> Error {
     let name = &network.name;
     Error::config(
         "other hosts have an overlay of this name, but this host has a separate local network instead, so the \
@@ -82,7 +82,7 @@ pub fn is_remote_overlay(network: &NetworkConfig) -> bool {
 /// # Errors
 /// If the overlay is unknown, or was not created with `cnm`. For an overlay of Docker or podman, the error shows the
 /// command to run.
-pub(crate) fn definition_for_creation(name: &str) -> Result<OverlayDefinition, Error> {
+pub fn definition_for_creation(name: &str) -> Result<OverlayDefinition, Error> {
     let error = Error::config(format!("network {name} exists only on other hosts"));
     let Some(network) = definitions::find(name) else {
         return Err(

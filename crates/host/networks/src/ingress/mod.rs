@@ -62,7 +62,7 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
 /// An overlay that was created with podman is skipped if cnm has no copy of its configuration. cnm needs that copy to
 /// notice when podman removes the network, because podman does not report the removal. Without the copy, the overlay's
 /// links would never be deleted.
-pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
+pub fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::networks(runtime)?;
     let is_removal_detectable =
         |network: &NetworkConfig| network.metadata.origin != Origin::Podman || has_copy(&network.name);

@@ -1,4 +1,5 @@
-//! Edits the JSON of a `.conflist`, a network's list of plugins. Code that only reads a network uses `cni_runtime::views`.
+//! Edits the JSON of a `.conflist`, a network's list of plugins. Code that only reads a network uses
+//! `cni_runtime::views`.
 //!
 //! An edited list becomes either the network's file, or one container's copy, which is saved with the container's CNI
 //! result. The *main plugin* is the plugin that creates the container's interface, such as `bridge`.
@@ -63,7 +64,7 @@ impl Conflist {
     }
 
     /// Returns an editable copy of an existing network's conflist.
-    pub(crate) fn from_network(network: &NetworkConfig) -> Result<Self, Error> {
+    pub fn from_network(network: &NetworkConfig) -> Result<Self, Error> {
         let mut document = Json::parse(&network.bytes)?;
         // Normalise the key `plugins`, which the file may spell in another case, like `Plugins`.
         document.set("plugins", Json::Array(network.plugins.iter().map(|plugin| plugin.conf.clone()).collect()));
@@ -126,7 +127,7 @@ impl Conflist {
     }
 
     /// Whether an overlay's options that open ports are known to have been chosen on this host.
-    pub(crate) fn has_own_host_options(&self) -> bool {
+    pub fn has_own_host_options(&self) -> bool {
         self.json["args"][OWN_HOST_OPTIONS] == true
     }
 

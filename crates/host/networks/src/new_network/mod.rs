@@ -15,7 +15,7 @@ pub(crate) mod mtu;
 pub(crate) mod options;
 pub(crate) mod parsed_options;
 mod routes;
-pub(crate) mod safety_options;
+pub mod safety_options;
 #[cfg(test)]
 mod tests;
 

@@ -69,7 +69,7 @@ pub(crate) fn find_conflicting_names(options: &BTreeMap<String, String>, key: &s
 
 /// Returns the plugin key of an overlay's option, if the option lets more clients reach the containers of one host.
 /// Only that host's administrator may choose such an option, so it is not advertised to other hosts.
-pub(crate) fn opening_key(name: &str, value: &str) -> Option<&'static str> {
+pub fn opening_key(name: &str, value: &str) -> Option<&'static str> {
     overlay_key(name).filter(|key| match *key {
         ACCEPT_PUBLISHED_PORTS => !matches!(parse_flag(value), Ok(false)),
         "trustedInterfaces" => !value.is_empty(),

@@ -14,18 +14,18 @@ use crate::remove::{IfInUse, remove_network};
 
 /// The result of [`apply_changes`], which handles the overlays that podman has created or removed.
 #[derive(Debug, Default)]
-pub(crate) struct PodmanChanges {
+pub struct PodmanChanges {
     /// The names of the overlays that are new on this host, or whose configuration has changed.
-    pub(crate) new_overlays: Vec<String>,
+    pub new_overlays: Vec<String>,
     /// The errors from cleaning up the overlays that podman has removed. Their links or rules may still exist.
-    pub(crate) removal_errors: Vec<Error>,
+    pub removal_errors: Vec<Error>,
 }
 
 /// Cleans up after the overlay networks that podman has removed. Also saves a copy of each remaining overlay's
 /// configuration, which is needed for such a clean-up later.
 ///
 /// A failed clean-up does not make this function fail. Its error is returned in [`PodmanChanges::removal_errors`].
-pub(crate) fn apply_changes(runtime: &Runtime) -> Result<PodmanChanges, Error> {
+pub fn apply_changes(runtime: &Runtime) -> Result<PodmanChanges, Error> {
     let mut changes = PodmanChanges::default();
     let networks = overlays(runtime)?;
     // Nothing has changed if every overlay has a copy (`is_saved`), and no copy is left over (`outdated`).

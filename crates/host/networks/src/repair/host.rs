@@ -30,14 +30,14 @@ pub fn plan_repair() -> Result<Vec<String>, Error> {
 
 /// Returns a comma-separated list of the deleted containers and networks that still have firewall rules, or `None` if
 /// no rule is stale.
-pub(crate) fn find_stale_rules() -> Result<Option<String>, Error> {
+pub fn find_stale_rules() -> Result<Option<String>, Error> {
     let owners = lifecycle::find_stale_rules(&mut Linux::open(None)?)?;
     Ok(describe_owners(&owners, &HostFirewall::new(linux::is_own_address).pending_zone_removals()?))
 }
 
 /// Deletes the stale firewall rules whose owner (a container or network) passes `is_selected`. Returns a message for
 /// the user, or `None` if there were no such rules.
-pub(crate) fn delete_stale_rules(is_selected: &dyn Fn(&RuleOwnerId) -> bool) -> Result<Option<String>, Error> {
+pub fn delete_stale_rules(is_selected: &dyn Fn(&RuleOwnerId) -> bool) -> Result<Option<String>, Error> {
     // `GatewayRedirection` is the nftables table that redirects DNS queries for gateway addresses to `cnm-resolver`. If
     // the resolver's control socket does not exist, no resolver is running, so the table is stale. A running resolver
     // keeps the table up to date itself.
@@ -57,13 +57,13 @@ fn describe_owners(owners: &[RuleOwnerId], zone_members: &[String]) -> Option<St
 
 /// Finds the uplinks that ignore IPv6 router advertisements because cnm has enabled forwarding. Returns their names as
 /// a comma-separated list, or `None` if there are none.
-pub(crate) fn find_uplinks_without_advertisements() -> Result<Option<String>, Error> {
+pub fn find_uplinks_without_advertisements() -> Result<Option<String>, Error> {
     let uplinks = lifecycle::uplinks_without_advertisements(&mut Linux::open(None)?)?;
     Ok((!uplinks.is_empty()).then(|| Vec::from_iter(uplinks.into_iter().map(|link| link.name)).join(", ")))
 }
 
 /// Sets `accept_ra=2` on the uplinks that ignore router advertisements. Returns a message for each changed uplink.
-pub(crate) fn accept_advertisements() -> Result<Vec<String>, Error> {
+pub fn accept_advertisements() -> Result<Vec<String>, Error> {
     let mut host = Linux::open(None)?;
     let mut changes = Vec::new();
     for link in lifecycle::uplinks_without_advertisements(&mut host)? {

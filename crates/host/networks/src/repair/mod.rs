@@ -10,7 +10,7 @@
 //! create the overlay's links and rules.
 
 mod dhcp_lease;
-pub(crate) mod follow_podman;
+pub mod follow_podman;
 pub mod host;
 pub mod mark_endpoints;
 
@@ -82,7 +82,7 @@ pub fn repair(runtime: &Runtime, network: Option<&str>, mode: RepairMode) -> Res
 
 /// Repairs `attachments`, and returns their outcomes in the same order. `host_attachments` lists all attachments of the
 /// host. It is needed to order the default routes of a sandbox that is in several networks.
-pub(crate) fn repair_attachments(
+pub fn repair_attachments(
     runtime: &Runtime,
     attachments: &[Attachment],
     host_attachments: &[Attachment],

@@ -12,7 +12,7 @@ use crate::new_network::Conflist;
 const KUBELET: &str = "/var/lib/kubelet";
 
 /// Whether `file` configures the pod network: this host is a Kubernetes node, and `file` sorts first in `directory`.
-pub(crate) fn is_for_pods(directory: &Path, file: &Path) -> bool {
+pub fn is_for_pods(directory: &Path, file: &Path) -> bool {
     Path::new(KUBELET).exists() && first_file(directory).is_ok_and(|first| first.as_deref() == Some(file))
 }
 

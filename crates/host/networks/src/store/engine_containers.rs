@@ -68,3 +68,22 @@ fn is_podman_container(argument: &str) -> bool {
 fn read_json<T: DeserializeOwned>(file: &Path) -> Option<T> {
     serde_json::from_slice(&fs::read(file).ok()?).ok()
 }
+
+/// A running container as its engine describes it. It need not be in a CNI network.
+#[derive(Debug, Clone)]
+pub struct EngineContainer {
+    /// The container's id.
+    pub id: String,
+    /// The container's name.
+    pub name: String,
+    /// The id of the container's first process.
+    pub pid: u32,
+}
+
+impl EngineContainer {
+    /// Returns the path of the container's network namespace.
+    #[must_use]
+    pub fn netns(&self) -> String {
+        format!("/proc/{}/ns/net", self.pid)
+    }
+}

@@ -4,7 +4,7 @@
 //! Many functions in this module take a parameter `argument`: the command-line argument with which the user has
 //! selected a network. It is the network's name, its id, or a prefix of its id.
 
-pub(crate) mod conflist;
+pub mod conflist;
 pub mod docker;
 pub mod engine_containers;
 mod engine_files;

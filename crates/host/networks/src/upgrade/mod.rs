@@ -12,7 +12,7 @@
 //! - With an allow-list, the upgrade does not write the setting, which would admit all clients. Instead, it prints ufw
 //!   commands with which the administrator can open the ports.
 
-pub(crate) mod ufw_rules;
+pub mod ufw_rules;
 
 use std::collections::HashSet;
 use std::fs;
@@ -25,19 +25,19 @@ use cni_runtime::published_ports::accept_published_ports_of;
 use cni_runtime::repair::RepairMode;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::views::GatewayMode;
-use netfilter::settings::{FILE, FirewallSettings, UPGRADE_STAMP};
 use linux::Linux;
 use model::{ACCEPT_PUBLISHED_PORTS, Family, ingress_addresses};
+use netfilter::settings::{FILE, FirewallSettings, UPGRADE_STAMP};
 use netfilter::{Redirection, is_settings_upgrade_pending};
 use system::file::{self, Access, Durability};
 use system::{programs, text};
 
 use crate::default_drop::{self, ChainPorts, default_drop_chains, format_ports, ports_left_to_ufw, ufw_commands};
 use crate::ingress::has_ingress;
+use crate::probes::{self, ProbedPorts};
 use crate::properties::forwarding_device;
 use crate::repair::repair;
 use crate::store;
-use crate::trace::probes::{self, ProbedPorts};
 use ufw_rules::{AllowRule, ContainerSubnet};
 
 /// The prefixes of the cnm versions that open published ports by default even if ufw is active.

@@ -40,11 +40,11 @@ pub(super) struct ContainerSubnet {
 
 /// The `ufw route allow` rules that leave all other clients to ufw's default, which cnm's accept rules override.
 #[derive(Debug, Default)]
-pub(crate) struct OverridableRules(Vec<AllowRule>);
+pub struct OverridableRules(Vec<AllowRule>);
 
 impl OverridableRules {
     /// Reads the rules. There are none unless ufw is active and drops forwarded packets by default.
-    pub(crate) fn read() -> Result<Self, Error> {
+    pub fn read() -> Result<Self, Error> {
         let chains = HostFirewall::new(linux::is_own_address).default_drop_chains()?;
         if !chains.iter().any(|chain| chain.has_ufw) {
             return Ok(Self::default());
@@ -53,13 +53,13 @@ impl OverridableRules {
     }
 
     /// Whether one of the rules is an allow-list for the containers of `network`.
-    pub(crate) fn has_allow_list_for(&self, network: &NetworkConfig) -> bool {
+    pub fn has_allow_list_for(&self, network: &NetworkConfig) -> bool {
         let subnets = subnets_of(std::slice::from_ref(network));
         subnets.iter().any(|subnet| self.0.iter().any(|rule| rule.is_allow_list_for(subnet)))
     }
 
     /// Whether one of the rules is an allow-list for containers outside of `networks`, such as in a new network.
-    pub(crate) fn has_allow_list_beyond(&self, networks: &[NetworkConfig]) -> Result<bool, Error> {
+    pub fn has_allow_list_beyond(&self, networks: &[NetworkConfig]) -> Result<bool, Error> {
         let known_subnets = subnets_of(networks);
         let mut host = Linux::open(None)?;
         for rule in &self.0 {

@@ -6,10 +6,10 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use model::Family;
-use system::monitoring::echo;
 use netfilter::policy_table::PROBE_TTL;
 use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
+use system::monitoring::echo;
 
 /// How long to wait for the replies after all echo requests have been sent.
 const TIMEOUT: Duration = Duration::from_millis(700);

@@ -10,8 +10,8 @@
 //! for the pod subnets, but other `ptp` plugins do not.
 
 use cni_runtime::runtime::Runtime;
-use pod_routes::{Advertisement, Mode};
 use model::{Problem, Severity};
+use pod_routes::{Advertisement, Mode};
 use serde_json::Value;
 
 use crate::conflist::plugin_types;

@@ -12,9 +12,9 @@ use cni_runtime::plugin_chain::detach;
 use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
 use linux::{Linux, Sandbox};
+use model::Problem;
 use model::{Change, Kernel, LinkName, Netns};
 use pod_routes::NETWORK;
-use model::Problem;
 use system::log;
 
 use super::forwarding::PodAddress;

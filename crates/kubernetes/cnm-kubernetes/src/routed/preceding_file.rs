@@ -12,9 +12,9 @@ use std::path::Path;
 use cni_runtime::configuration::first_file;
 use cni_runtime::runtime::Runtime;
 use linux::Linux;
+use model::Problem;
 use model::{Kernel, LinkName, Netns, Owner};
 use pod_routes::NETWORK;
-use model::Problem;
 use serde_json::Value;
 
 use crate::conflist;

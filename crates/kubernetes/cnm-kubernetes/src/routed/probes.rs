@@ -14,8 +14,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use model::Family;
 use model::interface::first_address;
-use pod_routes::{Nodes, Path, Wiring};
 use model::{Problem, Severity};
+use pod_routes::{Nodes, Path, Wiring};
 use system::message::and_more;
 
 use super::ping::{NO_PADDING, ping_all};

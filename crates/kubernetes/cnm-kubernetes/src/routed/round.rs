@@ -16,9 +16,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use model::Family;
+use model::Problem;
 use model::interface::first_address;
 use pod_routes::{NETWORK, Nodes, PodCidrOverlap, Router, Update, policies};
-use model::Problem;
 use system::log;
 
 use super::forwarding::Forwarding;

@@ -5,9 +5,9 @@ use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use cnm_kubernetes::policy::Enforcer;
-use system::monitoring::echo;
 use serde_json::json;
 use socket2::{Domain, Protocol, Socket, Type};
+use system::monitoring::echo;
 
 use crate::cluster::Pod;
 use crate::packets::{assert_dropped, establish};

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use cnm_tests::{Conf, Host, Lan, Sandbox};
-use pod_routes::{Mode, NETWORK, Node, Nodes, Router, Settings, Update};
 use model::Problem;
+use pod_routes::{Mode, NETWORK, Node, Nodes, Router, Settings, Update};
 
 pub(crate) struct Machine {
     pub(crate) pod: Sandbox,

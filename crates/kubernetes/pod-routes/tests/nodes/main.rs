@@ -12,9 +12,9 @@ use std::net::{IpAddr, UdpSocket};
 
 use cluster::{Cluster, Machine, node};
 use cnm_tests::Namespace;
+use model::Severity;
 use pod_routes::Mode::{Direct, Vxlan};
 use pod_routes::Node;
-use model::Severity;
 
 #[test]
 fn pods_and_nodes_reach_the_pods_of_others_and_a_second_look_changes_nothing() {

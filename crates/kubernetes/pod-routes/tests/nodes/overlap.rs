@@ -1,9 +1,9 @@
 //! `podCIDRs` that overlap the nodes' own network.
 
 use cnm_tests::{Host, Lan};
+use model::Severity;
 use pod_routes::Mode::Vxlan;
 use pod_routes::{Node, Nodes, PodCidrOverlap, Router, Settings};
-use model::Severity;
 
 use crate::cluster::{Cluster, node};
 

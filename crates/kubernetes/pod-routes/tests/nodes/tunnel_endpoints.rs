@@ -1,8 +1,8 @@
 //! The addresses and UDP ports that operators set for tunnels.
 
+use model::Severity;
 use pod_routes::Mode::{Direct, Vxlan};
 use pod_routes::{Mode, Settings};
-use model::Severity;
 
 use crate::cluster::{Cluster, Machine};
 

@@ -36,10 +36,10 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use linux::Linux;
+use model::Problem;
 use model::errno::{EEXIST, ESRCH};
 use model::{Change, Kernel as _, KernelError, LinkName, Netns, Protocol, Route, is_ingress_address};
 use netfilter::{HeldPort, HostFirewall, IngressPorts};
-use model::Problem;
 use tokio::time::Instant;
 
 use crate::clock::RESTART_GRACE_PERIOD;

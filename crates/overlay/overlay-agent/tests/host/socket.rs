@@ -8,10 +8,10 @@ use std::thread;
 
 use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
 use agent_protocol::{Request, Response};
+use model::Problem;
 use overlay_agent::api::metrics;
 use overlay_agent::api::socket::Server;
 use overlay_agent::networks::{self, LinkSettings};
-use model::Problem;
 use serde_json::{Value, json};
 
 use crate::block_on;

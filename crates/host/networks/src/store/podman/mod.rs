@@ -6,4 +6,5 @@ mod saved;
 
 pub use directories::{is_manageable_here, is_rootless};
 pub use network::{DRIVERS, IPAM_DRIVER, PodmanNetwork, configuration, find_driver};
-pub(crate) use saved::{add_networks, file_versions, read_network, subnets_by_network};
+pub use saved::file_versions;
+pub(crate) use saved::{add_networks, read_network, subnets_by_network};

@@ -83,7 +83,7 @@ fn read_all() -> Vec<(PathBuf, Result<Value, Error>)> {
 ///
 /// The directories' times reveal that a network was created or removed, even a network that existed only between two
 /// calls. The files' sizes and times reveal that podman has written to a file after creating it.
-pub(crate) fn file_versions() -> Vec<(u64, Option<SystemTime>)> {
+pub fn file_versions() -> Vec<(u64, Option<SystemTime>)> {
     let mut paths = networks_directories();
     paths.extend(networks_directories().iter().flat_map(|directory| list_json_files(directory).unwrap_or_default()));
     paths.iter().filter_map(|path| path.metadata().ok()).map(|file| (file.len(), file.modified().ok())).collect()

@@ -8,9 +8,9 @@
 #![forbid(unsafe_code)]
 
 mod api;
-mod upgrade;
 mod policy;
 mod routed;
+mod upgrade;
 
 use std::env;
 use std::fs::{self, Permissions};

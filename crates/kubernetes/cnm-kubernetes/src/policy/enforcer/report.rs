@@ -1,7 +1,7 @@
 //! Describes the state of the enforcement of NetworkPolicies, for the readiness probe, `cnm status` and the metrics.
 
-use network_policy::ObjectName;
 use model::{Problem, Severity};
+use network_policy::ObjectName;
 
 use super::{Enforcement, Enforcer};
 

@@ -12,10 +12,10 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
+use model::Problem;
 use netfilter::policy_table::{Integrity, PolicyTable};
 use network_policy::{Cluster, Evaluator};
 use pod_routes::policies::LAST_SEEN_FILE;
-use model::Problem;
 
 use self::connections::EndedConnections;
 

@@ -16,7 +16,7 @@ use packet_trace::Namespace;
 use system::message::and_more;
 
 use super::findings::{Findings, network_problem};
-use crate::trace::routed::{RoutedAddress, routed_addresses};
+use networks::probes::routed::{RoutedAddress, routed_addresses};
 
 /// Reports the containers of a network whose packets the host misroutes or drops, as a single problem.
 pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Attachment]) {

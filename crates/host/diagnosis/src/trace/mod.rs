@@ -5,8 +5,6 @@
 
 mod containers;
 mod continuation;
-pub mod probes;
-pub(crate) mod routed;
 mod target;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -17,10 +15,9 @@ use model::Family;
 use packet_trace::{Cause, Container, Namespace, Report, Request, Resolution, Source, Step, StepKind, resolve};
 
 use self::containers::Containers;
-pub use self::containers::{EngineContainer, processes_named};
 pub use self::continuation::Continuation;
 pub use self::target::Target;
-use crate::store::engine_containers::engine_command;
+use networks::store::engine_containers::{EngineContainer, engine_command};
 
 /// The argument of `cnm trace` that names this host as the client or the server.
 const HOST: &str = "host";

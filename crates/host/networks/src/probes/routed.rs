@@ -17,19 +17,21 @@ use model::{Family, Link};
 use packet_trace::{Cause, CauseKind, Namespace};
 
 /// A container's IP address for which this host is the gateway.
-pub(crate) struct RoutedAddress<'a> {
-    pub(crate) address: IpNet,
-    pub(crate) gateway: IpAddr,
+pub struct RoutedAddress<'a> {
+    /// The address, with the prefix length of its subnet.
+    pub address: IpNet,
+    /// The host's address in that subnet.
+    pub gateway: IpAddr,
     /// The host's end of the container's veth pair.
     pub(crate) veth: &'a Link,
     /// The host interface on which the address `gateway` is configured, such as the bridge.
-    pub(crate) gateway_link: &'a Link,
+    pub gateway_link: &'a Link,
     /// Whether ADD's result lists a default route for the IP family of `address`.
-    pub(crate) has_default_route: bool,
+    pub has_default_route: bool,
 }
 
 /// Returns the IP addresses of `attachment` for which this host is the gateway.
-pub(crate) fn routed_addresses<'a>(host: &'a Namespace, attachment: &Attachment) -> Vec<RoutedAddress<'a>> {
+pub fn routed_addresses<'a>(host: &'a Namespace, attachment: &Attachment) -> Vec<RoutedAddress<'a>> {
     let Some(Ok(result)) = attachment.result.as_ref().map(|result| parse_result(result, Version::V1_0_0)) else {
         return Vec::new();
     };

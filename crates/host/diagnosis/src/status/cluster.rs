@@ -8,7 +8,7 @@ use cni_runtime::configuration::NetworkConfig;
 use model::{Problem, Severity};
 
 use super::findings::Findings;
-use crate::cluster::definitions;
+use networks::cluster::definitions;
 
 /// Which of the cluster's problems are reported.
 #[derive(Clone, Copy, PartialEq, Eq)]

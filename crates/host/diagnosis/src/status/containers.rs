@@ -17,8 +17,8 @@ use system::message::and_more;
 
 use super::findings::{Findings, network_problem};
 use super::{ignored_keys, routes};
-use crate::held_ports::{self, HeldPort};
-use crate::repair::{Outcome, repair_attachments};
+use networks::held_ports::{self, HeldPort};
+use networks::repair::{Outcome, repair_attachments};
 
 /// Checks the running containers of one network. Returns the number of containers that could not be checked.
 pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str, attachments: &[Attachment]) -> usize {

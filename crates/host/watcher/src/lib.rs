@@ -27,9 +27,9 @@ use cni_runtime::runtime::Runtime;
 use system::daemon::{UPGRADE_INTERVAL, watch_binary};
 use system::{lock, log};
 
-use crate::repair::host;
 use events::{CheckScope, Event, EventSummary, Monitors};
 use failures::{Failures, RepairTarget};
+use networks::repair::host;
 use round::{KnownAttachments, Round};
 use schedule::{RoundOutcome, Schedule};
 

@@ -13,9 +13,9 @@ use std::net::{IpAddr, SocketAddr};
 use cni_protocol::{Code, Error};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_kind::PluginKind;
-use netfilter::settings::{FILE, FirewallSettings};
 use ipnet::IpNet;
 use model::Family;
+use netfilter::settings::{FILE, FirewallSettings};
 use packet_trace::{Cause, CauseKind, DroppingRule};
 
 use crate::default_drop::{ChainPorts, default_drop_chains};
@@ -23,12 +23,12 @@ use crate::properties::{forwarding_device, has_pod_routes};
 
 /// A network whose containers cannot open a connection to the outside.
 #[derive(Debug, Clone)]
-pub(crate) struct CutOff {
-    pub(crate) network: String,
+pub struct CutOff {
+    pub network: String,
     /// The explanation and the advice for the user.
-    pub(crate) error: Error,
+    pub error: Error,
     /// Whether a forward chain drops the packets by default: by its policy or by a catch-all rule.
-    pub(crate) is_default_drop: bool,
+    pub is_default_drop: bool,
 }
 
 /// Explains why a test packet from the container address `from` in `subnet` to the outside address `to` was dropped.

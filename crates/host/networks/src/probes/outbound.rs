@@ -15,8 +15,8 @@ use packet_trace::{Entrance, Protocol, Verdict};
 
 use super::outside_addresses::{INTERNET, find_outside_addresses};
 use super::{ProbedConnection, Prober, cut_off, inconclusive};
+use crate::probes::routed::{RoutedAddress, routed_addresses};
 use crate::properties::forwarding_device;
-use crate::trace::routed::{RoutedAddress, routed_addresses};
 
 /// The destination port of the test packets. A firewall that limits outgoing connections most likely allows HTTPS.
 const HTTPS_PORT: u16 = 443;

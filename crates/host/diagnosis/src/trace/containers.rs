@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 
 use cni_protocol::{Code, Error};
 use cni_runtime::cache::Attachment;
@@ -17,27 +16,10 @@ use cni_runtime::id::is_prefix_of;
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::runtime::Runtime;
 use linux::named_netns;
+use networks::properties::is_internal;
+use networks::store::engine_containers::EngineContainer;
 use packet_trace::{Container, Namespace, Source};
-use system::file::file_names;
-
-use crate::properties::is_internal;
-
-/// A running container as its engine describes it. It need not be in a CNI network.
-#[derive(Debug, Clone)]
-pub struct EngineContainer {
-    /// The container's id.
-    pub id: String,
-    /// The container's name.
-    pub name: String,
-    /// The id of the container's first process.
-    pub pid: u32,
-}
-
-impl EngineContainer {
-    fn netns(&self) -> String {
-        format!("/proc/{}/ns/net", self.pid)
-    }
-}
+use system::running::processes_named;
 
 /// The containers of this host.
 pub(super) struct Containers {
@@ -160,23 +142,6 @@ fn inode(path: &str) -> Option<u64> {
 fn read_container(name: &str, netns: String) -> Result<Container, Error> {
     let container = Container { name: name.to_owned(), netns, ..Container::default() };
     Ok(Container { addresses: Namespace::of(&container)?.global_addresses(), ..container })
-}
-
-/// Returns the `/proc/PID` directories of the processes that are called `name` and run as root.
-///
-/// A process counts only if it is in the same network namespace and the same user namespace as the calling process.
-/// That leaves out rootless container engines, and engines that run inside a container.
-pub fn processes_named(name: &str) -> Vec<String> {
-    let entries = file_names(Path::new("/proc")).unwrap_or_default();
-    let mut processes = Vec::from_iter(entries.iter().map(|entry| format!("/proc/{entry}")));
-    processes.retain(|process| {
-        let is_shared = |kind| inode(&format!("{process}/ns/{kind}")) == inode(&format!("/proc/self/ns/{kind}"));
-        fs::read_to_string(format!("{process}/comm")).is_ok_and(|comm| comm.trim_end() == name)
-            && fs::metadata(process).is_ok_and(|metadata| metadata.uid() == 0)
-            && is_shared("net")
-            && is_shared("user")
-    });
-    processes
 }
 
 /// Reads a container from the command line of conmon, which podman and CRI-O start for each container.

@@ -16,7 +16,7 @@ use packet_trace::{Cause, CauseKind, Observation, Protocol};
 use super::outside_addresses::{find_lan_address, find_outside_addresses};
 use super::{ProbedConnection, ProbedPorts, Prober, inconclusive};
 use crate::default_drop::forwarded_ports;
-use crate::trace::routed::examine_output;
+use crate::probes::routed::examine_output;
 
 /// The maximum number of ports to probe. It is small, because each probe uses up part of a firewall's rate limit, like
 /// a real connection.

@@ -5,11 +5,11 @@ use std::io::ErrorKind;
 
 use cni_protocol::Error;
 use cni_runtime::configuration::NetworkConfig;
-use pod_routes::{NETWORK, status};
 use model::{Problem, Severity};
+use pod_routes::{NETWORK, status};
 
 use super::findings::{Findings, network_problem};
-use crate::properties::has_pod_routes;
+use networks::properties::has_pod_routes;
 
 /// How `cnm status` names this check in its lists of what was examined and what was not.
 const SUBJECT: &str = "the routes to the other nodes, and pings to their gateway addresses";

@@ -7,7 +7,7 @@ use model::{Family, ingress_addresses};
 use packet_trace::{CauseKind, Departure, Namespace, Protocol, Report, Request};
 use serde::Serialize;
 
-use crate::cluster::agent;
+use networks::cluster::agent;
 
 /// A suggestion to the user: run `cnm trace` on another host, to follow a test packet that has left this host.
 #[derive(Debug, Clone, Serialize)]

@@ -17,7 +17,7 @@ use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use model::RuleOwnerId;
 
-use crate::store;
+use networks::store;
 
 /// The reference plugins that create a chain for each container.
 const PLUGINS_WITH_CHAINS: [&str; 3] = ["bridge", "portmap", "ptp"];

@@ -6,18 +6,18 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::published_ports::accept_published_ports_of;
-use netfilter::settings::{FILE, FirewallSettings};
 use model::{ACCEPT_PUBLISHED_PORTS, Family};
 use model::{Problem, Severity};
+use netfilter::settings::{FILE, FirewallSettings};
 
 use super::cluster::Coverage;
 use super::findings::{Findings, network_problem};
-use crate::cluster::definitions::is_agent_overlay;
-use crate::cni_status::safety_keys;
-use crate::new_network::Conflist;
-use crate::new_network::safety_options::opening_key;
-use crate::properties::is_internal;
-use crate::upgrade::ufw_rules::OverridableRules;
+use networks::cluster::definitions::is_agent_overlay;
+use networks::cni_status::safety_keys;
+use networks::new_network::Conflist;
+use networks::new_network::safety_options::opening_key;
+use networks::properties::is_internal;
+use networks::upgrade::ufw_rules::OverridableRules;
 
 /// Checks the settings of `networks`, and the host's firewall settings.
 pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig], coverage: Coverage) {

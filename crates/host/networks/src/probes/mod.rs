@@ -8,6 +8,7 @@ mod cut_off;
 mod outbound;
 mod outside_addresses;
 mod ports;
+pub mod routed;
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -23,7 +24,8 @@ use crate::properties::is_internal;
 
 /// Which published ports are probed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ProbedPorts {
+pub enum ProbedPorts {
+    /// No port.
     None,
     /// Only the ports that this host's containers publish in the networks that are being checked.
     OfNetworks,
@@ -43,10 +45,10 @@ pub struct Probes {
     pub not_probed: Vec<String>,
     /// The networks whose containers cannot open a connection to the outside.
     #[serde(skip)]
-    pub(crate) cut_off: Vec<CutOff>,
+    pub cut_off: Vec<CutOff>,
     /// Warnings about the firewall for networks that could not be probed, each with the network's name.
     #[serde(skip)]
-    pub(crate) warnings: Vec<(String, Error)>,
+    pub warnings: Vec<(String, Error)>,
     /// The error that has ended the probes early. `not_probed` has it, too.
     #[serde(skip)]
     pub(crate) failure: Option<Error>,
@@ -71,7 +73,7 @@ pub struct ProbedConnection {
 
 /// Sends test packets from the `networks` to the outside, and from outside to the published `ports`. If that is not
 /// possible, the result's `not_probed` says why.
-pub(crate) fn run(networks: &[NetworkConfig], attachments: &[Attachment], ports: ProbedPorts) -> Probes {
+pub fn run(networks: &[NetworkConfig], attachments: &[Attachment], ports: ProbedPorts) -> Probes {
     let mut results = Probes::default();
     // Send no test packets in rootless podman's namespace: a user-space proxy carries its connections to the outside.
     if is_rootless_podman() {

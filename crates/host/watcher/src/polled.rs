@@ -10,13 +10,13 @@ use cni_protocol::json::Json;
 use cni_runtime::configuration::read_directory;
 use cni_runtime::published_ports::accept_published_ports_of;
 use cni_runtime::runtime::Runtime;
-use netfilter::settings::FirewallSettings;
 use model::KernelError;
+use netfilter::settings::FirewallSettings;
 use system::daemon::UPGRADE_INTERVAL;
 
 use super::events::Event;
-use crate::daemon_socket::{DaemonHealth, on_demand_daemons};
-use crate::store::podman::file_versions;
+use networks::daemon_socket::{DaemonHealth, on_demand_daemons};
+use networks::store::podman::file_versions;
 
 /// Starts the polling thread, and returns the receiver of its events. Polling has its own thread, so that it can kill a
 /// hanging daemon while a repair is waiting for that daemon.

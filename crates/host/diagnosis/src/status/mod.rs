@@ -38,16 +38,16 @@ use self::cluster::Coverage;
 pub use self::daemons::Daemon;
 pub use self::findings::Findings;
 use self::findings::network_problem;
-use crate::cluster::{agent, definitions};
-use crate::create::remote_overlays;
-use crate::daemon_socket::Listener;
-use crate::default_drop::{ChainPorts, default_drop_chains};
-use crate::engines::multi_engine;
-use crate::properties::driver;
-use crate::repair::host;
-use crate::store::conflist::is_for_pods;
-use crate::trace::probes::{self, ProbedPorts, Probes};
-use crate::{cni_status, store};
+use networks::cluster::{agent, definitions};
+use networks::create::remote_overlays;
+use networks::daemon_socket::Listener;
+use networks::default_drop::{ChainPorts, default_drop_chains};
+use networks::engines::multi_engine;
+use networks::probes::{self, ProbedPorts, Probes};
+use networks::properties::driver;
+use networks::repair::host;
+use networks::store::conflist::is_for_pods;
+use networks::{cni_status, store};
 
 /// What `cnm status` is never able to check. The report lists this text under "not examined".
 const NEVER_EXAMINED: &str = "single rules of other firewalls, routes by packet marks, and what is beyond the hosts";

@@ -27,8 +27,8 @@ use super::events::{CheckScope, EventSummary, is_link_of_network, needs_link};
 use super::failures::{Failures, RepairTarget, one_line};
 use super::foreign_rules::may_belong_to_other_plugin;
 use super::schedule::RoundOutcome;
-use crate::ingress;
-use crate::repair::{Outcome, follow_podman, host, repair_attachments};
+use networks::ingress;
+use networks::repair::{Outcome, follow_podman, host, repair_attachments};
 
 /// The maximum number of network names in one log line.
 const MAX_NAMES_IN_LOG: usize = 5;

@@ -10,8 +10,8 @@ use system::programs::systemctl;
 use system::running;
 
 use super::findings::Findings;
-use crate::cluster::agent;
-use crate::daemon_socket::{Listener, OnDemandDaemon, on_demand_daemons};
+use networks::cluster::agent;
+use networks::daemon_socket::{Listener, OnDemandDaemon, on_demand_daemons};
 
 /// The state of one of cnm's daemons on this host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

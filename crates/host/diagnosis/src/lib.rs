@@ -1,0 +1,7 @@
+//! Examines this host's networks for `cnm status` ([`status`]) and `cnm trace` ([`trace`]), and returns what it has
+//! found. It repairs nothing and prints nothing.
+
+#![warn(clippy::print_stderr)]
+
+pub mod status;
+pub mod trace;
