@@ -104,7 +104,7 @@ impl Agents {
         let command = format!("{variable} {program} --config /run/overlay-agent.toml 2>>/run/overlay-agent.log");
         self.hosts.insert(host.number(), Daemon::start_program(host, &command));
 
-        let started = if plugins.is_released() { wait_for_socket(host) } else { manager.wait_until_ready() };
+        let started = if plugins.is_released() { wait_for_answer(host) } else { manager.wait_until_ready() };
         started.unwrap_or_else(|error| {
             let log = host.read_file("/run/overlay-agent.log").unwrap_or_default();
             panic!("the agent of {} is not ready: {error}\n{log}", host.label())
@@ -216,11 +216,13 @@ impl Agents {
     }
 }
 
-/// Waits until the agent listens on its socket. Agents before 0.3.0 do not signal readiness.
-fn wait_for_socket(host: &Node) -> Result<(), String> {
-    repeat(CONDITION_TIMEOUT, || match host.run("ss -Hx state listening") {
-        sockets if sockets.contains("/run/overlay-agent.sock") => Ok(()),
-        sockets => Err(sockets),
+/// Waits until the agent answers, because agents before 0.3.0 do not signal readiness. They listen earlier, while the
+/// kernel still loads the modules for them.
+fn wait_for_answer(host: &Node) -> Result<(), String> {
+    let command = format!("{} overlay --json", host.plugins().program("cnm").display());
+    repeat(CONDITION_TIMEOUT, || match host.try_run(&command) {
+        answer if answer.status.success() => Ok(()),
+        failure => Err(failure.error_text()),
     })
 }
 
