@@ -153,7 +153,7 @@ impl Case {
             setups.push(setup);
         }
         let begin = Instant::now();
-        // The first round is not recorded.
+        // The first round is not measured.
         for round in 0..=self.rounds {
             // Rotate the order, so that each round begins with a different candidate.
             for turn in 0..setups.len() {
@@ -213,7 +213,7 @@ impl Setup {
     }
 
     /// Runs all verbs for one block of endpoints.
-    fn turn(&mut self, case: &Case, record: bool) -> Result<()> {
+    fn turn(&mut self, case: &Case, is_measured: bool) -> Result<()> {
         let endpoints = self.endpoints(case.block);
         let mut previous: Vec<Option<String>> = vec![None; endpoints.len()];
         for verb in case.verbs.iter().copied() {
@@ -228,7 +228,7 @@ impl Setup {
                 .collect();
             let concurrency = case.concurrency;
             let (outcomes, wall) = self.host.run(move || run_in_parallel(&operations, concurrency))??;
-            if record {
+            if is_measured {
                 let times: Vec<Duration> = outcomes.iter().map(|outcome| outcome.elapsed).collect();
                 self.record(verb, &times, wall);
             }

@@ -152,7 +152,7 @@ impl Setup {
         }
         let server = host.run_in_sandbox(SERVER, || TcpListener::bind((Ipv4Addr::UNSPECIFIED, 80)))??;
         let mut setup = Self { candidate, host, previous, server, ports, times: Default::default() };
-        // An unrecorded round creates the rules that all containers share.
+        // An unmeasured round creates the rules that all containers share.
         setup.round(false)?;
         Ok(setup)
     }
@@ -195,11 +195,11 @@ impl Setup {
     }
 
     /// Runs ADD and DEL.
-    fn round(&mut self, record: bool) -> Result<()> {
+    fn round(&mut self, is_measured: bool) -> Result<()> {
         for (verb, times) in [Verb::Add, Verb::Del].into_iter().zip(0..) {
             let operation = self.operation(verb, 0, None);
             let elapsed = self.host.run(move || operation.run())??.elapsed;
-            if record {
+            if is_measured {
                 self.times[times].push(elapsed);
             }
         }

@@ -280,7 +280,7 @@ impl Leases {
         self.check(attachment)
     }
 
-    /// Recreates a lease that the daemon has no record of, from the container's address in a REPAIR request. The lease
+    /// Recreates a lease that the daemon does not know, from the container's address in a REPAIR request. The lease
     /// is unconfirmed until a DHCP server acknowledges it.
     fn assume_lease(&self, request: &RepairRequest) -> Result<Renewal, Error> {
         let target = self.open_target(&request.lease)?;

@@ -86,20 +86,20 @@ fn lease_request(request: &Request, conf: &DhcpConf) -> Result<LeaseRequest, Err
 }
 
 /// Returns the IPv4 addresses that the request's `prevResult` lists for the container's interface.
-fn recorded_addresses(request: &Request) -> Result<Vec<Ip>, Error> {
+fn previous_addresses(request: &Request) -> Result<Vec<Ip>, Error> {
     let mut ips = addresses_of(&request.prev_result()?.unwrap_or_default(), &request.ifname);
     ips.retain(|ip| ip.address.addr().is_ipv4());
     Ok(ips)
 }
 
-/// Fails if the leased address in the daemon's response is not among the addresses `recorded` in prevResult.
-fn compare_address(response: &Json, recorded: &[Ip], ifname: &str) -> Result<(), Error> {
+/// Fails if the leased address in the daemon's response is not among the addresses in prevResult.
+fn compare_address(response: &Json, previous_ips: &[Ip], ifname: &str) -> Result<(), Error> {
     let Some(address) = Node::root(response).ip("address")? else {
         // COMPAT(0.1.0): the daemon of 0.1.0 responds without the address, so there is nothing to compare.
         return Ok(());
     };
-    let Some(first) = recorded.first() else { return Ok(()) };
-    if recorded.iter().any(|ip| ip.address.addr() == address) {
+    let Some(first) = previous_ips.first() else { return Ok(()) };
+    if previous_ips.iter().any(|ip| ip.address.addr() == address) {
         return Ok(());
     }
     let msg =
@@ -175,7 +175,7 @@ impl Plugin for Dhcp {
         let socket = socket(request)?;
         let daemon = DaemonClient { socket: &socket, cni_path: &request.path };
         let response = daemon.ask(&DaemonRequest::Check(attachment(request)))?;
-        compare_address(&response, &recorded_addresses(request)?, &request.ifname)
+        compare_address(&response, &previous_addresses(request)?, &request.ifname)
     }
 
     /// Restores a lost lease: the daemon asks the DHCP server for the address that `prevResult` lists. No request is
@@ -186,8 +186,8 @@ impl Plugin for Dhcp {
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let conf = DhcpConf::parse(request)?;
         let socket = socket(request)?;
-        let recorded = recorded_addresses(request)?;
-        let Some(&Ip { address: IpNet::V4(address), gateway, .. }) = recorded.first() else {
+        let previous_ips = previous_addresses(request)?;
+        let Some(&Ip { address: IpNet::V4(address), gateway, .. }) = previous_ips.first() else {
             return Err(Error::config("prevResult has no IPv4 address").with_details(
                 "dhcp cannot tell which address to request again; restart the container to get a new lease",
             ));
@@ -196,7 +196,7 @@ impl Plugin for Dhcp {
         let repair =
             RepairRequest { lease: lease_request(request, &conf)?, address, gateway, wait: !request.is_host_only() };
         let response = DaemonClient { socket: &socket, cni_path: &request.path }.ask(&DaemonRequest::Repair(repair))?;
-        compare_address(&response, &recorded, &request.ifname)
+        compare_address(&response, &previous_ips, &request.ifname)
     }
 
     fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {

@@ -57,7 +57,7 @@ pub(crate) struct LeaseRequest {
 }
 
 /// A request to restore a container's lease. `address` and `gateway` are the values that the container got from ADD.
-/// The daemon rebuilds the lease from them if it has no record of the lease.
+/// The daemon rebuilds the lease from them if it does not know the lease.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RepairRequest {
     #[serde(flatten)]

@@ -170,14 +170,14 @@ impl Holders {
         holders
     }
 
-    /// Records that ADD has reserved an address for a container.
+    /// Stores that ADD has reserved an address for a container.
     pub(crate) fn reserve(&mut self, address: IpAddr, identity: &Identity, request_kind: RequestKind) {
         self.remove(address);
         self.reserved.push(Holder { address, identity: identity.clone(), request_kind, is_released: false });
     }
 
-    /// Records that the reserved `address` belongs to the container `identity`, and replaces the identity that ADD has
-    /// recorded. cnm's Docker driver needs this, because it learns a container's id only after ADD.
+    /// Stores that the reserved `address` belongs to the container `identity`, and replaces the identity that ADD has
+    /// stored. cnm's Docker driver needs this, because it learns a container's id only after ADD.
     pub(crate) fn identify(&mut self, address: IpAddr, identity: &Identity) {
         let request_kind = self.remove(address).map_or(RequestKind::Named, |holder| holder.request_kind);
         self.reserve(address, identity, request_kind);
@@ -185,8 +185,8 @@ impl Holders {
 
     /// Marks an address as released by DEL, and remembers which container had it.
     ///
-    /// Normally that container is already recorded with the reserved address, and `identity` is ignored. `identity` is
-    /// the fallback if no container is recorded, for example because an older cnm version ran the ADD.
+    /// Normally that container is already stored with the reserved address, and `identity` is ignored. `identity` is
+    /// the fallback if no container is stored, for example because an older cnm version ran the ADD.
     pub(crate) fn release(&mut self, address: Address, identity: &Identity) {
         let address = IpAddr::from(address);
         let holder = match self.remove(address) {

@@ -51,7 +51,7 @@ const PAGE_SIZE: usize = 4096;
 /// An entry with the value 0 counts as an empty slot.
 type Entry = [u128; 2];
 
-/// The first page of the index file. It records the state of the reservation directory when the index was written, and
+/// The first page of the index file. It stores the state of the reservation directory when the index was written, and
 /// identifies the boot during which that happened.
 ///
 /// A later process compares the header with the current values, and rebuilds the index if the directory has changed or
@@ -217,7 +217,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
         None
     }
 
-    /// Records that `address` is reserved. `content` is the text of the reservation file, which usually names the
+    /// Stores that `address` is reserved. `content` is the text of the reservation file, which usually names the
     /// container that has the address.
     pub(crate) fn insert(&mut self, address: Address, content: &str) {
         if let Reservation::Container { id, .. } = Reservation::parse(content) {

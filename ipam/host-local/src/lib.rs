@@ -104,7 +104,7 @@ pub fn earlier_holders(network: &str) -> Result<Vec<Holder>, Error> {
     Ok(released.into_iter().rev().filter(|holder| store.is_free(holder.address.into())).collect())
 }
 
-/// Records which container has these reserved addresses, so that it gets them back after a restart. cnm's Docker driver
+/// Stores which container has these reserved addresses, so that it gets them back after a restart. cnm's Docker driver
 /// needs this, because it learns a container's id only after ADD.
 pub fn set_holder(network: &str, addresses: impl Iterator<Item = IpAddr>, identity: &Identity) -> Result<(), Error> {
     let Some(store) = open_default(network) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! Reads and deletes the files in which `host-local` records a network's reserved addresses.
+//! Reads and deletes the files in which `host-local` stores a network's reserved addresses.
 //!
 //! The layout is the same as the reference plugin's. The directory `<dataDir>/<network>/` contains:
 //!

@@ -53,7 +53,8 @@ impl Plugin for Static {
                 .with_details("the container runtime must pass the result of ADD as prevResult")
         })?;
         for ip in wanted {
-            let Some(recorded) = previous.ips.iter().find(|recorded| recorded.address.addr() == ip.address.addr())
+            let Some(previous_ip) =
+                previous.ips.iter().find(|previous_ip| previous_ip.address.addr() == ip.address.addr())
             else {
                 let msg = format!("static: the address {} is not in prevResult", ip.address);
                 return Err(Error::new(DRIFT, msg).with_details(
@@ -62,7 +63,7 @@ impl Plugin for Static {
             };
             // Compare the gateway only if one is configured. Without a configured gateway, the calling plugin, such as
             // `bridge`, may have chosen one itself.
-            if ip.gateway.is_some() && recorded.gateway != ip.gateway {
+            if ip.gateway.is_some() && previous_ip.gateway != ip.gateway {
                 let address = ip.address.addr();
                 let ifname = &request.ifname;
                 let msg = format!("static: Failed to match addr {address} on interface {ifname}");

@@ -101,7 +101,7 @@ impl DnsServer for HostDns {
                 _ => sandbox,
             };
             // A runtime sets `gateway_only` if it runs its own DNS server at 127.0.0.11 in the container, as Docker
-            // does. Record this, so that cnm's resolver leaves that address to the runtime.
+            // does. Save this, so that cnm's resolver leaves that address to the runtime.
             directory.write_sandbox(&tag, &SandboxFile { has_own_resolver: entry.gateway_only, ..sandbox })?;
         }
         resolver::update(&directory, &tag)

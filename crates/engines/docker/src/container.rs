@@ -5,7 +5,7 @@
 //! after it has responded to `Join` (`update_after_join`). If that update is missed, commands like `cnm repair` do it
 //! later (`catch_up`).
 //!
-//! The details are stored in the *attachment*, cnm's saved record of the arguments and the result of ADD. The
+//! The details are stored in the *attachment*, cnm's saved copy of the arguments and the result of ADD. The
 //! attachment's `container_id` is Docker's endpoint id. Until the details are stored, the attachment's `capabilities`
 //! contain the key `STARTING_UNTIL`, which marks the container as still starting.
 
@@ -140,7 +140,7 @@ fn apply_container_info(
     let mut attachment = saved_attachment.clone();
     copy_container_info(&mut attachment, container);
 
-    // Record the container's id and name in `host-local`, so that the container gets its addresses back after a
+    // Save the container's id and name in `host-local`, so that the container gets its addresses back after a
     // restart.
     let mut identity = Identity::new(&container.id, container.name.trim_start_matches('/'));
     identity.has_restart_policy = container.has_restart_policy();

@@ -8,7 +8,7 @@
 //! 3. dockerd locks a container while connecting it to a network, and an inspection waits for that lock. So each
 //!    candidate whose inspection returns is ruled out.
 //!
-//! If several candidates remain, or if Docker's API is unavailable, the driver guesses. The guess uses the records of
+//! If several candidates remain, or if Docker's API is unavailable, the driver guesses. The guess uses the files of
 //! the IPAM plugin `host-local`, which remembers the last container that had each free address (a `Holder`). Of the
 //! containers that may be making the request, the driver picks the one that has released its address most recently.
 

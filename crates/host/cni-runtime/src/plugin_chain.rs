@@ -117,7 +117,7 @@ impl<'a> PluginChain<'a> {
         // Ask `host-local` to give the container the same addresses after a restart.
         //
         // Skip this for a container that Docker is starting, which cnm's Docker driver marks with `STARTING_UNTIL`. The
-        // driver has already chosen that container's addresses, and has recorded that they belong to it.
+        // driver has already chosen that container's addresses, and has saved that they belong to it.
         if !self.attachment.capabilities.contains_key(STARTING_UNTIL) {
             self.enable_stable_addresses(&mut request);
         }

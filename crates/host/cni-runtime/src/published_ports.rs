@@ -10,7 +10,7 @@
 //! value*. That is the newer of these two:
 //!
 //! - The value in the configuration that was saved at the network's most recent ADD.
-//! - The value that a repair has applied and recorded in `APPLIED_VALUES_DIRECTORY`.
+//! - The value that a repair has applied and saved in `APPLIED_VALUES_DIRECTORY`.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -137,7 +137,7 @@ impl CurrentNetworks {
 ///
 /// `saved_value` is the value that the key had at the repaired container's ADD. The file is created only when the
 /// applied value differs from `saved_value`. Once the file exists, every call rewrites it.
-pub(crate) fn record_applied_value(network: &NetworkConfig, saved_value: Option<&Json>) {
+pub(crate) fn save_applied_value(network: &NetworkConfig, saved_value: Option<&Json>) {
     let value = accept_published_ports_of(network);
     let applied_file = applied_value_path(network);
     if value.as_ref() == saved_value && matches!(applied_file.try_exists(), Ok(false)) {

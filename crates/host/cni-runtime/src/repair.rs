@@ -7,7 +7,7 @@
 //!
 //! A network's *main plugin*, like `bridge`, creates the container's link. When the container is disconnected, the main
 //! plugin's DEL runs last. If the main plugin is cnm's, this DEL also removes everything that REPAIR has restored and
-//! recorded. Another project's main plugin would leave all that behind, so a repair calls none of cnm's plugins for its
+//! listed. Another project's main plugin would leave all that behind, so a repair calls none of cnm's plugins for its
 //! containers. cnm recognises its own links by a *mark* in their name or alias.
 //!
 //! The plugin `firewall` can open published ports in another firewall, like ufw, by adding *accept rules* to it. The
@@ -26,7 +26,7 @@ use crate::endpoint::{Endpoint, LinkState, Locator, NetnsState, is_path_of_proce
 use crate::plugin_chain::{PluginChain, network_of};
 use crate::plugin_choice::PluginOrigin;
 use crate::plugin_kind::PluginKind;
-use crate::published_ports::{Certainty, accept_published_ports_of, record_applied_value};
+use crate::published_ports::{Certainty, accept_published_ports_of, save_applied_value};
 use crate::runtime::Runtime;
 
 /// Selects what a repair checks, and when it calls a plugin's REPAIR command.
@@ -143,7 +143,7 @@ fn use_current_accept_setting(
     if certainty == Certainty::Current && mode != RepairMode::DryRun {
         // Save the current value under `/run`, so that later repairs can use it if the network's file becomes
         // unreadable. If the value equals `value_at_add`, no new file is needed.
-        record_applied_value(network, value_at_add.as_ref());
+        save_applied_value(network, value_at_add.as_ref());
     }
     Ok(certainty)
 }

@@ -22,7 +22,7 @@ use system::text;
 /// The path of the host's firewall settings.
 pub const FILE: &str = "/etc/cni/cnm-firewall.json";
 /// COMPAT(0.3.0): the path of an empty marker file. On a host that was set up before 0.4.0, `cnm upgrade` chooses the
-/// firewall settings, and then creates this file to record that it has done so.
+/// firewall settings, and then creates this file to show that it has done so.
 pub const UPGRADE_STAMP: &str = "/var/lib/cnm/firewall-settings-upgraded";
 
 const ALLOWED_TABLES: &str = "allowedTables";

@@ -147,10 +147,10 @@ impl Settings {
 
     /// Decides whether this node enforces NetworkPolicies. If `NETWORK_POLICY` is set, it decides.
     ///
-    /// Without that variable, the node follows what the cluster has done so far. Each node records in its Node
+    /// Without that variable, the node follows what the cluster has done so far. Each node stores in its Node
     /// annotation `cnm.dev/pod-network` whether it enforces policies:
     ///
-    /// - If this node has the annotation, it keeps the setting that is recorded there.
+    /// - If this node has the annotation, it keeps the setting that is stored there.
     /// - If only other nodes have the annotation, this node enforces policies if any of them does.
     /// - If no node has the annotation, the result is `None`, and the caller must decide.
     #[must_use]

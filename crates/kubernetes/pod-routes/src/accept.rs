@@ -3,7 +3,7 @@
 //! For example, Docker and ufw set the policy of the `FORWARD` chain to `DROP`. An accept rule in cnm's own table would
 //! not help, because a packet must pass the chains of all tables.
 //!
-//! The subnets that have such rules are recorded in the link alias of the node's tunnel device (`vxpods` or `wgpods`),
+//! The subnets that have such rules are stored in the link alias of the node's tunnel device (`vxpods` or `wgpods`),
 //! like `pods in 10.244.0.0/22`.
 
 use ipnet::IpNet;
@@ -13,7 +13,7 @@ use model::{Change, HostLock, Intent, Kernel, Link, LinkName, LockMode, Owner};
 use crate::device::{self, OWNER, VXLAN_DEVICE, WIREGUARD_DEVICE};
 use crate::pod_subnets::common_supernet;
 
-/// The prefix of the tunnel device's link alias, as in `pods in 10.244.0.0/22`. The alias records the pod subnets for
+/// The prefix of the tunnel device's link alias, as in `pods in 10.244.0.0/22`. The alias stores the pod subnets for
 /// which cnm has added accept rules to other programs' firewalls.
 const ALIAS_PREFIX: &str = "pods in ";
 /// The longest alias of a link: `IFALIASZ` without the final NUL.
@@ -49,7 +49,7 @@ pub(crate) fn aggregate(pod_cidrs: impl Iterator<Item = IpNet>) -> Vec<IpNet> {
 /// Adds accept rules for the pod `subnets` to other programs' firewalls, and deletes the rules for previous pod
 /// subnets.
 ///
-/// The link alias (`ip link set … alias`) of the device `tunnel` records the subnets of the installed rules. If the
+/// The link alias (`ip link set … alias`) of the device `tunnel` stores the subnets of the installed rules. If the
 /// alias differs from `subnets`, the installed rules are deleted first.
 ///
 /// Returns the number of changes for the metrics: 1 if the rules had to be written, and 0 otherwise.
@@ -70,7 +70,7 @@ pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) 
     }
     let installed = lock.kernel().firewall().install(&owner, &intents);
     drop(lock);
-    // Record the subnets even if `install` has failed, because some of their rules may exist.
+    // Store the subnets even if `install` has failed, because some of their rules may exist.
     device::apply(kernel, &[Change::Alias(LinkName::Index(tunnel.index), alias)])?;
     // If the host runs firewalld, the subnets may also have to be added to a firewalld zone. Do that after releasing
     // the host-wide lock, because firewalld can be slow.

@@ -23,7 +23,7 @@ const COMPLETE: &str = ".complete";
 /// daemon has last seen these rules in the kernel.
 pub const LAST_SEEN_FILE: &str = "/run/cnm/policies-last-seen";
 
-/// Records which Kubernetes `namespaces` have a NetworkPolicy: creates an empty file for each, and deletes the files of
+/// Stores which Kubernetes `namespaces` have a NetworkPolicy: creates an empty file for each, and deletes the files of
 /// all other namespaces.
 pub fn write_namespaces(namespaces: &BTreeSet<&str>) -> std::io::Result<()> {
     let directory = Path::new(NAMESPACES);

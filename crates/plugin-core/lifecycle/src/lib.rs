@@ -17,7 +17,7 @@
 //! | `verbs` | one module for each verb of a driver, and one for chained plugins |
 //! | `endpoint` | the interface that connects a sandbox to its network, such as a veth pair |
 //! | `network` | deletes a network's shared objects, such as the bridge, after its last endpoint |
-//! | `recorded` | the result of ADD that the runtime passes to later verbs |
+//! | `prev_result` | the result of ADD that the runtime passes to later verbs |
 //! | `resources` | creates and compares resources, with one module for each kind |
 //! | `scope` | whether CHECK and REPAIR look into the sandbox |
 //! | `session` | caches links and batches changes during one call |
@@ -33,7 +33,7 @@ mod endpoint;
 mod errors;
 mod ipam;
 mod network;
-mod recorded;
+mod prev_result;
 mod resources;
 mod scope;
 mod session;

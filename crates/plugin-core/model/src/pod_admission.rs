@@ -1,7 +1,7 @@
 //! The files and the socket through which the CNI plugin reports each pod to the node's daemon, `cnm-kubernetes`, so
 //! that NetworkPolicies apply from the pod's first packet.
 //!
-//! ADD writes a file for the pod in [`RECORDS`], and then looks in [`NAMESPACES`] to see whether the pod's Kubernetes
+//! ADD writes a file for the pod in [`POD_FILES`], and then looks in [`NAMESPACES`] to see whether the pod's Kubernetes
 //! namespace has a NetworkPolicy. If so, ADD sends the requests [`PREPARE`] and [`ADMIT`], and waits until the daemon
 //! has confirmed each of them.
 //!
@@ -12,12 +12,11 @@ pub const NETWORK: &str = "cluster-pods";
 /// The directory in which cnm keeps an empty file for each Kubernetes namespace that has a NetworkPolicy. The directory
 /// survives a reboot.
 pub const NAMESPACES: &str = "/var/lib/cni/cnm-policies";
-/// The directory in which ADD writes a file (a *record*) for each pod. A record contains the pod's
-/// `NAMESPACE/NAME/UID`.
-pub const RECORDS: &str = "/run/cnm";
-/// The prefix of each pod's file name in the directory [`RECORDS`]. The rest of the file name is the name of the pod's
-/// host-side veth.
-pub const RECORD_PREFIX: &str = "pod-";
+/// The directory in which ADD writes a file for each pod. The file contains the pod's `NAMESPACE/NAME/UID`.
+pub const POD_FILES: &str = "/run/cnm";
+/// The prefix of each pod's file name in the directory [`POD_FILES`]. The rest of the file name is the name of the
+/// pod's host-side veth.
+pub const POD_FILE_PREFIX: &str = "pod-";
 /// The Unix socket at which `cnm-kubernetes` accepts the plugin's requests. A request is one line: a verb such as
 /// `prepare`, a space, and the name of the pod's host-side veth.
 pub const SOCKET: &str = "/run/cnm/policy.sock";
@@ -28,7 +27,8 @@ pub const PREPARE: &str = "prepare";
 /// The request that ADD sends once the pod has its addresses. `cnm-kubernetes` adds the addresses to the policies'
 /// nftables sets, and deletes the conntrack entries that earlier pods with the same addresses have left.
 pub const ADMIT: &str = "admit";
-/// The request that makes `cnm-kubernetes` reread the directory [`RECORDS`], which has a file for each pod on the node.
+/// The request that makes `cnm-kubernetes` reread the directory [`POD_FILES`], which has a file for each pod on the
+/// node.
 ///
 /// The plugin sends this request after deleting a pod, or after connecting a pod whose namespace has no NetworkPolicy.
 /// The plugin does not wait for the response.

@@ -95,7 +95,7 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
         //
         // This matters if the container is being deleted during the repair. This chained plugin's DEL may already have
         // run, so without the file, the restored objects would never be deleted.
-        repaired::record(&owner, &plugin.cleanups(&owner))?;
+        repaired::save_cleanups(&owner, &plugin.cleanups(&owner))?;
         repair_chained(&plugin, &mut linux, &owner, previous, call::scope(request))
     }
 

@@ -1,7 +1,7 @@
 //! Keeps a Kubernetes pod from starting before its NetworkPolicies are enforced.
 //!
 //! The node's daemon, `cnm-kubernetes`, writes the firewall rules. ADD reports each pod to the daemon through a socket,
-//! and through a *record*: a file in `/run/cnm` that says to which pod a host-side veth leads.
+//! and through a file in `/run/cnm` that says to which pod a host-side veth leads.
 //!
 //! The daemon keeps a marker file for each Kubernetes namespace that has a NetworkPolicy. In such a namespace, ADD
 //! waits until the daemon has written the pod's rules. Pods in other namespaces start even if the daemon does not run.
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use cni_protocol::{Code, Error, Request};
 use model::Owner;
-use model::pod_admission::{ADMIT, DONE, NAMESPACES, NETWORK, PREPARE, RECORD_PREFIX, RECORDS, REFRESH, SOCKET};
+use model::pod_admission::{ADMIT, DONE, NAMESPACES, NETWORK, POD_FILE_PREFIX, POD_FILES, PREPARE, REFRESH, SOCKET};
 use system::file::{self, Access, Durability};
 use system::socket::{self, Framing};
 use system::wait::wait_until;
@@ -50,15 +50,15 @@ impl NewPod {
         let uid = arguments.get("K8S_POD_UID").unwrap_or_default();
         let pod = Self { namespace: namespace.to_owned(), link: owner.host_link() };
 
-        // Write the pod's record file before checking for a NetworkPolicy. This order avoids a race if the namespace
+        // Write the pod's file before checking for a NetworkPolicy. This order avoids a race if the namespace
         // gets its first policy during this ADD.
         //
-        // For a first policy, `cnm-kubernetes` creates the namespace's marker file, and then reads the pods' record
-        // files. Each side thus writes its own file before it looks for the other side's file. So either ADD finds the
-        // marker and waits for the firewall rules, or `cnm-kubernetes` finds the pod.
-        let path = record_path(&pod.link);
-        let record = format!("{namespace}/{name}/{uid}");
-        file::replace(&path, &path.with_extension("new"), record.as_bytes(), Access::Public, Durability::Volatile)
+        // For a first policy, `cnm-kubernetes` creates the namespace's marker file, and then reads the pods' files.
+        // Each side thus writes its own file before it looks for the other side's file. So either ADD finds the marker
+        // and waits for the firewall rules, or `cnm-kubernetes` finds the pod.
+        let path = pod_file_path(&pod.link);
+        let content = format!("{namespace}/{name}/{uid}");
+        file::replace(&path, &path.with_extension("new"), content.as_bytes(), Access::Public, Durability::Volatile)
             .map_err(|error| Error::io("write", &path, error))?;
         pod.wait_for_daemon(PREPARE)?;
         Ok(Some(pod))
@@ -101,13 +101,13 @@ impl NewPod {
     }
 }
 
-/// Deletes the file that maps a pod's host-side veth to the pod (the pod's *record*). Then notifies `cnm-kubernetes`,
+/// Deletes the file that maps a pod's host-side veth to the pod. Then notifies `cnm-kubernetes`,
 /// which deletes the pod's firewall rules. Call this after the pod's interface is deleted.
 pub(crate) fn forget(owner: &Owner) -> Result<(), Error> {
     if owner.network == NETWORK {
         let link = owner.host_link();
-        let path = record_path(&link);
-        // Also delete the temporary file (`.new`), which remains if ADD was killed while it wrote the record.
+        let path = pod_file_path(&link);
+        // Also delete the temporary file (`.new`), which remains if ADD was killed while it wrote the pod's file.
         for path in [path.with_extension("new"), path] {
             file::remove(&path).map_err(|error| Error::io("delete", &path, error))?;
         }
@@ -116,8 +116,8 @@ pub(crate) fn forget(owner: &Owner) -> Result<(), Error> {
     Ok(())
 }
 
-fn record_path(link: &str) -> PathBuf {
-    format!("{RECORDS}/{RECORD_PREFIX}{link}").into()
+fn pod_file_path(link: &str) -> PathBuf {
+    format!("{POD_FILES}/{POD_FILE_PREFIX}{link}").into()
 }
 
 fn ask(request: &str) -> io::Result<String> {

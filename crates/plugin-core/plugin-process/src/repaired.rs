@@ -40,12 +40,12 @@ const TEMPORARY_EXTENSION: &str = "new";
 ///
 /// `cleanups` names the kinds of these objects, such as the rules of `portmap`. They are saved in the endpoint's
 /// cleanup file. The main plugin's DEL reads that file and removes the objects.
-pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
+pub(crate) fn save_cleanups(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
     let [preferred, fallback] = DIRECTORIES;
-    if has_host_run() && record_in(preferred, owner, cleanups).is_ok() {
+    if has_host_run() && save_cleanups_in(preferred, owner, cleanups).is_ok() {
         return Ok(());
     }
-    record_in(fallback, owner, cleanups).map_err(|error| Error::io("write to", fallback, error))
+    save_cleanups_in(fallback, owner, cleanups).map_err(|error| Error::io("write to", fallback, error))
 }
 
 /// Whether this process is known to see the host's `/run`, in which DEL looks for cleanup files.
@@ -61,15 +61,15 @@ fn has_host_run() -> bool {
 
 /// Adds `cleanups`, the kinds of objects that DEL must delete, to the cleanup file of the endpoint `owner` in
 /// `directory`. Writes nothing if the file already lists them all.
-fn record_in(directory: &str, owner: &Owner, cleanups: &[Cleanup]) -> io::Result<()> {
+fn save_cleanups_in(directory: &str, owner: &Owner, cleanups: &[Cleanup]) -> io::Result<()> {
     let path = run_path(directory).join(owner.tag().to_string());
-    let mut recorded = read(&path)?.map(|(_, recorded)| recorded).unwrap_or_default();
-    if cleanups.iter().all(|cleanup| recorded.contains(cleanup)) {
+    let mut listed = read(&path)?.map(|(_, listed)| listed).unwrap_or_default();
+    if cleanups.iter().all(|cleanup| listed.contains(cleanup)) {
         return Ok(());
     }
 
-    recorded.retain(|cleanup| !cleanups.contains(cleanup));
-    let lines: String = cleanups.iter().chain(&recorded).map(|cleanup| print(cleanup) + "\n").collect();
+    listed.retain(|cleanup| !cleanups.contains(cleanup));
+    let lines: String = cleanups.iter().chain(&listed).map(|cleanup| print(cleanup) + "\n").collect();
     let text = format!("{} {}\n{lines}", owner.container, owner.ifname);
     file::replace(
         &path,
@@ -80,7 +80,7 @@ fn record_in(directory: &str, owner: &Owner, cleanups: &[Cleanup]) -> io::Result
     )
 }
 
-/// Removes the objects that REPAIR has recorded for the endpoint `owner`, and then the file that lists them. Called by
+/// Removes the objects that REPAIR has listed for the endpoint `owner`, and then the file that lists them. Called by
 /// the main plugin's DEL.
 ///
 /// # Errors
@@ -94,7 +94,7 @@ pub(crate) fn clean_up(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Err
     Ok(())
 }
 
-/// Removes the objects that REPAIR has recorded for the endpoints of `network`, except for the endpoints in `valid`.
+/// Removes the objects that REPAIR has listed for the endpoints of `network`, except for the endpoints in `valid`.
 /// Called by the main plugin's GC.
 ///
 /// # Errors
@@ -216,7 +216,7 @@ mod tests {
         let path = directory.path().join(owner.tag().to_string());
         // A link to itself cannot be read, but can be replaced.
         std::os::unix::fs::symlink(&path, &path).unwrap();
-        record_in(directory.path().to_str().unwrap(), &owner, &[Cleanup::Dns]).unwrap_err();
+        save_cleanups_in(directory.path().to_str().unwrap(), &owner, &[Cleanup::Dns]).unwrap_err();
         assert!(path.is_symlink());
     }
 }

@@ -19,7 +19,7 @@ pub(crate) struct FakeIpam<'a> {
     pub(crate) leases: &'a Leases,
     pub(crate) container: &'a str,
     /// The last octet of the addresses in the result of ADD, if the container is attached.
-    pub(crate) recorded: Option<u8>,
+    pub(crate) previous_number: Option<u8>,
     pub(crate) faults: Faults,
 }
 
@@ -65,7 +65,7 @@ impl Ipam for FakeIpam<'_> {
     }
 
     fn repair(&self) -> Option<Result<(), Error>> {
-        let number = self.recorded?;
+        let number = self.previous_number?;
         Some(self.call("REPAIR", || {
             self.leases.borrow_mut().insert(self.container.to_owned(), number);
         }))

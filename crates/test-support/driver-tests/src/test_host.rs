@@ -227,11 +227,12 @@ impl<S: TestSetup> TestHost<S> {
         let faults = Faults::new(fault);
         let mut kernel = FaultyKernel::new(std::mem::take(&mut self.kernel), faults.clone());
         let result = self.containers.get(container).and_then(|container| container.result.as_ref());
-        let recorded = result.and_then(|result| result.ips.first()).map(|ip| match ip.address.addr() {
+        let previous_number = result.and_then(|result| result.ips.first()).map(|ip| match ip.address.addr() {
             IpAddr::V4(address) => address.octets()[3],
             IpAddr::V6(address) => format!("{:x}", address.segments()[7]).parse().unwrap(),
         });
-        let ipam = FakeIpam { case: self.case, leases: &self.leases, container, recorded, faults: faults.clone() };
+        let ipam =
+            FakeIpam { case: self.case, leases: &self.leases, container, previous_number, faults: faults.clone() };
         let ipam = plugin.uses_ipam().then_some(&ipam as &dyn Ipam);
         let result = run(plugin, Call { kernel: &mut kernel, ipam, owner: &owner(container) });
         self.kernel = kernel.into_inner();

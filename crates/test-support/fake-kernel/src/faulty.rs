@@ -68,22 +68,22 @@ enum Action {
 
 /// The fault and the calls so far.
 #[derive(Debug)]
-struct Record {
+struct CallLog {
     fault: Fault,
     calls: Vec<String>,
     failed: Option<Call>,
 }
 
-/// A fault, and the record of calls. Clones share both, so that the fake IPAM plugin and the kernel count their calls
+/// A fault, and the log of calls. Clones share both, so that the fake IPAM plugin and the kernel count their calls
 /// together.
 #[derive(Debug, Clone)]
-pub struct Faults(Rc<RefCell<Record>>);
+pub struct Faults(Rc<RefCell<CallLog>>);
 
 impl Faults {
     /// Begins to count calls.
     #[must_use]
     pub fn new(fault: Fault) -> Self {
-        Self(Rc::new(RefCell::new(Record { fault, calls: Vec::new(), failed: None })))
+        Self(Rc::new(RefCell::new(CallLog { fault, calls: Vec::new(), failed: None })))
     }
 
     /// Returns the calls so far, in order.
@@ -100,10 +100,10 @@ impl Faults {
 
     /// Records a call and decides whether it fails.
     fn next_action(&self, what: &str) -> Action {
-        let mut record = self.0.borrow_mut();
-        record.calls.push(what.to_owned());
-        let number = record.calls.len();
-        let action = match record.fault {
+        let mut log = self.0.borrow_mut();
+        log.calls.push(what.to_owned());
+        let number = log.calls.len();
+        let action = match log.fault {
             Fault::Refused { call, errno } if number == call => Action::Refuse(errno),
             Fault::AnswerLost { call, errno } if number == call => Action::LoseAnswer(errno),
             Fault::KilledBefore { call } if number >= call => Action::Refuse(EIO),
@@ -115,8 +115,8 @@ impl Faults {
             | Fault::KilledBefore { .. }
             | Fault::KilledAfter { .. } => Action::Run,
         };
-        if action != Action::Run && record.failed.is_none() {
-            record.failed = Some(Call { number, what: what.to_owned() });
+        if action != Action::Run && log.failed.is_none() {
+            log.failed = Some(Call { number, what: what.to_owned() });
         }
         action
     }

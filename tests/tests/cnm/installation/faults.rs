@@ -112,7 +112,7 @@ mod slow {
             if !failed.status.success() {
                 let _ = shell(host, uninstall).expect_success();
             } else if failed.error_text().contains("warning: cannot delete /usr/local/") {
-                // The installation's record is gone, so the last empty directories can only be reported.
+                // The installation's manifest is gone, so the last empty directories can only be reported.
                 let _ = shell(host, "find /usr/local -mindepth 1 -type d -empty -delete").expect_success();
             }
             assert_eq!(list(host), before, "{step:?}: {}", failed.error_text());

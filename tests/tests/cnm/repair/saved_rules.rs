@@ -118,7 +118,7 @@ fn repair_and_the_watcher_delete_all_that_has_no_endpoint() {
 
 /// Only one of the two files was saved.
 #[test]
-fn accept_rules_without_their_record_are_deleted() {
+fn accept_rules_without_their_marker_chain_are_deleted() {
     let (host, _outside) = new_host("nftables");
     let old = connect(&host, "old", 8080);
     host.run("nft delete table inet cnm");
@@ -276,7 +276,7 @@ fn the_ports_of_a_moved_macvlan_and_of_a_veth_from_host_device_stay() {
     assert_eq!(published_ports(), [false, false], "{output}");
 }
 
-/// The saved ruleset wrongly records that firewalld already has the subnet.
+/// The saved ruleset wrongly says that firewalld already has the subnet.
 #[test]
 fn firewalld_gets_the_subnet_again() {
     let host = TestHost::new();

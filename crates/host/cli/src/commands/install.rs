@@ -151,17 +151,17 @@ fn install_and_activate(
     layout: &Layout<'_>,
     files: &[Item<'_>],
 ) -> Result<Output, Error> {
-    // Record the systemd units that `start_units` must enable. Record only new units: the administrator may have
+    // Save the systemd units that `start_units` must enable. Save only new units: the administrator may have
     // disabled an existing one.
     for unit in DEFAULT_UNITS {
         if !exists(&layout.unit_dir.join(unit))? {
             installation.pending_units().insert(unit.to_owned());
         }
     }
-    // cnm creates its state directories on demand. Record those that do not exist yet as part of the installation, so
+    // cnm creates its state directories on demand. Save those that do not exist yet as part of the installation, so
     // that `cnm uninstall` deletes them.
     for directory in STATE_DIRECTORIES {
-        installation.record_missing(Path::new(directory));
+        installation.list_if_missing(Path::new(directory));
     }
     let previous_version = installed_version(&layout.plugin_dir);
     let backup_dirs = installation.install(files)?;

@@ -1,7 +1,7 @@
 //! `cnm uninstall`: removes cnm's networks, services, state and files from the host.
 //!
-//! `cnm install` records the files that it installs (`Installation`), and backs up the CNI plugins that it replaces.
-//! Uninstalling deletes the recorded files and restores the backups. With `--restore-plugins`, the command only
+//! `cnm install` lists the files that it installs (`Installation`), and backs up the CNI plugins that it replaces.
+//! Uninstalling deletes the listed files and restores the backups. With `--restore-plugins`, the command only
 //! switches the host back to the original plugins, and the rest of cnm stays installed.
 
 use std::io::{self, IsTerminal};
@@ -37,7 +37,7 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
         require_root()?;
     }
     let mut installation = Installation::open(root.as_deref(), bin_dir)?;
-    // Only `cnm install` records an installation. If cnm is from a Debian or RPM package, there is no record, but cnm's
+    // Only `cnm install` saves an installation. If cnm is from a Debian or RPM package, there is no manifest, but cnm's
     // networks and state can still be removed from the running host.
     if !installation.exists() && (root.is_some() || !is_packaged()) {
         let msg = format!("`cnm install` has recorded no installation in {}", installation.locate(bin_dir).display());
@@ -183,7 +183,7 @@ fn clear_host(runtime: &Runtime, installation: &mut Installation) -> Result<Clea
     // remove.
     if has_systemd() {
         if installation.exists() {
-            // Record the units as pending before disabling them. `cnm install` enables an existing unit only if that
+            // Save the units as pending before disabling them. `cnm install` enables an existing unit only if that
             // unit is pending. If uninstalling fails halfway, the user can thus run `cnm install` to enable the units
             // again.
             installation.pending_units().extend(DEFAULT_UNITS.map(String::from));

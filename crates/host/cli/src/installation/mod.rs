@@ -1,7 +1,7 @@
 //! Installs cnm's files for `cnm install`, and removes them for `cnm uninstall`. With the option `--root DIR`, both
 //! commands work on the directory tree below `DIR` instead of `/`.
 //!
-//! The file `installed.json` (the *record*) lists the installed files and the directories that were created for them.
+//! The file `installed.json` (the *manifest*) lists the installed files and the directories that were created for them.
 //! Files are written in a transaction: each is first *staged* in a temporary directory, and then renamed into place.
 //!
 //! cnm's plugins may have the same names as another project's, such as `bridge`. Such a *foreign* plugin is backed up
@@ -26,8 +26,8 @@ use system::file;
 use backups::{backup_path, find_foreign_files};
 use transaction::{Content, Transaction, delete_staging, find_metadata, parent, remove_if_empty};
 
-/// The path of the [`Record`], the list of installed files, relative to the `share` directory.
-const RECORD: &str = "cnm/installed.json";
+/// The path of the [`Manifest`], the list of installed files, relative to the `share` directory.
+const MANIFEST: &str = "cnm/installed.json";
 /// COMPAT(0.2.0): the directory of network configurations, which `cnm uninstall` must keep although the
 /// `installed.json` of 0.2.0 lists it for deletion. containerd 2 exits if this directory disappears.
 const NETWORK_DIRECTORY: &str = "/etc/cni/net.d";
@@ -50,7 +50,7 @@ pub(crate) enum Item<'a> {
 /// prefix.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Record {
+struct Manifest {
     /// The paths of the installed CNI plugins and podman drivers.
     plugins: BTreeSet<PathBuf>,
     /// The installed files other than plugins and drivers.
@@ -65,8 +65,8 @@ struct Record {
 /// cnm's installed files, on this host or below `--root`.
 pub(crate) struct Installation {
     root: Option<PathBuf>,
-    record_file: PathBuf,
-    record: Record,
+    manifest_file: PathBuf,
+    manifest: Manifest,
 }
 
 /// Returns the `share` directory next to `bin_dir`, like `/usr/local/share` for `/usr/local/bin`.
@@ -79,12 +79,12 @@ impl Installation {
     /// nothing is installed.
     pub(crate) fn open(root: Option<&Path>, bin_dir: &Path) -> Result<Self, Error> {
         let root = root.map(|root| std::path::absolute(root).unwrap_or_else(|_| root.into()));
-        let mut installation = Self { root, record_file: PathBuf::new(), record: Record::default() };
-        installation.record_file = share_directory(&installation.locate(bin_dir)).join(RECORD);
+        let mut installation = Self { root, manifest_file: PathBuf::new(), manifest: Manifest::default() };
+        installation.manifest_file = share_directory(&installation.locate(bin_dir)).join(MANIFEST);
 
-        let path = &installation.record_file;
+        let path = &installation.manifest_file;
         match fs::read(path).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
-            Ok(record) => installation.record = record,
+            Ok(manifest) => installation.manifest = manifest,
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) if error.raw_os_error().is_some() => return Err(Error::io("read", path, error)),
             Err(error) => {
@@ -96,7 +96,7 @@ impl Installation {
 
     /// Whether `cnm install` has installed anything.
     pub(crate) fn exists(&self) -> bool {
-        !self.record.files.is_empty()
+        !self.manifest.files.is_empty()
     }
 
     /// Makes a path absolute, and prefixes it with `--root` if that option is given.
@@ -115,38 +115,39 @@ impl Installation {
 
     /// Returns the directories with plugins and drivers.
     pub(crate) fn plugin_directories(&self) -> BTreeSet<PathBuf> {
-        self.record.plugins.iter().map(|path| self.locate(parent(path))).collect()
+        self.manifest.plugins.iter().map(|path| self.locate(parent(path))).collect()
     }
 
-    /// Records a directory and its ancestors if they do not exist yet, so that [`Self::remove`] deletes them when they
+    /// Lists a directory and its ancestors if they do not exist yet, so that [`Self::remove`] deletes them when they
     /// are empty.
-    pub(crate) fn record_missing(&mut self, directory: &Path) {
+    pub(crate) fn list_if_missing(&mut self, directory: &Path) {
         for missing in directory.ancestors().take_while(|directory| matches!(directory.try_exists(), Ok(false))) {
-            self.record.directories.insert(self.without_root(missing));
+            self.manifest.directories.insert(self.without_root(missing));
         }
     }
 
     /// Returns the systemd units that still have to be enabled. The list is saved in `installed.json`, so that the next
     /// `cnm install` can finish an interrupted installation.
     pub(crate) const fn pending_units(&mut self) -> &mut BTreeSet<String> {
-        &mut self.record.pending_units
+        &mut self.manifest.pending_units
     }
 
-    /// Writes the installation's record to `installed.json`.
+    /// Writes the installation's manifest to `installed.json`.
     pub(crate) fn save(&self) -> Result<(), Error> {
-        Transaction::run(|transaction| self.stage_record(transaction))
+        Transaction::run(|transaction| self.stage_manifest(transaction))
     }
 
-    fn stage_record(&self, transaction: &mut Transaction) -> Result<(), Error> {
-        let record = serde_json::to_string_pretty(&self.record).map_err(|error| Error::internal(error.to_string()))?;
-        transaction.stage(&self.record_file, Content::Text(&(record + "\n")))
+    fn stage_manifest(&self, transaction: &mut Transaction) -> Result<(), Error> {
+        let manifest =
+            serde_json::to_string_pretty(&self.manifest).map_err(|error| Error::internal(error.to_string()))?;
+        transaction.stage(&self.manifest_file, Content::Text(&(manifest + "\n")))
     }
 
     /// Installs the items in order. If one fails, the changes are rolled back. Returns the directories in which other
     /// projects' plugins were backed up.
     pub(crate) fn install(&mut self, items: &[Item<'_>]) -> Result<BTreeSet<PathBuf>, Error> {
         let mut plugins = Vec::new();
-        let mut files = vec![self.record_file.clone()];
+        let mut files = vec![self.manifest_file.clone()];
         for item in items {
             match item {
                 Item::Plugins { directory, names, .. } | Item::Drivers { directory, names, .. } => {
@@ -155,15 +156,15 @@ impl Installation {
                 Item::Binary { path, .. } | Item::Text { path, .. } => files.push(path.clone()),
             }
         }
-        plugins.iter().chain(&files).for_each(|path| self.record_missing(parent(path)));
-        self.record.plugins.extend(plugins.iter().map(|path| self.without_root(path)).collect::<Vec<_>>());
+        plugins.iter().chain(&files).for_each(|path| self.list_if_missing(parent(path)));
+        self.manifest.plugins.extend(plugins.iter().map(|path| self.without_root(path)).collect::<Vec<_>>());
         // Skip the first file, `installed.json` itself.
-        self.record.files.extend(files[1..].iter().map(|path| self.without_root(path)).collect::<Vec<_>>());
+        self.manifest.files.extend(files[1..].iter().map(|path| self.without_root(path)).collect::<Vec<_>>());
 
         let foreign = find_foreign_files(&plugins)?;
         Transaction::run(|transaction| {
             // Write the list of installed files first, so that `cnm uninstall` can clean up if this process is killed.
-            self.stage_record(transaction)?;
+            self.stage_manifest(transaction)?;
             transaction.commit()?;
 
             // Back up the other projects' plugins that are about to be replaced.
@@ -179,7 +180,7 @@ impl Installation {
     }
 
     fn plugins(&self) -> Vec<PathBuf> {
-        self.record.plugins.iter().map(|path| self.locate(path)).collect()
+        self.manifest.plugins.iter().map(|path| self.locate(path)).collect()
     }
 
     fn backup_directories(&self) -> Vec<PathBuf> {
@@ -225,9 +226,9 @@ impl Installation {
         let restored = self.restore_plugins()?;
         plugins_to_delete.into_iter().try_for_each(|path| remove_file(path))?;
 
-        let files: Vec<PathBuf> = self.record.files.iter().map(|path| self.locate(path)).collect();
+        let files: Vec<PathBuf> = self.manifest.files.iter().map(|path| self.locate(path)).collect();
         let directories: BTreeSet<&Path> =
-            plugins.iter().chain(&files).chain([&self.record_file]).map(|path| parent(path)).collect();
+            plugins.iter().chain(&files).chain([&self.manifest_file]).map(|path| parent(path)).collect();
         for directory in directories {
             delete_staging(directory).map_err(|error| Error::io("clean", directory, error))?;
         }
@@ -238,7 +239,7 @@ impl Installation {
         let (cnm_binaries, other_files): (Vec<_>, Vec<_>) = files.iter().partition(is_cnm_binary);
         other_files.into_iter().try_for_each(|path| remove_file(path))?;
         self.remove_directories()?;
-        cnm_binaries.into_iter().chain([&self.record_file]).try_for_each(|path| remove_file(path))?;
+        cnm_binaries.into_iter().chain([&self.manifest_file]).try_for_each(|path| remove_file(path))?;
         // Delete the directories that held `cnm` and `installed.json`, if they are empty.
         self.remove_directories().unwrap_or_else(warn);
         Ok(restored)
@@ -247,7 +248,7 @@ impl Installation {
     /// Deletes the directories that `cnm install` has created, if they are empty. Never deletes [`NETWORK_DIRECTORY`].
     fn remove_directories(&self) -> Result<(), Error> {
         // Iterate in reverse order, so that each directory is deleted before its parent.
-        let directories = self.record.directories.iter().rev().filter(|path| *path != Path::new(NETWORK_DIRECTORY));
+        let directories = self.manifest.directories.iter().rev().filter(|path| *path != Path::new(NETWORK_DIRECTORY));
         directories.map(|path| self.locate(path)).try_for_each(|path| remove_if_empty(&path))
     }
 }

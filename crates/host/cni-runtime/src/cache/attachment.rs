@@ -128,7 +128,7 @@ impl Attachment {
         })
     }
 
-    /// Returns the attachment's identity: network name, container id and interface name. cnm records this identity in
+    /// Returns the attachment's identity: network name, container id and interface name. cnm stores this identity in
     /// link aliases and firewall rules, to find them again.
     pub fn owner(&self) -> Owner {
         Owner::new(&self.network, &self.container_id, &self.ifname)

@@ -26,7 +26,7 @@ use linux::Linux;
 use model::{Kernel, KernelError, Link, LinkKind, LinkName, Mac, Netns, OwnerTag};
 
 use super::namespace::NetnsSnapshot;
-use super::{Endpoint, LinkState, is_path_of_process, recorded_veths};
+use super::{Endpoint, LinkState, is_path_of_process, saved_veths};
 use crate::cache::Attachment;
 use crate::configuration::saved_plugin_kinds;
 
@@ -59,7 +59,7 @@ impl<'a> ExpectedLink<'a> {
             // A veth in ADD's result counts as the container's connection in two cases:
             // - The network has a plugin that always creates a link, like `bridge` (`needs_link`).
             // - The veth has the name that cnm derives from this attachment.
-            had_veth: recorded_veths(attachment).any(|name| needs_link || name == attachment.owner().host_link()),
+            had_veth: saved_veths(attachment).any(|name| needs_link || name == attachment.owner().host_link()),
         }
     }
 
@@ -222,6 +222,6 @@ impl<'a> ExpectedLink<'a> {
     /// Whether the link has one of the IP addresses in ADD's saved result.
     fn has_ip_address(&self, namespace: &NetnsSnapshot, link: &Link) -> bool {
         let mut link_addresses = namespace.addresses.iter().filter(|(index, _)| *index == link.index);
-        link_addresses.any(|(_, address)| self.attachment.ips().any(|recorded| recorded == address.addr()))
+        link_addresses.any(|(_, address)| self.attachment.ips().any(|ip| ip == address.addr()))
     }
 }

@@ -334,7 +334,7 @@ fn find_veth(kernel: &mut Linux, attachment: &Attachment) -> Result<Option<Link>
     // Try the name that cnm gives this attachment's veth, and then the veth names in ADD's saved result. The saved
     // result alone is not enough, because results before CNI 0.3.0 list no interfaces.
     let cnm_name = attachment.owner().host_link();
-    for name in [cnm_name.as_str()].into_iter().chain(recorded_veths(attachment).filter(|name| *name != cnm_name)) {
+    for name in [cnm_name.as_str()].into_iter().chain(saved_veths(attachment).filter(|name| *name != cnm_name)) {
         let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))? else { continue };
         let has_peer_in_other_netns = link.parent_netns.is_some();
         if link.kind == LinkKind::Veth && (name == cnm_name || has_peer_in_other_netns) {
@@ -346,7 +346,7 @@ fn find_veth(kernel: &mut Linux, attachment: &Attachment) -> Result<Option<Link>
 
 /// Returns the host interfaces in an attachment's result whose names start with `veth`. Both cnm and the reference
 /// plugins name the host's end of a veth pair like that.
-pub fn recorded_veths(attachment: &Attachment) -> impl Iterator<Item = &str> {
+pub fn saved_veths(attachment: &Attachment) -> impl Iterator<Item = &str> {
     let on_host = attachment.interfaces().filter(|interface| !interface.is_in_sandbox);
     on_host.map(|interface| interface.name).filter(|name| name.starts_with("veth"))
 }

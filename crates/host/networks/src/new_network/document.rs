@@ -17,9 +17,9 @@ use serde_json::{Map, Value, json};
 use super::safety_options::opening_key;
 use crate::text::readable::Readable;
 
-/// The key in a conflist's `args` object that records a container's `--gw-priority`.
+/// The key in a conflist's `args` object that stores a container's `--gw-priority`.
 const GATEWAY_PRIORITY: &str = "gateway_priority";
-/// The key in a conflist's `args` object that records the sysctls from one container's `--driver-opt`.
+/// The key in a conflist's `args` object that stores the sysctls from one container's `--driver-opt`.
 ///
 /// The sysctls are applied by the plugin `tuning`, but its configuration mixes them with the network's sysctls. This
 /// key shows which of them belong to the container.
@@ -111,7 +111,7 @@ impl Conflist {
         keys
     }
 
-    /// Records that `cnm network create` has created the network.
+    /// Stores that `cnm network create` has created the network.
     pub(crate) fn mark_created_by_cnm(&mut self) {
         self.json[CREATED_BY] = json!(CNM);
         // CRI-O calls GC when it starts, and lists only its own containers as valid. Without `disableGC`, that would
@@ -142,13 +142,13 @@ impl Conflist {
         }
     }
 
-    /// Records that podman has created the network, and saves podman's `id` for it. Also saves the user's `options`, so
+    /// Stores that podman has created the network, and saves podman's `id` for it. Also saves the user's `options`, so
     /// that `cnm network inspect` can show them.
     pub(crate) fn mark_created_by_podman(&mut self, id: &str, options: &BTreeMap<String, String>) {
         self.mark_created_by_engine(PODMAN_ID, id, options);
     }
 
-    /// Records that Docker has created the network, and saves Docker's `id` for it. Also saves the user's `options`, so
+    /// Stores that Docker has created the network, and saves Docker's `id` for it. Also saves the user's `options`, so
     /// that `cnm network inspect` can show them.
     pub(crate) fn mark_created_by_docker(&mut self, id: &str, options: &BTreeMap<String, String>) {
         self.mark_created_by_engine(DOCKER_ID, id, options);

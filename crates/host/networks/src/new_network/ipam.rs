@@ -291,7 +291,7 @@ impl Conflist {
         }
 
         for (key, value) in options {
-            // Record the option in `args`, exactly as the user has typed it.
+            // Store the option in `args`, exactly as the user has typed it.
             self.json["args"][IPAM_OPTIONS][key] = json!(value);
             // Copy the option into the `ipam` object. Skip this for an `IpamDriver::Plugin`, because `plugin_conf` has
             // already copied its options. A second copy of the option `routes` would overwrite the default routes that

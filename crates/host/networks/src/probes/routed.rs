@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use cni_protocol::Version;
 use cni_runtime::cache::Attachment;
-use cni_runtime::endpoint::recorded_veths;
+use cni_runtime::endpoint::saved_veths;
 use cni_runtime::plugin_chain::parse_result;
 use ipnet::IpNet;
 use model::interface::is_default_route;
@@ -69,7 +69,7 @@ pub(super) fn examine_output(host: &Namespace, attachment: &Attachment, output: 
 
 /// Returns the host's end of the attachment's veth pair.
 fn find_veth<'a>(host: &'a Namespace, attachment: &Attachment) -> Option<&'a Link> {
-    let names = Vec::from_iter(recorded_veths(attachment));
+    let names = Vec::from_iter(saved_veths(attachment));
     host.links.values().find(|link| names.contains(&link.name.as_str()))
 }
 

@@ -20,7 +20,7 @@ use cni_protocol::{Command, Error, Version};
 use cni_runtime::cache::Attachment;
 use cni_runtime::configuration::{NetworkConfig, Plugin};
 use cni_runtime::container;
-use cni_runtime::endpoint::{LinkState, Locator, recorded_veths};
+use cni_runtime::endpoint::{LinkState, Locator, saved_veths};
 use cni_runtime::metadata::Origin;
 use cni_runtime::own_keys::{self, OwnKey};
 use cni_runtime::plugin_chain::{PluginChain, network_of};
@@ -382,7 +382,7 @@ fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, attachment
     let conf = driver.driver_conf();
     let owner = attachment.owner();
     // `host_link` is the name that cnm gives to the host's end of the container's veth pair.
-    let is_connected_by_cnm = recorded_veths(attachment).any(|name| name == owner.host_link());
+    let is_connected_by_cnm = saved_veths(attachment).any(|name| name == owner.host_link());
     // The reference plugins' rules masquerade with the outgoing interface's address. Do not add them if the network has
     // a fixed outbound address or a gateway mode without NAT, because they would override that setting.
     let has_custom_nat = driver.kind() == PluginKind::Bridge

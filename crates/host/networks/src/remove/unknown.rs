@@ -6,7 +6,7 @@
 use cni_protocol::Error;
 use cni_runtime::cache::Attachment;
 use cni_runtime::configuration::NetworkConfig;
-use cni_runtime::endpoint::recorded_veths;
+use cni_runtime::endpoint::saved_veths;
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
 use linux::Linux;
@@ -29,10 +29,10 @@ pub(super) fn find_veth(
     // whose peer is in another namespace.
     let mut veths =
         host.select_links(&|link| lifecycle::is_reference_name(&link.name) && link.parent_netns.is_some())?;
-    let is_recorded_in = |veth: &Link, attachments: &[Attachment]| {
-        attachments.iter().flat_map(recorded_veths).any(|name| name == veth.name)
+    let is_saved_in = |veth: &Link, attachments: &[Attachment]| {
+        attachments.iter().flat_map(saved_veths).any(|name| name == veth.name)
     };
-    veths.retain(|veth| !is_recorded_in(veth, known_attachments));
+    veths.retain(|veth| !is_saved_in(veth, known_attachments));
 
     let mut network_veths = Vec::new();
     for veth in veths {
@@ -64,5 +64,5 @@ pub(super) fn find_veth(
 
     // Several networks can share a bridge, so the veth may belong to a saved attachment of another network.
     let attachments = runtime.attachments()?;
-    Ok(network_veths.into_iter().find(|veth| !is_recorded_in(veth, &attachments)).map(|veth| veth.name))
+    Ok(network_veths.into_iter().find(|veth| !is_saved_in(veth, &attachments)).map(|veth| veth.name))
 }

@@ -79,7 +79,7 @@ enum Decision {
 }
 
 impl FirewallUpgrade {
-    /// Records which published ports the host's firewalls leave open before the upgrade. On the first upgrade from a
+    /// Saves which published ports the host's firewalls leave open before the upgrade. On the first upgrade from a
     /// version before 0.4.0, also decides whether to set `acceptPublishedPorts` in the host's firewall settings.
     ///
     /// `previous_version` is the version that is being replaced, if the installer has passed it. A version before 0.4.0

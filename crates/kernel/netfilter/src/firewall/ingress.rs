@@ -32,8 +32,8 @@ impl HostFirewall {
     /// Unlike CHECK, this works on a host that has no container in the overlay.
     pub fn compare_legacy_accepts(&mut self, bridge: &str) -> Result<Vec<String>, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(Vec::new()) };
-        let recorded = accepts(&marker_chains_of(nft, Some(bridge))?);
-        if recorded.is_empty() { Ok(Vec::new()) } else { compare_legacy(nft, &recorded) }
+        let marked = accepts(&marker_chains_of(nft, Some(bridge))?);
+        if marked.is_empty() { Ok(Vec::new()) } else { compare_legacy(nft, &marked) }
     }
 
     /// Publishes the ports of the routing mesh (ingress ports) on this host. `wanted` holds the ports to publish, and

@@ -6,7 +6,7 @@
 //!
 //! cnm also adds *accept rules* to other programs' firewalls, to let a subnet's packets through. To remember these
 //! rules, cnm creates an empty *marker chain* in its own table `inet cnm`. The chain's name describes the rules, as in
-//! `accept-cni0-10.1.2.0/24`. Accept rules whose marker chain is missing are called *unrecorded*, and can be found only
+//! `accept-cni0-10.1.2.0/24`. Accept rules whose marker chain is missing are called *unmarked*, and can be found only
 //! by their comments.
 
 use std::collections::HashSet;
@@ -60,7 +60,7 @@ impl HostFirewall {
 
         if let Some(nft) = self.nft()? {
             rule_owners.extend([ports::list_rule_owners(nft)?, owners::list(nft)?].concat());
-            rule_owners.extend(list_unrecorded_subnets(nft, comments)?);
+            rule_owners.extend(list_unmarked_subnets(nft, comments)?);
         }
         Ok(rule_owners)
     }
@@ -84,7 +84,7 @@ impl HostFirewall {
                     errors.add(masquerade::remove(self.nft()?, owner, &[]));
                 }
                 RuleOwnerId::Subnet { comment, .. } => {
-                    errors.add(delete_unrecorded(self.required_nft()?, parse_comment(comment).as_slice()));
+                    errors.add(delete_unmarked(self.required_nft()?, parse_comment(comment).as_slice()));
                 }
             }
         }
@@ -156,25 +156,25 @@ impl HostFirewall {
     }
 }
 
-/// Finds cnm's unrecorded accept rules in other programs' firewalls, and returns the subnets that they accept.
+/// Finds cnm's unmarked accept rules in other programs' firewalls, and returns the subnets that they accept.
 ///
-/// cnm records a subnet's accept rules by creating an empty marker chain in the table `inet cnm`. If that chain is
-/// gone, the rules are unrecorded, and only their comments identify them.
+/// cnm marks a subnet's accept rules by creating an empty marker chain in the table `inet cnm`. If that chain is
+/// gone, the rules are unmarked, and only their comments identify them.
 ///
 /// The caller passes the comments of the accept rules in iptables as `comments`. The function adds the comments that it
 /// finds in other programs' nftables chains.
-fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec<RuleOwner>, KernelError> {
+fn list_unmarked_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec<RuleOwner>, KernelError> {
     for chain in ForwardChain::list(nft)?.into_iter().filter(ForwardChain::can_hold_native_rules) {
         comments.extend(nft.rules(chain.table, &chain.name)?.into_iter().map(|rule| rule.comment));
     }
-    let recorded = existing_accepts(nft)?;
-    let recorded_comments: HashSet<&str> = recorded.iter().map(|accept| accept.comment.as_str()).collect();
+    let marked = existing_accepts(nft)?;
+    let marked_comments: HashSet<&str> = marked.iter().map(|accept| accept.comment.as_str()).collect();
 
     let mut subnets = Vec::new();
-    for comment in comments.iter().filter(|comment| !recorded_comments.contains(comment.as_str())) {
+    for comment in comments.iter().filter(|comment| !marked_comments.contains(comment.as_str())) {
         let Some(ForwardAccept { device, subnet, comment, .. }) = parse_comment(comment) else { continue };
-        // The unrecorded rules are redundant if cnm also has recorded accept rules for the same subnet and device.
-        let is_replaced = recorded.iter().any(|other| other.device == device && other.subnet == subnet);
+        // The unmarked rules are redundant if cnm also has marked accept rules for the same subnet and device.
+        let is_replaced = marked.iter().any(|other| other.device == device && other.subnet == subnet);
         // Only a /32 or /128 subnet identifies a single address.
         let address = if subnet.prefix_len() == subnet.max_prefix_len() { Some(subnet.addr()) } else { None };
         let id = RuleOwnerId::Subnet { subnet, comment, is_replaced };
@@ -187,9 +187,9 @@ fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<V
 
 /// Deletes accept rules that cnm has added to iptables or to other programs' nftables tables.
 ///
-/// This function is for unrecorded rules. cnm normally records accept rules by creating an empty chain, such as
-/// `accept-cni0-10.1.2.0/24`, in the table `inet cnm`. For unrecorded rules, that chain is missing.
-fn delete_unrecorded(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
+/// This function is for unmarked rules. cnm normally marks accept rules by creating an empty chain, such as
+/// `accept-cni0-10.1.2.0/24`, in the table `inet cnm`. For unmarked rules, that chain is missing.
+fn delete_unmarked(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let generation = nft.generation()?;
         Ok((

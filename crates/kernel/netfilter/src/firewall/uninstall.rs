@@ -15,7 +15,7 @@ impl HostFirewall {
     /// The chain `admin` in `table inet cnm` is for the administrator's own rules. If that chain has rules, the table
     /// is kept and the result is `false`.
     pub fn delete_tables(&mut self) -> Result<bool, KernelError> {
-        // The table `inet cnm` has the only record of the subnets that must still leave a firewalld zone.
+        // The table `inet cnm` has the only list of the subnets that must still leave a firewalld zone.
         self.finish_zone_removals()?;
         unused::delete_forward_chains(self.nft()?, ADMIN_CHAIN)?;
         // `None` means that this kernel has no nf_tables, so there are no tables to delete.

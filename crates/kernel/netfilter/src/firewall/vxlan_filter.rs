@@ -22,8 +22,8 @@ impl HostFirewall {
     /// - The caller passes `uses_agent = true`.
     /// - An earlier call has found that the overlay has an intact filter for `overlay-agent`.
     ///
-    /// cnm's nftables table also records which overlays use EVPN. But an overlay without that record may still use
-    /// EVPN, because the record may have been deleted together with the filter.
+    /// cnm's nftables table also stores which overlays use EVPN. But an overlay without that entry may still use
+    /// EVPN, because the entry may have been deleted together with the filter.
     pub fn restore_vxlan_filter(
         &mut self,
         kernel: &mut dyn LockableKernel,
@@ -50,7 +50,7 @@ impl HostFirewall {
         let mut lock = HostLock::take(kernel, LockMode::Shared)?;
         let is_device =
             |link: &Link| link.kind == LinkKind::Vxlan(vxlan) && Owner::network_of_alias(&link.alias) == Some(network);
-        // Forget the overlay if its VXLAN device is gone, or if the nftables table records that it uses EVPN.
+        // Forget the overlay if its VXLAN device is gone, or if the nftables table says that it uses EVPN.
         if lock.kernel().select_links(&is_device)?.is_empty()
             || self.overlays_of_other_control_planes()?.contains(&vxlan.vni)
         {

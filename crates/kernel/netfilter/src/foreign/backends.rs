@@ -163,7 +163,7 @@ impl HostFirewall {
             cni_forward::install(self.nft()?, owner, forwarding, settings)?;
             if let Some(nft) = self.nft()? {
                 // firewalld or another program's nftables table can still drop a packet that iptables accepts, so the
-                // container needs accept rules there, too. First record these rules for DEL and GC, by creating a
+                // container needs accept rules there, too. First mark these rules for DEL and GC, by creating a
                 // marker chain: an empty chain in `inet cnm` with a name like `nftaccept-cni0-10.1.2.0/24`.
                 let required = RequiredObjects::beside_iptables(owner, forwarding);
                 let findings = ruleset::install(nft, &required)?;
@@ -307,7 +307,7 @@ impl HostFirewall {
             && is_chain_user
         {
             // If a subnet has lost its last accept rules, remove it from its firewalld zone. firewalld is too slow to
-            // be called under the host-wide lock, so `delete_owners` above has only recorded which subnets to remove.
+            // be called under the host-wide lock, so `delete_owners` above has only noted which subnets to remove.
             errors.add(zones::remove_leaving(nft, network));
             if errors.is_empty() {
                 // Remove the endpoints from the set `firewall_owners` only after all other steps have succeeded. DEL
@@ -326,7 +326,7 @@ impl HostFirewall {
                         &single_addresses(known),
                     ));
                 }
-                // cnm has no record of these addresses, so only a repeated DEL can remove them. A container with shared
+                // cnm has no list of these addresses, so only a repeated DEL can remove them. A container with shared
                 // rules was connected by cnm's plugins, and its DEL need not wait for the system bus.
                 Err(error) if !forwarding.shared => errors.add(Err(error)),
                 Ok(false) | Err(_) => {}
@@ -343,7 +343,7 @@ impl HostFirewall {
 /// - iptables-legacy: the callback deletes these rules at once.
 /// - iptables-nft: the callback returns the steps that delete these rules. The caller commits the steps in its own
 ///   nf_tables transaction.
-/// - A firewalld zone: the callback returns further steps, which only record the subnets that must leave the zone.
+/// - A firewalld zone: the callback returns further steps, which only note the subnets that must leave the zone.
 ///   [`zones::remove_leaving`] removes these subnets later.
 pub(crate) fn delete_accepts(network: &str) -> impl Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     move |nft, accepts| {

@@ -30,7 +30,7 @@ pub(crate) const ADMIN_COMMENT: &str = "CNI firewall plugin admin overrides";
 /// The prefix of the comment on each accept rule that cnm adds to another program's chain.
 ///
 /// A complete comment looks like `cnm accept-cni0-10.1.2.0/24`. Its second word is the name of the subnet's marker
-/// chain: an empty chain in the table `inet cnm`, which records that the subnet needs accept rules.
+/// chain: an empty chain in the table `inet cnm`, which says that the subnet needs accept rules.
 pub(crate) const COMMENT_PREFIX: &str = "cnm ";
 
 /// The rules that let one subnet's packets through another program's firewall. All containers in the subnet share these

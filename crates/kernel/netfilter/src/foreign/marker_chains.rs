@@ -1,8 +1,8 @@
-//! Records which subnets need accept rules: the rules that cnm adds to other programs' firewalls, to let the
+//! Marks which subnets need accept rules: the rules that cnm adds to other programs' firewalls, to let the
 //! containers' packets through.
 //!
-//! DEL and GC must find these rules even without the network's configuration, so cnm keeps the records in the kernel. A
-//! record is a *marker chain*: an empty chain in the nftables table `inet cnm`. It filters nothing, and all its
+//! DEL and GC must find these rules even without the network's configuration, so cnm keeps the marks in the kernel. A
+//! mark is a *marker chain*: an empty chain in the nftables table `inet cnm`. It filters nothing, and all its
 //! information is in its name. For example, `accept-cni0-10.1.2.0/24` says that the subnet 10.1.2.0/24 on the interface
 //! `cni0` needs accept rules. The interface and the subnet are enough to rebuild the rules ([`accept_of`]).
 //!
@@ -12,7 +12,7 @@
 //! The map `chain_users` lists the networks and endpoints that need each marker chain. When the last of them is
 //! removed, the chain and its accept rules are deleted.
 //!
-//! This file also builds the elements of two other sets in which cnm keeps records: see [`owner_element`] and
+//! This file also builds the elements of two other sets in which cnm keeps state: see [`owner_element`] and
 //! [`zone_member_element`].
 
 use std::slice::Iter;
@@ -28,7 +28,7 @@ use crate::nftables::features::forward_filter::{FIREWALL_OWNERS, FIREWALLD_SUBNE
 use crate::nftables::features::ingress_policy::{ISOLATED, SAME_BRIDGE};
 use crate::wire::{Element, Key, Nft, Reply, Request};
 
-/// The marker chains named like `accept-cni0-10.1.2.0/24`. Such a chain is empty. Its name records that the subnet
+/// The marker chains named like `accept-cni0-10.1.2.0/24`. Such a chain is empty. Its name says that the subnet
 /// needs accept rules in other programs' firewalls.
 ///
 /// Several networks and endpoints can share one chain. The nftables map `chain_users` lists them.
@@ -40,27 +40,27 @@ pub(crate) static ACCEPT: ChainKind = ChainKind {
     elements: |_| Vec::new(),
     ..ISOLATED
 };
-/// The marker chains named like `acceptall-cni0-10.1.2.0/24`. Such a chain is empty. Its name records that other
+/// The marker chains named like `acceptall-cni0-10.1.2.0/24`. Such a chain is empty. Its name says that other
 /// programs' firewalls must accept the subnet's traffic, including all new inbound connections.
 pub(crate) static ACCEPT_ALL: ChainKind = ChainKind { prefix: "acceptall", ..ACCEPT };
 /// The marker chains whose names begin with `nftaccept`. The plugin `firewall` creates these empty chains if it uses
 /// its iptables backend.
 ///
-/// A packet that iptables accepts can still be dropped by another program's nftables table. The chain's name records
+/// A packet that iptables accepts can still be dropped by another program's nftables table. The chain's name says
 /// that the container needs accept rules in such tables, too.
 pub(crate) static ACCEPT_BESIDE_IPTABLES: ChainKind = ChainKind { prefix: "nftaccept", ..ACCEPT };
 
 const ACCEPT_KINDS: [&ChainKind; 3] = [&ACCEPT, &ACCEPT_ALL, &ACCEPT_BESIDE_IPTABLES];
-/// A chain name that ends in `//outbound` records that `acceptPublishedPorts` is false.
+/// A chain name that ends in `//outbound` says that `acceptPublishedPorts` is false.
 const OUTBOUND_SUFFIX: &str = "outbound";
-/// A chain name that ends in `//published` records that `acceptPublishedPorts` is true.
+/// A chain name that ends in `//published` says that `acceptPublishedPorts` is true.
 const PUBLISHED_SUFFIX: &str = "published";
-/// A chain name that ends in `//last` records that the host's own firewall rules take precedence: all of cnm's accept
+/// A chain name that ends in `//last` says that the host's own firewall rules take precedence: all of cnm's accept
 /// rules for the subnet, inbound and outbound, are placed after them.
 const LAST_SUFFIX: &str = "last";
 
 /// Returns the marker chain for a subnet of routed Kubernetes pods ([`Intent::AcceptRouted`](model::Intent)). The chain
-/// is empty. Its name records that the subnet needs accept rules in other programs' firewalls, and that these rules
+/// is empty. Its name says that the subnet needs accept rules in other programs' firewalls, and that these rules
 /// belong after the firewalls' own rules.
 pub(crate) fn routed_chain(subnet: IpNet) -> SharedChain {
     // The empty interface name makes the rules apply to every interface.
@@ -138,8 +138,8 @@ pub(crate) fn with_settings_from_replies(
             // `accept.subnet` is not the network's subnet here. It is the range of stand-in addresses through which an
             // overlay's routing mesh reaches containers on other hosts (240.0.0.0/4 for IPv4). No chain for that range
             // stores `acceptPublishedPorts`, so take the value from the other marker chains of the same interface.
-            let records = accepts(&marker_chains_of(nft, accept.device.as_deref())?);
-            network_setting = records.iter().filter_map(|record| record.accepts_published).min();
+            let marked = accepts(&marker_chains_of(nft, accept.device.as_deref())?);
+            network_setting = marked.iter().filter_map(|other| other.accepts_published).min();
         }
         let host_setting = FirewallSettings::read()?.accepts_published;
         accept.accepts_published = accept.accepts_published.or(network_setting).or(host_setting);
@@ -151,8 +151,8 @@ pub(crate) fn with_settings_from_replies(
 /// `accept-cni0-10.1.2.0/24`, say which subnets need accept rules in other programs' firewalls.
 pub(crate) fn marker_chains_of(nft: &mut Nft, device: Option<&str>) -> Result<Vec<SharedChain>, KernelError> {
     let chains = nft.chains(Some(INET))?;
-    let records = chains.iter().filter_map(|chain| SharedChain::parse(&chain.name, &ACCEPT_KINDS));
-    Ok(records.filter(|record| record.device == device.unwrap_or_default()).collect())
+    let markers = chains.iter().filter_map(|chain| SharedChain::parse(&chain.name, &ACCEPT_KINDS));
+    Ok(markers.filter(|marker| marker.device == device.unwrap_or_default()).collect())
 }
 
 /// Returns the accept rules that are encoded in the names of `chains`, such as `accept-cni0-10.1.2.0/24`.
@@ -173,13 +173,13 @@ pub(crate) fn existing_accepts(nft: &mut Nft) -> Result<Vec<ForwardAccept>, Kern
 }
 
 /// Returns one empty chain for each address of an attachment, for use with the `firewall` plugin's iptables backend.
-/// The chain's name records that the address also needs accept rules in other programs' nftables tables, which could
+/// The chain's name says that the address also needs accept rules in other programs' nftables tables, which could
 /// otherwise drop its packets.
 pub(crate) fn chains_beside_iptables(forwarding: &Forwarding) -> Vec<SharedChain> {
     forwarding.addresses.iter().map(|address| accept_chain(&ACCEPT_BESIDE_IPTABLES, forwarding, *address)).collect()
 }
 
-/// Returns the empty marker chain whose name records that `address` needs accept rules in other programs' firewalls.
+/// Returns the empty marker chain whose name says that `address` needs accept rules in other programs' firewalls.
 /// With `forwarding.shared`, the rules cover the address's whole subnet.
 fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNet) -> SharedChain {
     let subnet = if forwarding.shared { address } else { address.addr().into() };
@@ -192,7 +192,7 @@ fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNe
 /// Returns the chains that the `firewall` plugin needs for an attachment:
 ///
 /// - A chain that enforces `ingressPolicy`, unless the policy is `open`.
-/// - An empty chain for each address. Its name records that the address needs accept rules in other programs'
+/// - An empty chain for each address. Its name says that the address needs accept rules in other programs'
 ///   firewalls.
 pub(crate) fn firewall_plugin_chains(forwarding: &Forwarding) -> Vec<SharedChain> {
     let device = forwarding.device.as_deref();
@@ -217,7 +217,7 @@ pub(crate) fn owner_element(owner: &Owner) -> Element {
     Element { comment: owner.comment(), ..Element::new(&FIREWALL_OWNERS, key) }
 }
 
-/// Returns the set element that records that cnm has added a subnet or interface to a firewalld zone. While the element
+/// Returns the set element that says that cnm has added a subnet or interface to a firewalld zone. While the element
 /// exists, ADD can skip that step.
 ///
 /// A reload of firewalld discards what cnm has added to the zone. It also gives firewalld's nftables table a new

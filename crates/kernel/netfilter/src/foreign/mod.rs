@@ -7,8 +7,8 @@
 //! before the catch-all rule or the policy, so the administrator's more specific rules still decide first. The module
 //! [`chain_default`] finds that position.
 //!
-//! cnm records in the kernel which subnets need accept rules, so that DEL and GC can find the rules without the
-//! network's configuration. Each record is an empty chain in `inet cnm`, with a name like `accept-cni0-10.1.2.0/24`
+//! cnm marks in the kernel which subnets need accept rules, so that DEL and GC can find the rules without the
+//! network's configuration. Each mark is an empty chain in `inet cnm`, with a name like `accept-cni0-10.1.2.0/24`
 //! (see [`marker_chains`]).
 //!
 //! The administrator controls the accept rules with settings in `/etc/cni/cnm-firewall.json`, such as:

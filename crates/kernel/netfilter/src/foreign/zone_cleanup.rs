@@ -1,5 +1,5 @@
 //! Finishes the removals from firewalld's zones that a DEL has left pending, because it was killed or could not reach
-//! firewalld. The module [`zones`](super::zones) records these removals.
+//! firewalld. The module [`zones`](super::zones) stores these removals.
 
 use model::KernelError;
 use system::lock::lock_zone_member;

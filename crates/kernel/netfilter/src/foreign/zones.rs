@@ -14,7 +14,7 @@
 //!
 //! Removal takes two steps, so that it can be finished after a SIGKILL:
 //!
-//! 1. The transaction that deletes the network's rules replaces the element with a *leaving* element, which records the
+//! 1. The transaction that deletes the network's rules replaces the element with a *leaving* element, which stores the
 //!    pending removal.
 //! 2. cnm removes the member from the zone, and then deletes the leaving element. If firewalld cannot be reached, the
 //!    element stays until a repair carries out this step.
@@ -148,10 +148,10 @@ impl HostFirewall {
 
     /// Calls firewalld to add the queued subnets and interfaces (see `plan_zone`) to their zone.
     ///
-    /// Normally, this skips the ones that the nftables set `firewalld_subnets` records as added. But if `compare_zone`
-    /// has found something missing from a zone, these records are unreliable, and nothing is skipped.
+    /// Normally, this skips the ones that the nftables set `firewalld_subnets` lists as added. But if `compare_zone`
+    /// has found something missing from a zone, these elements are unreliable, and nothing is skipped.
     pub(crate) fn add_planned_members(&mut self) -> Result<(), KernelError> {
-        let distrusts_records = self.is_missing_from_zone;
+        let distrusts_set = self.is_missing_from_zone;
         for ZoneMembers { network, zone, handle, members } in std::mem::take(&mut self.planned_members) {
             let nft = self.required_nft()?;
             let comment = format!("{ZONE_COMMENT}{zone}");
@@ -167,13 +167,13 @@ impl HostFirewall {
             let replies = nft.ask(&elements.iter().map(Request::Element).collect::<Vec<_>>())?.replies;
 
             for ((member, element), reply) in members.iter().zip(&elements).zip(replies) {
-                if is_added(&reply) && !distrusts_records {
+                if is_added(&reply) && !distrusts_set {
                     continue;
                 }
                 let _lock = lock_zone_member(&member.name())?;
                 // Look again: another process may have added the subnet or interface while this process waited for the
                 // lock.
-                if distrusts_records || !is_added(&nft.ask(&[Request::Element(element)])?.replies[0]) {
+                if distrusts_set || !is_added(&nft.ask(&[Request::Element(element)])?.replies[0]) {
                     add_member(nft, &network, member, element)?;
                 }
             }
@@ -226,7 +226,7 @@ fn is_added(reply: &Reply) -> bool {
     matches!(reply, Reply::Element(element) if element.has_writer_mark)
 }
 
-/// Adds a subnet or interface to a firewalld zone, and records that by adding `element` to the set `firewalld_subnets`.
+/// Adds a subnet or interface to a firewalld zone, and stores that by adding `element` to the set `firewalld_subnets`.
 ///
 /// The element's comment names the zone. The caller must hold `lock_zone_member` for `member`.
 fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) -> Result<(), KernelError> {
@@ -237,7 +237,7 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
         firewalld::remove(other, member)?;
     }
     if let Err(error) = firewalld::add(zone, member) {
-        // Without a record, nothing would remove a member that firewalld adds after a timeout.
+        // Without a set element, nothing would remove a member that firewalld adds after a timeout.
         let leaving = leaving_element(element, network, member);
         if firewalld::is_timeout(&error) && elements_of(nft, member)?.iter().all(|other| other.key != leaving.key) {
             nft.commit(&[Step::AddElement(leaving)])?;
@@ -250,7 +250,7 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
         let generation = nft.generation()?;
         let mut elements = elements_of(nft, member)?;
         // During a repair, a concurrent DEL may have deleted the network's rules while this process waited for
-        // firewalld. So check whether any network still needs the subnet or interface in the zone. If none does, record
+        // firewalld. So check whether any network still needs the subnet or interface in the zone. If none does, store
         // a pending removal instead of `element`. The call of `remove_member` below then undoes the addition to the
         // zone.
         is_needed = required_members(&existing_accepts(nft)?).contains(member);
@@ -307,7 +307,7 @@ fn zone_of(element: &Element) -> &str {
     element.comment.strip_prefix(ZONE_COMMENT).unwrap_or_default()
 }
 
-/// Returns a replacement for an element of `firewalld_subnets`. The replacement records that DEL or GC still has to
+/// Returns a replacement for an element of `firewalld_subnets`. The replacement says that DEL or GC still has to
 /// remove the subnet or interface from its firewalld zone.
 fn leaving_element(element: &Element, network: &str, member: &Member) -> Element {
     let handle = element.key.first_chunk().map_or(0, |bytes| u32::from_ne_bytes(*bytes));
@@ -347,15 +347,15 @@ pub(super) fn leaving_members(nft: &mut Nft) -> Result<BTreeSet<Member>, KernelE
 }
 
 /// Prepares the removal of a network's subnets and interfaces from their firewalld zone, without calling firewalld.
-/// Returns the nftables steps that record each pending removal in the set `firewalld_subnets`.
+/// Returns the nftables steps that store each pending removal in the set `firewalld_subnets`.
 ///
 /// `accepts` are the network's accept rules that the caller is about to delete. The caller must commit the steps in the
 /// same transaction as that deletion, and then call [`remove_leaving`]. If the process is killed in between, the
-/// pending removals stay recorded, and a later call can carry them out.
+/// pending removals stay stored, and a later call can carry them out.
 pub(crate) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let elements = nft.elements(&[&FIREWALLD_SUBNETS])?;
     let mut leaving = BTreeSet::from_iter(required_members(accepts));
-    // Remove only the subnets and interfaces that cnm has recorded in the set.
+    // Remove only the subnets and interfaces that cnm has listed in the set.
     leaving.retain(|member| elements.iter().any(|element| is_for_member(element, member)));
     if leaving.is_empty() {
         return Ok(Vec::new());
@@ -398,7 +398,7 @@ pub(crate) fn remove_leaving(nft: &mut Nft, network: &str) -> Result<(), KernelE
     errors.into_result()
 }
 
-/// What happens to a pending removal if cnm cannot find out whether firewalld is running. Its record stays either way.
+/// What happens to a pending removal if cnm cannot find out whether firewalld is running. Its element stays either way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum IfUnreachable {
     /// The call succeeds, so that a container can be deleted while the system bus is down.
@@ -415,12 +415,12 @@ fn is_firewalld_running(nft: &mut Nft) -> Result<bool, KernelError> {
 }
 
 /// Carries out the pending removals of a subnet or interface from firewalld zones. Then deletes the elements of
-/// `firewalld_subnets` that recorded these removals. The caller must hold `lock_zone_member` for `member`.
+/// `firewalld_subnets` that stored these removals. The caller must hold `lock_zone_member` for `member`.
 pub(super) fn remove_member(nft: &mut Nft, member: &Member, if_unreachable: IfUnreachable) -> Result<(), KernelError> {
     let elements = elements_of(nft, member)?;
-    // Leave the subnet or interface in its zone if it is recorded as added again, and a network needs it.
+    // Leave the subnet or interface in its zone if it is listed as added again, and a network needs it.
     //
-    // The set `firewalld_subnets` can record a subnet both as added and as waiting for removal. This happens if an
+    // The set `firewalld_subnets` can list a subnet both as added and as waiting for removal. This happens if an
     // earlier release of cnm adds the subnet while the removal is pending, or if `nft -f` restores a saved ruleset.
     let is_added = elements.iter().any(|element| PendingRemoval::parse(element).is_none());
     let is_needed = is_added && required_members(&existing_accepts(nft)?).contains(member);
@@ -437,7 +437,7 @@ pub(super) fn remove_member(nft: &mut Nft, member: &Member, if_unreachable: IfUn
         }
     }
     nft.transact(|nft| {
-        // Delete only the pending removals that this call has handled (`elements`). Another process may have recorded a
+        // Delete only the pending removals that this call has handled (`elements`). Another process may have stored a
         // new one in the meantime, which still has to be carried out.
         let mut leaving = elements_of(nft, member)?;
         leaving.retain(|element| {

@@ -5,9 +5,9 @@
 //! - With the key `ingressPolicy`, rules in two more chains isolate bridges from each other.
 //!
 //! These rules do not say which attachment they belong to. So cnm adds the chain `CNM-FORWARD` for bookkeeping; no
-//! packet passes it. For each address, that chain has one rule, which the code calls a *record*. The record's comment
-//! identifies the attachment that owns the address. DEL and GC read the addresses from the records, and then find the
-//! other rules by address.
+//! packet passes it. For each address, that chain has one rule, which the code calls an *owner rule*. The owner rule's
+//! comment identifies the attachment that owns the address. DEL and GC read the addresses from the owner rules, and
+//! then find the other rules by address.
 //!
 //! cnm can also accept *inbound* connections, which go to published ports. The module `iptables_inbound` plans the
 //! rules for them.
@@ -28,7 +28,7 @@ use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables, cha
 use crate::upgrade::outdated_rules::{outdated_address_rule, outdated_address_rules};
 use crate::wire::{Nft, Reply, Request, Verdict};
 
-/// The chain that records which attachment has which address: one rule per address, with the attachment in its comment.
+/// The chain that lists which attachment has which address: one rule per address, with the attachment in its comment.
 /// No packet passes the chain.
 const CNM_FORWARD: &str = "CNM-FORWARD";
 /// The first of the two chains that isolate bridges from each other (`ingressPolicy`). It sends the packets that leave
@@ -65,8 +65,11 @@ fn accept_rules(address: IpNet) -> [RequiredRule; 2] {
 
 /// Returns the addresses in `CNM-FORWARD`, each with the [comment](Owner::comment) that identifies its attachment.
 pub(crate) fn list_owners(tables: &mut Tables<'_>) -> Result<Vec<(String, IpNet)>, KernelError> {
-    let records = tables.rules(FILTER, CNM_FORWARD, &|_| true)?;
-    Ok(records.iter().filter_map(|record| Some((record.rule.comment()?.to_owned(), source(&record.rule)?))).collect())
+    let owner_rules = tables.rules(FILTER, CNM_FORWARD, &|_| true)?;
+    Ok(owner_rules
+        .iter()
+        .filter_map(|owner_rule| Some((owner_rule.rule.comment()?.to_owned(), source(&owner_rule.rule)?)))
+        .collect())
 }
 
 /// COMPAT(0.2.0): whether to search `CNI-FORWARD` for the rules with which cnm before 0.3.0 accepts connections to
@@ -185,20 +188,20 @@ impl FamilyForwarding<'_> {
         // which bridges still need their isolation rules.
         let bridge = self.bridge().map(|bridge| format!("-o {} ", quote(bridge))).unwrap_or_default();
         let comment = comment(&owner.comment());
-        let mut has_record = false;
+        let mut has_owner_rule = false;
         for address in self.addresses() {
-            let record = RequiredRule::last(FILTER, CNM_FORWARD, &format!("-s {address} {bridge}{comment}"));
-            if tables.rules(FILTER, CNM_FORWARD, &|rule| *rule == record.rule)?.is_empty() {
-                rules.push(record);
+            let owner_rule = RequiredRule::last(FILTER, CNM_FORWARD, &format!("-s {address} {bridge}{comment}"));
+            if tables.rules(FILTER, CNM_FORWARD, &|rule| *rule == owner_rule.rule)?.is_empty() {
+                rules.push(owner_rule);
             } else {
-                has_record = true;
+                has_owner_rule = true;
             }
         }
 
         // COMPAT(0.2.0): releases before 0.3.0 put the rules for published ports into `CNI-FORWARD`, and those rules
         // must be deleted. Searching for them is slow, so search only if the attachment was already listed in
-        // `CNM-FORWARD` (`has_record`). Otherwise the attachment is new, and cannot have old rules.
-        let outdated = if has_record { OutdatedRules::Search } else { OutdatedRules::Skip };
+        // `CNM-FORWARD` (`has_owner_rule`). Otherwise the attachment is new, and cannot have old rules.
+        let outdated = if has_owner_rule { OutdatedRules::Search } else { OutdatedRules::Skip };
         let mut changes = match settings {
             Some(settings) => self.plan_inbound_correction(tables, settings, outdated)?.changes,
             None => Vec::new(),
@@ -238,11 +241,11 @@ fn plan_deletion(
 ) -> Result<Vec<Change>, KernelError> {
     let is_removed = |rule: &Rule| rule.comment().and_then(OwnerTag::read).is_some_and(|tag| to_remove(&tag));
     let (removed, kept): (Vec<_>, Vec<_>) =
-        tables.rules(FILTER, CNM_FORWARD, &|_| true)?.into_iter().partition(|record| is_removed(&record.rule));
+        tables.rules(FILTER, CNM_FORWARD, &|_| true)?.into_iter().partition(|owner_rule| is_removed(&owner_rule.rule));
 
     // Keep the rules for an address that has meanwhile been assigned to another attachment.
-    let kept_addresses: HashSet<IpNet> = kept.iter().filter_map(|record| source(&record.rule)).collect();
-    let addresses = removed.iter().filter_map(|record| source(&record.rule));
+    let kept_addresses: HashSet<IpNet> = kept.iter().filter_map(|owner_rule| source(&owner_rule.rule)).collect();
+    let addresses = removed.iter().filter_map(|owner_rule| source(&owner_rule.rule));
     let addresses = addresses.chain(known.iter().flat_map(FamilyForwarding::addresses));
     let addresses: HashSet<IpNet> = addresses.filter(|address| !kept_addresses.contains(address)).collect();
     // COMPAT(0.2.0): releases before 0.3.0 add a third rule for each address, which accepts connections to published
@@ -262,11 +265,11 @@ fn plan_deletion(
     // If an address has accept rules but is not listed in `CNM-FORWARD`, the CNI reference plugin has set up its
     // attachment. cnm cannot tell which bridge that attachment uses, so it keeps the `ingressPolicy` rules of all
     // bridges.
-    let has_unrecorded_attachment = remaining_rules.iter().any(|listed| {
+    let has_unlisted_attachment = remaining_rules.iter().any(|listed| {
         let address = listed.rule.source.as_ref().or(listed.rule.destination.as_ref());
         address.is_some_and(|address| !kept_addresses.contains(&address.value))
     });
-    if !has_unrecorded_attachment {
+    if !has_unlisted_attachment {
         to_delete.extend(unused_policy_rules(tables, known, &removed, &kept)?);
     }
 
@@ -283,7 +286,7 @@ fn plan_deletion(
 
 /// Returns the `ingressPolicy` rules of the bridges that lose their last attachment.
 ///
-/// The bookkeeping chain `CNM-FORWARD` records the bridge of each isolated attachment. The parameters say which
+/// The bookkeeping chain `CNM-FORWARD` stores the bridge of each isolated attachment. The parameters say which
 /// attachments go and which stay:
 ///
 /// - `removed`: that chain's rules for the attachments that are being deleted.
@@ -295,8 +298,11 @@ fn unused_policy_rules(
     removed: &[ListedRule],
     kept: &[ListedRule],
 ) -> Result<Vec<ListedRule>, KernelError> {
-    let bridges = |records: &[ListedRule]| -> HashSet<String> {
-        records.iter().filter_map(|record| Some(record.rule.out_interface.as_ref()?.value.clone())).collect()
+    let bridges = |owner_rules: &[ListedRule]| -> HashSet<String> {
+        owner_rules
+            .iter()
+            .filter_map(|owner_rule| Some(owner_rule.rule.out_interface.as_ref()?.value.clone()))
+            .collect()
     };
     let mut unused = bridges(removed);
     let needed = bridges(kept);

@@ -54,7 +54,7 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element
         );
         return Ok(KernelError::new(what, EEXIST, message));
     };
-    // Each element of `CHAIN_OWNERS` records that one network or endpoint needs one chain. The element's comment ends
+    // Each element of `CHAIN_OWNERS` says that one network or endpoint needs one chain. The element's comment ends
     // with the network's name.
     let owners = nft.elements(&[&CHAIN_OWNERS])?;
     let owners = owners.iter().filter(|chain_owner| chain_owner.target() == Some(other));

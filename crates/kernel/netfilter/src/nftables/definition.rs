@@ -5,7 +5,7 @@
 //!   attached to netfilter hooks. These chains look each packet up in the sets and maps.
 //! - A [`SharedChain`] has the rules for one bridge or subnet. A verdict map of the `Base` sends packets to this chain:
 //!   the key is the bridge or subnet, and the verdict is a jump to the chain.
-//! - The map [`CHAIN_OWNERS`] records which networks need each shared chain. No rule uses this map. Each network adds
+//! - The map [`CHAIN_OWNERS`] lists which networks need each shared chain. No rule uses this map. Each network adds
 //!   an element that refers to the chain, and the kernel refuses to delete the chain while such an element exists.
 //! - If a set element belongs to a single endpoint (a container's interface), its comment begins with the endpoint's
 //!   [`OwnerTag`], a hash that identifies the endpoint.
@@ -66,7 +66,7 @@ pub(super) fn look_up_output(v4: &'static Set, v6: &'static Set, comment: &str) 
     [(Family::V4, v4), (Family::V6, v6)].map(rule).to_vec()
 }
 
-/// The map that records the owners of each shared chain: the networks and endpoints that need the chain. No rule uses
+/// The map that lists the owners of each shared chain: the networks and endpoints that need the chain. No rule uses
 /// this map.
 ///
 /// A key consists of two 8-byte hashes: one of the owner, and one of the chain's name. Each hash fills two of the key's
@@ -248,7 +248,7 @@ impl SharedChain {
         Element { verdict, ..Element::new(set, Key::default().ifname(&self.device)) }
     }
 
-    /// Returns the element of [`CHAIN_OWNERS`] that records that a network needs the chain.
+    /// Returns the element of [`CHAIN_OWNERS`] that says that a network needs the chain.
     pub(crate) fn network_owner_element(&self, network: &str) -> Element {
         self.owner_element(hash_to_key(&OwnerTag::network_hash(network)), OwnerTag::shared_comment(network))
     }
@@ -262,7 +262,7 @@ impl SharedChain {
         self.owner_element(hash_to_key(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
     }
 
-    /// Returns the element of [`CHAIN_OWNERS`] that records that a network or endpoint needs this chain. `hash` is the
+    /// Returns the element of [`CHAIN_OWNERS`] that says that a network or endpoint needs this chain. `hash` is the
     /// 8-byte hash of that network or endpoint.
     ///
     /// The element gets a flag in its nftables user data (`has_writer_mark`). `nft list` does not print this flag, so

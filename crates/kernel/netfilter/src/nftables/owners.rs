@@ -49,14 +49,14 @@ pub(crate) fn list(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
     Ok(owners)
 }
 
-/// Returns the chain that `chain_owner` refers to. `chain_owner` is an element of the map that records who needs each
+/// Returns the chain that `chain_owner` refers to. `chain_owner` is an element of the map that lists who needs each
 /// chain ([`CHAIN_OWNERS`]). Returns `None` if the chain's name cannot be parsed.
 fn chain_of(chain_owner: &Element) -> Option<SharedChain> {
     SharedChain::parse(chain_owner.target()?, &KINDS)
 }
 
 /// Whether an element of the map `chain_users` seems to come from a saved ruleset that `nft -f` has loaded. That map
-/// records who needs each chain. For an element of any other set or map, the result is false.
+/// lists who needs each chain. For an element of any other set or map, the result is false.
 ///
 /// cnm attaches private user data, the [writer mark](Element::has_writer_mark), to the elements that it writes. nft(8)
 /// does not save that data, so a loaded element lacks the mark. Releases before 0.3.0 set no mark, so their elements
@@ -71,7 +71,7 @@ pub(crate) fn is_loaded(chain_owner: &Element) -> bool {
 /// - `nft -f` has [loaded](is_loaded) a ruleset that was saved before the network's options or subnet changed.
 /// - The option `acceptPublishedPorts` has changed.
 ///
-/// `chain_owners` are elements of the map that records who needs each chain ([`CHAIN_OWNERS`]). The function returns
+/// `chain_owners` are elements of the map that lists who needs each chain ([`CHAIN_OWNERS`]). The function returns
 /// the elements that refer to stale chains.
 pub(crate) fn find_contradicting(chain_owners: &[Element], owner: &Owner, intents: &[Intent]) -> Vec<Element> {
     // An element of `chain_owners` is stale if it meets three conditions: it belongs to this endpoint or to its
@@ -108,7 +108,7 @@ fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
     // `ingressPolicy` belong to the plugin `firewall`, and all others belong to the main plugin.
     let is_policy = ptr::eq(chain.kind.base, &ingress_policy::POLICY_BASE);
     let is_main_option = chain.kind.scope == Scope::Interface && !is_policy;
-    // Some chains are *marker chains*: empty chains with a name like `accept-cni0-10.1.2.0/24`. The name records that
+    // Some chains are *marker chains*: empty chains with a name like `accept-cni0-10.1.2.0/24`. The name says that
     // cnm has added accept rules for this subnet to other programs' firewalls. `inbound` says whether those rules
     // accept all new inbound connections, or only the ones that DNAT has redirected. It is `None` if the chain is not a
     // marker chain.
@@ -116,9 +116,9 @@ fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
     match intent {
         Intent::Forward(forwarding) => {
             // `firewall` stores the value of `acceptPublishedPorts` in the name of an empty chain. For example, the
-            // suffix `//outbound` means false. `recorded` is `None` if this chain's name stores no value.
-            let recorded = marker_chains::accept_of(chain).and_then(|accept| accept.accepts_published);
-            let has_other_accept_setting = recorded.is_some() && recorded != forwarding.accepts_published;
+            // suffix `//outbound` means false. `stored` is `None` if this chain's name stores no value.
+            let stored = marker_chains::accept_of(chain).and_then(|accept| accept.accepts_published);
+            let has_other_accept_setting = stored.is_some() && stored != forwarding.accepts_published;
             has_other_accept_setting
                 || (is_loaded(chain_owner) && is_policy && forwarding.device.as_ref() == Some(&chain.device))
         }
@@ -126,7 +126,7 @@ fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
         Intent::Masquerade { device, address, .. } | Intent::Inbound { device, address, .. } => {
             // Two kinds of per-subnet chains belong to the main plugin:
             // - the chain that masquerades the subnet
-            // - the empty chain `acceptall-…`, which records that other programs' firewalls must accept all inbound
+            // - the empty chain `acceptall-…`, which says that other programs' firewalls must accept all inbound
             //   connections to the subnet, as in the gateway mode `routed`
             let is_subnet_option = masquerade::is_masquerading_chain(chain) || inbound == Some(InboundConnections::All);
             *device == chain.device && (is_main_option || (is_subnet_option && overlaps(address)))

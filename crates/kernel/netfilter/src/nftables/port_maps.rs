@@ -31,7 +31,7 @@ pub(super) const TO_HOST_LABEL: u8 = 126;
 /// The sets and maps for the published ports of one address family.
 #[derive(Debug)]
 pub(crate) struct PortMaps {
-    /// Records which attachments publish a host port. No rule uses this map; the other sets are derived from it.
+    /// Lists which attachments publish a host port. No rule uses this map; the other sets are derived from it.
     ///
     /// Several attachments can publish the same host port. The map has one element for each of them:
     ///
@@ -85,7 +85,7 @@ static V6: PortMaps = PortMaps {
     masqueraded: set("masqueraded6", &[Ifname, Ipv6, Protocol, Port]),
 };
 
-/// Records each attachment's ranges of host ports, so that DEL finds them without listing all ports of the host.
+/// Lists each attachment's ranges of host ports, so that DEL finds them without listing all ports of the host.
 ///
 /// The map has one element for each range:
 ///

@@ -233,7 +233,7 @@ impl RequiredObjects {
     /// Up to two chains are added:
     ///
     /// - A chain that filters these connections in cnm's table.
-    /// - An empty marker chain, whose name records that the subnet needs accept rules in other programs' firewalls. If
+    /// - An empty marker chain, whose name says that the subnet needs accept rules in other programs' firewalls. If
     ///   clients can reach the containers only through ports of the host (DNAT), the name begins with `accept`.
     ///   Otherwise it begins with `acceptall`, and those firewalls must accept all new connections to the subnet.
     fn add_inbound(&mut self, owner: &Owner, device: &str, address: IpNet, mode: Inbound, trusted: &[String]) {

@@ -4,7 +4,7 @@
 //! # Shared chains and their owners
 //!
 //! The rules for one interface or subnet are in a *shared chain*, which several containers may need. To know when a
-//! chain can be deleted, cnm records its *owners*: the networks and endpoints (containers' interfaces) that need it.
+//! chain can be deleted, cnm lists its *owners*: the networks and endpoints (containers' interfaces) that need it.
 //! The map `CHAIN_OWNERS`, named `chain_users` in the kernel, has one element for each pair of a chain and an owner.
 //!
 //! A set element can have an owner, too. The element's comment then begins with the owner's *tag*, which consists of a
@@ -51,7 +51,7 @@ pub(crate) type PlanMore<'a> = &'a mut dyn FnMut(&mut Nft, &[Reply]) -> Result<V
 pub(crate) struct InstallFindings {
     /// Whether `install` had to create a shared chain, which holds the rules for one interface or subnet.
     pub(crate) has_new_chains: bool,
-    /// Whether `install` had to add an element to `CHAIN_OWNERS`, the map that records which networks and containers
+    /// Whether `install` had to add an element to `CHAIN_OWNERS`, the map that lists which networks and containers
     /// need each chain.
     pub(crate) has_new_owners: bool,
     /// Whether cnm's rules seem to have been restored from a saved ruleset with `nft -f`. [`owners::is_loaded`]
@@ -181,7 +181,7 @@ fn plan_element(
         // rewritten, or every later call would detect the same restore again.
         //
         // COMPAT(0.1.0-beta): compare the comments, too. The upgrade from 0.1.0-beta inserts "from an older version"
-        // into an element's comment to record that the network lacks some rules. ADD creates these rules, and must then
+        // into an element's comment to show that the network lacks some rules. ADD creates these rules, and must then
         // replace the element to remove those words.
         Some(existing)
             if (&existing.verdict, &existing.comment) == (&wanted.verdict, &wanted.comment)

@@ -75,7 +75,7 @@ fn plan_subnet_upgrade(
 ///
 /// To open a container's published ports, versions before 0.3.0 added a rule for the container's address to
 /// `CNI-FORWARD` ([`outdated_address_rules`]). Such a rule is replaced only if its address is listed in the chain
-/// `CNM-FORWARD`, where cnm records the addresses of the containers that it has connected.
+/// `CNM-FORWARD`, where cnm lists the addresses of the containers that it has connected.
 fn plan_address_upgrade(tables: &mut Tables<'_>, count: usize) -> Result<Vec<Change>, KernelError> {
     let owned: HashSet<IpNet> = cni_forward::list_owners(tables)?.into_iter().map(|(_, address)| address).collect();
     let mut outdated = outdated_address_rules(tables)?;

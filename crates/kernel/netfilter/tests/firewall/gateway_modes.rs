@@ -25,7 +25,7 @@ fn inbound_with(mode: Inbound, trusted: &[&str]) -> [Intent; 3] {
 
 #[test]
 fn each_gateway_mode_has_its_rules() {
-    // No chain limits connections with the last mode. It only records who needs the accept rules in the chains of other
+    // No chain limits connections with the last mode. It only marks who needs the accept rules in the chains of other
     // programs.
     for (mode, trusted, chain) in [
         (Inbound::HostPorts, &[][..], "chain gateway-mode4-nat-cni0 {"),

@@ -1,7 +1,7 @@
 //! Finds out which pod each veth of this node belongs to, because the rules for NetworkPolicies match interface names.
 //!
-//! During ADD, cnm's plugin writes the pod's `NAMESPACE/NAME/UID` to the file `/run/cnm/pod-INTERFACE`. The code calls
-//! this file a *record*. The pod's addresses are taken from the node's /32 and /128 routes through that interface.
+//! During ADD, cnm's plugin writes the pod's `NAMESPACE/NAME/UID` to the file `/run/cnm/pod-INTERFACE`. The pod's
+//! addresses are taken from the node's /32 and /128 routes through that interface.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use linux::Linux;
 use linux::routing_table::RoutingTable;
-use model::pod_admission::{NETWORK, RECORD_PREFIX, RECORDS};
+use model::pod_admission::{NETWORK, POD_FILE_PREFIX, POD_FILES};
 use model::{ALL_LINKS, Kernel, Netns, network_group};
 use network_policy::{Cluster, ObjectName, PodId, Sandbox};
 
@@ -40,7 +40,7 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
 
     // Read the files `/run/cnm/pod-INTERFACE` only after listing the links. cnm's plugin writes a pod's file before it
     // creates the pod's link, so this order finds the file even for a link that has just been created.
-    let mut sandboxes = Sandboxes { by_link: read_records()?, with_foreign_plugin: None };
+    let mut sandboxes = Sandboxes { by_link: read_pod_files()?, with_foreign_plugin: None };
     for link in links.into_iter().filter(|link| link.name.starts_with("veth")) {
         // Use the addresses from the veth's routes, plus the addresses that the previous call of `find` has found. The
         // routes alone are not enough, because another program may have deleted one. cnm would then conclude that the
@@ -71,7 +71,7 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
     // Delete the files of pods that are gone: they have no addresses on this node, and the API does not list them.
     for (link, sandbox) in &sandboxes.by_link {
         if sandbox.addresses.is_empty() && !cluster.has_pod(&sandbox.pod) {
-            delete_abandoned_record(link)?;
+            delete_abandoned_pod_file(link)?;
         }
     }
     Ok(sandboxes)
@@ -79,9 +79,9 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
 
 /// Deletes the file `/run/cnm/pod-INTERFACE` for the interface `link`. The file is left over if a pod has ended without
 /// a DEL of cnm's plugin. A recent file is kept, because the pod's ADD may still be in progress.
-fn delete_abandoned_record(link: &str) -> std::io::Result<()> {
+fn delete_abandoned_pod_file(link: &str) -> std::io::Result<()> {
     const MIN_AGE: Duration = Duration::from_secs(300);
-    let path = Path::new(RECORDS).join(format!("{RECORD_PREFIX}{link}"));
+    let path = Path::new(POD_FILES).join(format!("{POD_FILE_PREFIX}{link}"));
     let age = path.metadata().and_then(|file| file.modified()).ok().and_then(|time| time.elapsed().ok());
     if age.is_some_and(|age| age > MIN_AGE) { system::file::remove(&path) } else { Ok(()) }
 }
@@ -96,16 +96,16 @@ fn is_gateway(cluster: &Cluster, address: IpAddr) -> bool {
 
 /// Reads the files `/run/cnm/pod-INTERFACE`, and returns each interface's pod. The files contain no IP addresses, so
 /// `Sandbox::addresses` is left empty for the caller to fill in.
-fn read_records() -> std::io::Result<BTreeMap<String, Sandbox>> {
+fn read_pod_files() -> std::io::Result<BTreeMap<String, Sandbox>> {
     let mut sandboxes = BTreeMap::new();
-    for file in system::file::file_names(Path::new(RECORDS))? {
+    for file in system::file::file_names(Path::new(POD_FILES))? {
         // Skip names with a dot: these are temporary files that the plugin is still writing.
-        let Some(link) = file.strip_prefix(RECORD_PREFIX).filter(|link| !link.contains('.')) else { continue };
-        let record = match fs::read_to_string(Path::new(RECORDS).join(&file)) {
+        let Some(link) = file.strip_prefix(POD_FILE_PREFIX).filter(|link| !link.contains('.')) else { continue };
+        let content = match fs::read_to_string(Path::new(POD_FILES).join(&file)) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            record => record?,
+            content => content?,
         };
-        if let [namespace, name, uid, ..] = Vec::from_iter(record.split('/'))[..] {
+        if let [namespace, name, uid, ..] = Vec::from_iter(content.split('/'))[..] {
             let pod = PodId { name: ObjectName { namespace: namespace.into(), name: name.into() }, uid: uid.into() };
             sandboxes.insert(link.to_owned(), Sandbox { pod, addresses: Vec::new() });
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cnm_kubernetes::policy::{Enforcement, Enforcer, Kind, ObjectEvent, ObjectName};
 use kube::core::DynamicObject;
-use model::pod_admission::{RECORDS, SOCKET};
+use model::pod_admission::{POD_FILES, SOCKET};
 use serde_json::Value;
 use socket2::SockRef;
 use system::socket::{self, Framing, Replace};
@@ -30,7 +30,7 @@ impl Daemon {
         list_pods_if_needed(&mut enforcer, objects);
         assert_eq!(enforcer.report().problems, []);
 
-        std::fs::create_dir_all(RECORDS).unwrap();
+        std::fs::create_dir_all(POD_FILES).unwrap();
         let listener = socket::listen(SOCKET.as_ref(), Replace::Always).unwrap();
         let enforcer = Arc::new(Mutex::new(enforcer));
         let server = thread::spawn({

@@ -2,15 +2,15 @@
 
 use cnm_kubernetes::policy::{Kind, ObjectEvent};
 use cnm_tests::eventually;
-use model::pod_admission::{RECORD_PREFIX, RECORDS};
+use model::pod_admission::{POD_FILE_PREFIX, POD_FILES};
 use serde_json::json;
 
 use crate::cluster::{Machine, node_addresses, pod_addresses};
 use crate::daemon::parse;
 use crate::shop::{PORT, Shop, assert_access, ingress_policy, pod};
 
-fn count_records(machine: &Machine) -> usize {
-    machine.host.list_directory(RECORDS).iter().filter(|name| name.starts_with(RECORD_PREFIX)).count()
+fn count_pod_files(machine: &Machine) -> usize {
+    machine.host.list_directory(POD_FILES).iter().filter(|name| name.starts_with(POD_FILE_PREFIX)).count()
 }
 
 #[test]
@@ -32,7 +32,7 @@ fn without_the_daemon_add_fails_only_in_a_namespace_with_a_policy() {
     for pod in [&free, &refused, &shop.server] {
         shop.cluster.delete_pod(pod);
     }
-    assert_eq!(count_records(&shop.cluster.nodes[0]), 0);
+    assert_eq!(count_pod_files(&shop.cluster.nodes[0]), 0);
 }
 
 #[test]
@@ -43,8 +43,8 @@ fn add_waits_for_the_daemon_and_the_rules_hold_before_the_api_has_the_address() 
     shop.server = shop.cluster.schedule(pod("server"), 0, 5);
 
     let add = shop.cluster.call("ADD", &shop.server).start();
-    eventually("ADD writes its record", || match count_records(&shop.cluster.nodes[0]) {
-        0 => Err("no record".into()),
+    eventually("ADD writes the pod's file", || match count_pod_files(&shop.cluster.nodes[0]) {
+        0 => Err("no file".into()),
         _ => Ok(()),
     });
     assert!(!shop.server.sandbox.run("ip link").contains("eth0"));

@@ -27,7 +27,7 @@ use crate::errors::{Failures, after_cleanup, apply_all, drift, missing};
 use crate::network::delete_if_unused;
 use crate::session::Session;
 
-/// Sets the alias of a new link, to record that the link belongs to the endpoint `owner`. Deletes the link if that
+/// Sets the alias of a new link, to show that the link belongs to the endpoint `owner`. Deletes the link if that
 /// fails.
 pub(super) fn set_alias(session: &mut Session<'_>, owner: &Owner, spec: &LinkSpec, index: u32) -> Result<(), Error> {
     // cnm's link aliases can also store the endpoint's IP addresses. This alias stores none, so the list is empty.
@@ -179,7 +179,7 @@ pub(crate) fn remove_invalid(
     failures.into_result()
 }
 
-/// Checks that the container's link matches `spec`, and still has the MAC address from `recorded`, which is the link's
+/// Checks that the container's link matches `spec`, and still has the MAC address from `interface`, which is the link's
 /// entry in `prevResult`.
 ///
 /// Fails if the link's alias (`IFLA_IFALIAS`) names an endpoint other than `owner`. A link without an alias is
@@ -188,7 +188,7 @@ pub(crate) fn check(
     session: &mut Session<'_>,
     owner: &Owner,
     spec: &LinkSpec,
-    recorded: Option<&Interface>,
+    interface: Option<&Interface>,
     scope: Scope,
 ) -> Result<(), Error> {
     let object = format!("{} {} in the sandbox", spec.kind.name(), spec.name);
@@ -214,7 +214,7 @@ pub(crate) fn check(
     if OwnerTag::read(&link.alias).is_some_and(|tag| tag != owner.tag()) {
         return Err(drift(object, format!("belongs to another container or network: its alias is {:?}", link.alias)));
     }
-    check_mac(&object, &link, recorded)
+    check_mac(&object, &link, interface)
 }
 
 /// Looks up the endpoint's link in the sandbox by name. Fails if the link is missing.

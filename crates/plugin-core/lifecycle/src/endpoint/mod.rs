@@ -23,7 +23,7 @@ use model::{
 
 use crate::errors::{after_cleanup, drift};
 use crate::network::delete_if_unused;
-use crate::recorded::recorded_mac;
+use crate::prev_result::previous_mac;
 use crate::resources::{self, link_errors};
 use crate::session::{CallState, Session};
 
@@ -138,9 +138,9 @@ fn cache_created_link(session: &mut Session<'_>, spec: &LinkSpec, created: Creat
 /// Checks that the container's `link` has the MAC address that ADD has reported. `interface` is the link's entry in
 /// `prevResult`, and `object` names the link in the error message.
 fn check_mac(object: &str, link: &Link, interface: Option<&Interface>) -> Result<(), Error> {
-    match (recorded_mac(interface), link.mac) {
-        (Some(recorded), Some(actual)) if recorded != actual => {
-            Err(drift(object, format!("has MAC {actual}, not {recorded}")))
+    match (previous_mac(interface), link.mac) {
+        (Some(expected), Some(actual)) if expected != actual => {
+            Err(drift(object, format!("has MAC {actual}, not {expected}")))
         }
         _ => Ok(()),
     }

@@ -1,7 +1,7 @@
 //! Lends an existing host link, such as a network card, to a container (plugin `host-device`). ADD moves the link into
 //! the container's network namespace (the *sandbox*), and DEL gives it back.
 //!
-//! While the link is lent, cnm overwrites its alias (`ip link set … alias`). cnm's alias records the attachment that
+//! While the link is lent, cnm overwrites its alias (`ip link set … alias`). cnm's alias stores the attachment that
 //! uses the link (its *owner*), and the settings that the link had on the host: name, group, up state and original
 //! alias. ADD sets cnm's alias before any other change, and DEL removes it last. So DEL and GC find the link even if a
 //! plugin was killed halfway, or if the kernel has moved the link back because the sandbox was deleted.
@@ -44,7 +44,7 @@ pub(super) fn move_into_sandbox(kernel: &mut dyn LockableKernel, owner: &Owner, 
 }
 
 /// Looks up the host's link `device`. If the link still has cnm's alias from an earlier attachment, first restores the
-/// original name and settings that this alias records.
+/// original name and settings that this alias stores.
 fn find(kernel: &mut dyn Kernel, device: &str) -> Result<Link, Error> {
     let missing = || {
         Error::internal(format!("failed to find host device: there is no interface {device}"))
@@ -104,7 +104,7 @@ fn give_back_locked(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error>
         }
     }
     // The link is back on the host: either it was moved above, or the kernel moved it when the sandbox was deleted.
-    // Restore the original settings, which cnm's alias records.
+    // Restore the original settings, which cnm's alias stores.
     restore_host_links(kernel, &|other| *other == tag)
 }
 
@@ -143,7 +143,7 @@ fn restore_host_links(kernel: &mut dyn Kernel, is_selected: &dyn Fn(&OwnerTag) -
 
 /// Restores the name, group, up state and alias that a host link had before ADD.
 ///
-/// The original alias is restored last, because it overwrites cnm's alias, which is the only record of `settings`.
+/// The original alias is restored last, because it overwrites cnm's alias, which is the only copy of `settings`.
 fn restore(kernel: &mut dyn Kernel, link: &Link, settings: &HostSettings) -> Result<(), Error> {
     let index = || LinkName::Index(link.index);
     let mut changes = Vec::new();

@@ -87,13 +87,13 @@ pub(crate) fn find(
         return Ok(Some(link));
     }
     let on_host = previous.iter().flat_map(|result| &result.interfaces).filter(|link| link.sandbox.is_empty());
-    for recorded in on_host.filter(|link| is_reference_name(&link.name)) {
+    for listed in on_host.filter(|link| is_reference_name(&link.name)) {
         // Look for a veth of the reference plugins that `cnm upgrade` has taken over. Such a veth keeps its random
         // name, but its alias has the tag that identifies this endpoint. If DEL missed the veth, the network would
         // still count as in use.
         //
         // Try the name from prevResult before looking into the container's namespace, which may already be deleted.
-        let link = kernel.link(Netns::Host, &LinkName::Name(recorded.name.clone()))?;
+        let link = kernel.link(Netns::Host, &LinkName::Name(listed.name.clone()))?;
         if let Some(link) = link.filter(|link| OwnerTag::read(&link.alias) == Some(owner.tag())) {
             return Ok(Some(link));
         }
@@ -110,7 +110,7 @@ pub(crate) fn find(
     // - prevResult lists the host's end.
     // - The host's end is named like a veth of the reference plugins, and is attached to the configured bridge (or to
     //   nothing, if the network has no bridge).
-    let is_recorded = previous.is_some_and(|result| {
+    let is_listed = previous.is_some_and(|result| {
         result.interfaces.iter().any(|link| link.sandbox.is_empty() && link.name == host_veth.name)
     });
     let is_attached = match &spec.master {
@@ -120,7 +120,7 @@ pub(crate) fn find(
         }
         None => host_veth.master == 0,
     };
-    Ok((is_recorded || (is_attached && is_reference_name(&host_veth.name))).then_some(host_veth))
+    Ok((is_listed || (is_attached && is_reference_name(&host_veth.name))).then_some(host_veth))
 }
 
 /// Whether a reference plugin has produced this result of ADD, judging by the name of the host's veth.
@@ -185,7 +185,7 @@ pub(crate) fn check(
     sandbox_end: Option<&Interface>,
     scope: Scope,
 ) -> Result<String, Error> {
-    let link = find_recorded(session, spec, previous)?;
+    let link = require_host_veth(session, spec, previous)?;
     let name = link.name.clone();
     let master = parent_or_master_index(session, spec)?;
     let wanted = LinkSpec { name: name.clone(), ..spec.clone() };
@@ -213,13 +213,17 @@ pub(crate) fn check(
 
 /// Looks up the host's end of the endpoint's veth pair. Tries the name that cnm would give it (`spec.name`), and then
 /// the name in prevResult.
-pub(crate) fn find_recorded(session: &mut Session<'_>, spec: &LinkSpec, previous: &AddResult) -> Result<Link, Error> {
+pub(crate) fn require_host_veth(
+    session: &mut Session<'_>,
+    spec: &LinkSpec,
+    previous: &AddResult,
+) -> Result<Link, Error> {
     let may_be_host_veth = |link: &&Interface| link.sandbox.is_empty() && Some(&link.name) != spec.master.as_ref();
     let mut link = session.link(Netns::Host, &spec.name)?;
-    if let (None, Some(recorded)) = (&link, previous.interfaces.iter().find(may_be_host_veth)) {
+    if let (None, Some(listed)) = (&link, previous.interfaces.iter().find(may_be_host_veth)) {
         // Check that the link really is a veth, because prevResult also lists the bridge. The search above skips the
         // currently configured bridge, but the configuration may have named another bridge at the time of ADD.
-        link = session.link(Netns::Host, &recorded.name)?.filter(|link| link.is_a(&spec.kind));
+        link = session.link(Netns::Host, &listed.name)?.filter(|link| link.is_a(&spec.kind));
     }
     link.ok_or_else(|| missing(format!("{} {} on the host", spec.kind.name(), spec.name)))
 }
@@ -236,7 +240,7 @@ pub(crate) fn repair(
     previous: &AddResult,
     alias: String,
 ) -> Result<(), Error> {
-    let link = find_recorded(session, spec, previous)?;
+    let link = require_host_veth(session, spec, previous)?;
     let index = || LinkName::Index(link.index);
     session.restore_master(&link, spec)?;
     if let Some(mtu) = spec.mtu.filter(|mtu| link.mtu != *mtu) {

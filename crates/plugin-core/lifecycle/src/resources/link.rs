@@ -260,7 +260,7 @@ pub(super) fn is_created_by_cnm(link: &Link) -> bool {
 /// bridge.
 ///
 /// If a link exists, its own alias or link group shows whether cnm has created it. If a link is missing, it counts as
-/// foreign if `veth_alias` lists it. `veth_alias` is the alias of a container's host-side veth, in which ADD records
+/// foreign if `veth_alias` lists it. `veth_alias` is the alias of a container's host-side veth, in which ADD stores
 /// the names of the network's foreign links.
 pub(crate) fn foreign_links(
     session: &mut Session<'_>,

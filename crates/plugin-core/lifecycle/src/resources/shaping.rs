@@ -97,7 +97,7 @@ fn plan_changes(shaping: &Shaping, host_veth: u32, ifb: Option<&Ifb>) -> Vec<Cha
     let on_link = |link: u32| move |change: QdiscChange| Change::Qdisc(LinkName::Index(link), change);
     let mut changes = Vec::new();
     if let (Some(limit), Some(ifb)) = (shaping.egress, ifb) {
-        // Record in the ifb device's alias (`ip link set … alias`) which container interface the device belongs to.
+        // Store in the ifb device's alias (`ip link set … alias`) which container interface the device belongs to.
         // `&[]` leaves the container's IP addresses out of the alias.
         let alias = shaping.owner.alias(&[]);
         changes.push(Change::Alias(LinkName::Index(ifb.index), alias));

@@ -20,7 +20,7 @@ use model::{Driver, Intent, Isolation, Kernel, Mac, Netns, Owner, OwnerTag, Shar
 
 use crate::endpoint::{in_sandbox, on_host};
 use crate::errors::{drift, missing};
-use crate::recorded::{recorded_interface, recorded_mac, replace_link_name, require_prev_result};
+use crate::prev_result::{previous_interface, previous_mac, replace_link_name, require_prev_result};
 use crate::resources::routing::route;
 use crate::resources::{self, firewall};
 use crate::session::{CallState, Session};
@@ -48,8 +48,8 @@ impl<D: Driver> Verbs<'_, D> {
         }
 
         let previous = &require_prev_result(driver, owner, previous)?;
-        let interface = recorded_interface::<D>(kernel, owner, sandbox, previous)?;
-        let mut endpoint = driver.endpoint(owner, recorded_mac(interface).unwrap_or(Mac::PLACEHOLDER));
+        let interface = previous_interface::<D>(kernel, owner, sandbox, previous)?;
+        let mut endpoint = driver.endpoint(owner, previous_mac(interface).unwrap_or(Mac::PLACEHOLDER));
         scope.retain_covered(&mut endpoint.resources);
         let mut state = CallState::default();
         let session = &mut Session::new(kernel, &mut state);
@@ -58,7 +58,7 @@ impl<D: Driver> Verbs<'_, D> {
         if scope == Scope::Essentials {
             match &endpoint.link {
                 // The interface is one end of a veth pair, so the host's end must exist, too.
-                Some(link) if link.netns == Netns::Host => drop(on_host::find_recorded(session, link, previous)?),
+                Some(link) if link.netns == Netns::Host => drop(on_host::require_host_veth(session, link, previous)?),
                 Some(_) => {}
                 None => return Ok(()),
             }

@@ -14,7 +14,7 @@ use model::{Change, Driver, Intent, Kernel, Link, LinkName, LockableKernel, Mac,
 
 use crate::endpoint::{in_sandbox, is_moved, moved, on_host};
 use crate::errors::Failures;
-use crate::recorded::{recorded_mac, sandbox_interface};
+use crate::prev_result::{previous_mac, sandbox_interface};
 use crate::resources::bridge;
 use crate::resources::firewall::intents;
 use crate::{Ipam, Verbs};
@@ -172,7 +172,7 @@ fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option
 /// Returns `None` if `result` lacks necessary data, such as the MAC address for the `macspoofchk` rules. DEL must then
 /// search the whole ruleset for the container's rules.
 fn intents_of_result<D: Driver>(driver: &D, owner: &Owner, result: &AddResult) -> Option<Vec<Intent>> {
-    let mac = recorded_mac(sandbox_interface(result, owner));
+    let mac = previous_mac(sandbox_interface(result, owner));
     let endpoint = driver.endpoint(owner, mac.unwrap_or(Mac::PLACEHOLDER));
     let lease = AddResult { ips: result.ips.clone(), ..AddResult::default() };
     // `join` changes nothing in the kernel: it only lists the objects that ADD creates for these addresses. Pass an

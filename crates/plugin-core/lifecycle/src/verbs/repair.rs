@@ -18,7 +18,7 @@ use model::{
 
 use crate::endpoint::{in_sandbox, on_host};
 use crate::errors::drift;
-use crate::recorded::{recorded_interface, recorded_mac, replace_link_name, require_prev_result};
+use crate::prev_result::{previous_interface, previous_mac, replace_link_name, require_prev_result};
 use crate::resources::routing::route;
 use crate::resources::{self, firewall, link};
 use crate::session::{CallState, Session};
@@ -40,9 +40,9 @@ impl<D: Driver> Verbs<'_, D> {
     ) -> Result<(), Error> {
         let Self { driver, ipam, request, scope } = *self;
         let previous = &require_prev_result(driver, owner, previous)?;
-        let interface = recorded_interface::<D>(kernel, owner, sandbox, previous)?;
+        let interface = previous_interface::<D>(kernel, owner, sandbox, previous)?;
         // Ask the driver which objects ADD creates for this container. These two calls change nothing in the kernel.
-        let mut endpoint = driver.endpoint(owner, recorded_mac(interface).unwrap_or(Mac::PLACEHOLDER));
+        let mut endpoint = driver.endpoint(owner, previous_mac(interface).unwrap_or(Mac::PLACEHOLDER));
         let mut join = driver.join(owner, sandbox, AddResult { interfaces: Vec::new(), ..previous.clone() })?;
         let link = PendingRepair { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope }
             .find_link(kernel)?;
@@ -155,7 +155,7 @@ impl PendingRepair<'_> {
         let mut state = CallState::default();
         let session = &mut Session::new(kernel, &mut state);
         let link = match spec.netns {
-            Netns::Host => on_host::find_recorded(session, spec, self.previous)?,
+            Netns::Host => on_host::require_host_veth(session, spec, self.previous)?,
             Netns::Sandbox => in_sandbox::find_described(session, spec)?,
         };
 
@@ -174,7 +174,7 @@ impl PendingRepair<'_> {
             // `link` is in the container. The tag in its alias identifies the attachment to which it belongs.
             (Netns::Sandbox, Some(tag)) => tag == self.owner.tag(),
             // The reference plugins set no alias, so recognise their link by the MAC address in prevResult.
-            (Netns::Sandbox, None) => recorded_mac(self.interface).is_none_or(|mac| link.mac == Some(mac)),
+            (Netns::Sandbox, None) => previous_mac(self.interface).is_none_or(|mac| link.mac == Some(mac)),
         };
         if !is_original {
             return Err(drift(
@@ -196,7 +196,7 @@ impl PendingRepair<'_> {
             {
                 let bridge =
                     self.previous.interfaces.iter().find(|link| link.sandbox.is_empty() && link.name == spec.name);
-                spec.mac = recorded_mac(bridge).or(spec.mac);
+                spec.mac = previous_mac(bridge).or(spec.mac);
             }
         }
         Ok(())
@@ -229,7 +229,7 @@ impl PendingRepair<'_> {
     fn repair_mac(&self, session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
         let Some(link) = session.link(Netns::Sandbox, &self.owner.ifname)? else { return Ok(()) };
         let has_other_owner = OwnerTag::read(&link.alias).is_some_and(|tag| tag != self.owner.tag());
-        match recorded_mac(self.interface) {
+        match previous_mac(self.interface) {
             Some(mac) if link.mac != Some(mac) && link.is_a(&spec.kind) && !has_other_owner => {
                 session.set_mac(&self.owner.ifname, mac)?;
                 session.flush()

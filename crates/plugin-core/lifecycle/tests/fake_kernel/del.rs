@@ -118,7 +118,7 @@ fn del_finds_the_link_that_the_reference_plugin_created() {
         ],
         ..AddResult::default()
     };
-    for (host_end, port, recorded, is_found) in [
+    for (host_end, port, listed, is_found) in [
         ("veth1a2b3c4d", true, None, true),
         ("veth1a2b3c4d", false, Some("veth1a2b3c4d"), true),
         ("veth1a2b3c4d", false, None, false),
@@ -133,8 +133,8 @@ fn del_finds_the_link_that_the_reference_plugin_created() {
         let peer = Peer { name: "eth0".into(), netns: Netns::Sandbox, mac: None };
         let master = Some("cni0".into()).filter(|_| port);
         memory.create(&LinkSpec { master, ..LinkSpec::veth(host_end, peer) }).unwrap();
-        driver.del(&mut memory, &eth0(), recorded.map(result).as_ref());
-        assert_eq!(!exists(&mut memory, Netns::Host, host_end), is_found, "{host_end}, port {port}, {recorded:?}");
+        driver.del(&mut memory, &eth0(), listed.map(result).as_ref());
+        assert_eq!(!exists(&mut memory, Netns::Host, host_end), is_found, "{host_end}, port {port}, {listed:?}");
     }
 }
 
@@ -143,8 +143,8 @@ fn del_finds_the_link_that_the_reference_plugin_created() {
 fn del_keeps_a_link_that_has_only_the_index_of_the_other_end() {
     let end = |name: &str, netns| Peer { name: name.into(), netns, mac: None };
     let pair = |name: &str, netns, peer| LinkSpec { netns, ..LinkSpec::veth(name, peer) };
-    let recorded = ["veth1", "veth2", "veth3"].map(|name| crate::described::interface(name, "")).to_vec();
-    let result = AddResult { interfaces: recorded, ..AddResult::default() };
+    let listed = ["veth1", "veth2", "veth3"].map(|name| crate::described::interface(name, "")).to_vec();
+    let result = AddResult { interfaces: listed, ..AddResult::default() };
     // eth0 is link 2 and its other end link 3 in the sandbox. On the host, 3 is the other end of 2, or of another
     // interface.
     let inside = pair("other", Netns::Sandbox, end("eth0", Netns::Sandbox));

@@ -44,10 +44,10 @@ pub enum RuleOwnerId {
         /// The name of the endpoint's network. A long name is truncated.
         network: String,
     },
-    /// A container in one network owns the rules. The rules do not record the name of its interface.
+    /// A container in one network owns the rules. The rules do not store the name of its interface.
     Container(Owner),
     /// A subnet owns the rules. They are accept rules, which cnm has added to another program's firewall to let the
-    /// subnet's packets through. cnm's record of the network that needed them is gone.
+    /// subnet's packets through. cnm's entry for the network that needed them is gone.
     Subnet {
         /// The subnet that the rules accept.
         subnet: IpNet,

@@ -150,12 +150,12 @@ impl Owner {
         self.full_alias(addresses, None, &[])
     }
 
-    /// Returns the alias of the attachment's link like [`Owner::alias`], but can also record the container's `name` and
+    /// Returns the alias of the attachment's link like [`Owner::alias`], but can also store the container's `name` and
     /// the network's `foreign` links. With the name `web` and the foreign link `br0`, the alias is
     /// `cnm <hashes> foreign:br0 [<addresses>] net: <network>, if: <interface>, id: <container>, name: web`.
     ///
     /// A foreign link is one that cnm has not created, such as an administrator's bridge. If such a link is deleted,
-    /// `cnm repair` must not recreate it. The alias is then the only record that the link was not cnm's.
+    /// `cnm repair` must not recreate it. The alias is then the only evidence that the link was not cnm's.
     #[must_use]
     pub fn full_alias(&self, addresses: &[IpNet], name: Option<&str>, foreign: &[String]) -> String {
         let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();

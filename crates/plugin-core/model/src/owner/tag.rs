@@ -86,7 +86,7 @@ impl OwnerTag {
     /// Returns the comment `TAG HASH, net: NETWORK` for a firewall rule or set element that belongs to the whole
     /// network. `HASH` is the hash of `hashed_text`.
     ///
-    /// An overlay uses such a comment to record from which hosts the firewall accepts its VXLAN packets:
+    /// An overlay uses such a comment to store from which hosts the firewall accepts its VXLAN packets:
     ///
     /// - If the network's configuration lists the hosts, `hashed_text` is that list. To check whether the firewall is
     ///   up to date, ADD then compares one hash instead of each host.

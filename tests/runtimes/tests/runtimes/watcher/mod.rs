@@ -58,7 +58,7 @@ fn random_steps() -> Vec<Step> {
 
 /// What a run has seen.
 #[derive(Debug, Default)]
-struct Record {
+struct Observations {
     /// What works after each step.
     working: Vec<BTreeSet<String>>,
     /// How often each kind of line is in the state at the end.
@@ -167,14 +167,14 @@ fn what_is_left(machine: &Machine) -> BTreeMap<String, usize> {
     counts
 }
 
-/// Runs the random steps. If `unwatched` has the record of a run without the watcher, this run has the watcher, and
-/// everything that worked in that run must work after the same step.
-fn work<E: Engine>(plugins: &Plugins, unwatched: Option<&Record>) -> Record {
+/// Runs the random steps. If `unwatched` has the observations of a run without the watcher, this run has the watcher,
+/// and everything that worked in that run must work after the same step.
+fn work<E: Engine>(plugins: &Plugins, unwatched: Option<&Observations>) -> Observations {
     let engine = E::start(plugins);
     let machine = engine.machine();
     let mut run = Run { engine: &engine, outside: machine.outside(), is_running: [false; 3] };
     let start_watcher = || unwatched.map(|_| Watcher::start(machine, &machine.file("net.d")));
-    let (mut watcher, mut log, mut record) = (start_watcher(), Vec::new(), Record::default());
+    let (mut watcher, mut log, mut observations) = (start_watcher(), Vec::new(), Observations::default());
 
     for (number, step) in random_steps().into_iter().enumerate() {
         if step.action == Action::Reboot {
@@ -183,18 +183,18 @@ fn work<E: Engine>(plugins: &Plugins, unwatched: Option<&Record>) -> Record {
         run.perform(step);
         watcher = watcher.or_else(start_watcher);
 
-        let mut expected = unwatched.map(|record| record.working[number].clone()).unwrap_or_default();
+        let mut expected = unwatched.map(|observations| observations.working[number].clone()).unwrap_or_default();
         for ((name, port), _) in CONTAINERS.into_iter().zip(run.is_running).filter(|(_, is_running)| *is_running) {
             expected.insert(format!("{name} has an address"));
             let is_repaired = unwatched.is_some() && !plugins.is_reference();
             expected.extend(port.filter(|_| is_repaired).map(|_| format!("{name} has its port")));
         }
-        record.working.push(eventually(&format!("step {number}, {step:?}: {expected:?}"), || {
+        observations.working.push(eventually(&format!("step {number}, {step:?}: {expected:?}"), || {
             let working = run.observe();
             if working.is_superset(&expected) { Ok(working) } else { Err(format!("only {working:?}")) }
         }));
         if unwatched.is_none() && !plugins.is_reference() {
-            run.assert_status(&record.working[number]);
+            run.assert_status(&observations.working[number]);
         }
     }
 
@@ -206,8 +206,8 @@ fn work<E: Engine>(plugins: &Plugins, unwatched: Option<&Record>) -> Record {
         let files = machine.run("find /run /var/lib/cni -maxdepth 2 ( -name cnm* -o -name *.idx -o -name repaired )");
         assert_eq!((files.as_str(), machine.ruleset().mentions("cnm")), ("", Vec::new()));
     }
-    record.left = what_is_left(machine);
-    record
+    observations.left = what_is_left(machine);
+    observations
 }
 
 fn compare<E: Engine>(plugins: &Plugins) {

@@ -18,7 +18,7 @@ const DELETE_PORTS: &str = "nft flush map inet cnm ports4";
 const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 /// The entries of a snapshot that only record what has happened. cnm writes the last two if it cannot find out whether
 /// they are needed.
-const RECORDS: [&str; 6] = [
+const HISTORY_ENTRIES: [&str; 6] = [
     "file /run/repair.log",
     "file /run/cnm-repaired",
     "file /run/cnm-dns/resolver.",
@@ -197,5 +197,5 @@ pub(super) fn override_settings(host: &TestHost, accepts: Option<bool>) {
 }
 
 fn snapshot(host: &TestHost) -> Snapshot {
-    host.snapshot_without_sandboxes().without(&RECORDS)
+    host.snapshot_without_sandboxes().without(&HISTORY_ENTRIES)
 }

@@ -26,7 +26,7 @@ use crate::redirection::{HostPort, Redirection};
 /// How many ports the match `multiport` accepts.
 const MAX_MULTIPORT_PORTS: usize = 15;
 
-/// An iptables comment in a container's DNAT chain. It records that the container has no default route through the
+/// An iptables comment in a container's DNAT chain. It says that the container has no default route through the
 /// chain's network.
 ///
 /// ADD looks for this comment when the container publishes the same port on several networks, because outside clients

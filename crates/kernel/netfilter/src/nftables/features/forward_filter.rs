@@ -27,14 +27,14 @@ const INVALID_CHAIN: &str = "masqueraded-invalid";
 /// The chain that gets the TCP packets with the SYN flag, and clamps their MSS.
 const SYN_CHAIN: &str = "masqueraded-syn";
 
-/// The endpoints for which DEL must search the map [`CHAIN_OWNERS`]. That map records who needs each chain. The search
+/// The endpoints for which DEL must search the map [`CHAIN_OWNERS`]. That map lists who needs each chain. The search
 /// is slow, so DEL skips it for all other endpoints.
 ///
-/// The plugin `firewall` usually records the whole network as the owner of its chains. But if another project's plugin
-/// has created the container's interface, `firewall` records the endpoint as the owner, and adds it to this set. The
+/// The plugin `firewall` usually lists the whole network as the owner of its chains. But if another project's plugin
+/// has created the container's interface, `firewall` lists the endpoint as the owner, and adds it to this set. The
 /// endpoint's DEL must then remove the endpoint from the map.
 pub(crate) static FIREWALL_OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataType::Mark]);
-/// Records the subnets and interfaces that cnm has added to a firewalld zone, so that later ADDs can skip that step.
+/// Lists the subnets and interfaces that cnm has added to a firewalld zone, so that later ADDs can skip that step.
 ///
 /// A reload makes firewalld forget what cnm has added. The reload also gives firewalld's nftables table a new handle.
 ///

@@ -6,7 +6,7 @@
 //!   container address and port the host port leads.
 //! - The NAT maps (see `port_maps`) redirect the packets. Their elements are derived from the entries: ADD and DEL
 //!   compute the elements for the old and for the new entries, and apply the difference.
-//! - `publishers` records which host ports each attachment has, as a list of port ranges. Each range is one element,
+//! - `publishers` stores which host ports each attachment has, as a list of port ranges. Each range is one element,
 //!   whose key is the attachment and a list index (0, 1, 2, …). DEL thus finds the ports without dumping a map.
 //!
 //! Terms:
@@ -58,7 +58,7 @@ fn required_base() -> RequiredObjects {
     RequiredObjects::of_bases(&[&BASE])
 }
 
-/// Returns the elements that record the port `ranges` of the attachment `tag` in the map `publishers`. The map stores a
+/// Returns the elements that store the port `ranges` of the attachment `tag` in the map `publishers`. The map stores a
 /// list of ranges for each attachment, and these ranges get the list indexes from `first_index` onwards.
 fn range_elements(tag: &OwnerTag, ranges: &[PortRange], first_index: usize) -> impl Iterator<Item = Element> {
     ranges.iter().zip(first_index..).map(move |(range, index)| range.element(tag, index))
@@ -84,7 +84,7 @@ pub(crate) fn install(
     // been published.
     let mut range_count = 0;
     // The host ports that an earlier ADD of this attachment has already listed in the map `publishers`.
-    let mut recorded_ports = BTreeSet::new();
+    let mut listed_ports = BTreeSet::new();
     // The ports may not fit into one transaction, so publish them in chunks.
     for chunk in ports.chunks(PORTS_PER_TRANSACTION) {
         let mut entries = Entries::new();
@@ -96,13 +96,13 @@ pub(crate) fn install(
             let first_range_index = usize::saturating_sub(range_count, 1);
             let mut registry = Registry::read(nft, &base, &tag, first_range_index, chunk)?;
             if range_count == 0 {
-                if registry.recorded_ports().any(|port| !wanted.contains_key(&port)) {
+                if registry.listed_ports().any(|port| !wanted.contains_key(&port)) {
                     // An earlier ADD of this attachment has published other ports, and no DEL has followed. Delete the
                     // old ports first.
                     delete(nft, &tag)?;
                     registry = Registry::read(nft, &base, &tag, first_range_index, chunk)?;
                 }
-                recorded_ports = registry.recorded_ports().collect();
+                listed_ports = registry.listed_ports().collect();
             } else if registry.ranges.is_empty() {
                 // The port range that this ADD has last written to the map `publishers` is gone. So a concurrent DEL is
                 // deleting the ports that this ADD has published so far.
@@ -120,8 +120,8 @@ pub(crate) fn install(
                 replace_holder(holders, &tag, &wanted[port], may_wait)?;
             }
 
-            // Record the attachment's new host ports in the map `publishers`, where DEL looks them up.
-            let new_ranges = PortRange::cover(chunk.iter().copied().filter(|port| !recorded_ports.contains(port)));
+            // Store the attachment's new host ports in the map `publishers`, where DEL looks them up.
+            let new_ranges = PortRange::cover(chunk.iter().copied().filter(|port| !listed_ports.contains(port)));
             let next_range_index = first_range_index + registry.ranges.len();
             new_range_count = next_range_index + new_ranges.len();
             let mut after = derive_elements(&entries);
@@ -376,11 +376,11 @@ fn compare_entries(nft: &mut Nft, wanted: &Entries, registry: &Registry) -> Resu
         format!("port {} of the host is not published to {} port {}", entry.port(), entry.target, entry.target_port)
     });
 
-    let recorded_ports: BTreeSet<HostPort> = registry.recorded_ports().collect();
-    let unrecorded = existing.into_iter().filter(|entry| !recorded_ports.contains(&entry.host_port));
-    let unrecorded = unrecorded
+    let listed_ports: BTreeSet<HostPort> = registry.listed_ports().collect();
+    let unlisted = existing.into_iter().filter(|entry| !listed_ports.contains(&entry.host_port));
+    let unlisted = unlisted
         .map(|entry| format!("published port {} of the host is missing in the nftables {}", entry.port(), &PUBLISHERS));
-    let mut differences: Vec<String> = missing.chain(unrecorded).collect();
+    let mut differences: Vec<String> = missing.chain(unlisted).collect();
     differences.extend(registry.snapshot.compare_chains(nft)?);
 
     let expected = derive_elements(&registry.entries);

@@ -88,7 +88,7 @@ impl Registry {
     }
 
     /// Expands the attachment's published port ranges into single host ports.
-    pub(super) fn recorded_ports(&self) -> impl Iterator<Item = HostPort> {
+    pub(super) fn listed_ports(&self) -> impl Iterator<Item = HostPort> {
         self.ranges.iter().flat_map(PortRange::ports)
     }
 }

@@ -5,7 +5,7 @@
 //! deleted when its last owner is removed from that map.
 //!
 //! cnm also adds *accept rules* to other programs' firewalls, to let a subnet's packets through. An empty shared chain,
-//! the *marker chain*, records that a subnet has such rules. The accept rules are deleted together with that chain.
+//! the *marker chain*, says that a subnet has such rules. The accept rules are deleted together with that chain.
 //!
 //! A set element's comment begins with an [`OwnerTag`], which identifies the element's network or endpoint.
 //!
@@ -66,7 +66,7 @@ pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Inte
 ///
 /// - `iptables-legacy`: the callback itself deletes the rules.
 /// - `iptables-nft`: the returned steps delete the rules.
-/// - firewalld: the returned steps only record that the subnets must be removed from their zone later.
+/// - firewalld: the returned steps only note that the subnets must be removed from their zone later.
 pub(crate) type DeleteAccepts<'a> = &'a dyn Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError>;
 
 /// Cleans up for the CNI command GC:
@@ -201,7 +201,7 @@ fn plan_deletion(
     // A transaction must fit into the socket's buffer, so limit the number of chains. The loop in
     // `delete_unused_chains` deletes the remaining chains in further transactions.
     chains.truncate(MAX_STEPS);
-    // Find out which of cnm's accept rules must be deleted from other programs' firewalls. cnm records such rules by
+    // Find out which of cnm's accept rules must be deleted from other programs' firewalls. cnm marks such rules by
     // creating an empty *marker chain* that is named after their interface and subnet, like `accept-cni0-10.1.2.0/24`.
     // So each marker chain in `chains` stands for rules to delete.
     let accepts = marker_chains::accepts(&chains);

@@ -83,7 +83,7 @@ static LAYOUT_1_KINDS: [(&str, &ChainKind); 9] = [
     ("inbound6-routed-", &gateway_mode::ROUTED6),
 ];
 
-/// The maps in which cnm before 0.1.0 records which networks and endpoints use each chain. [`CHAIN_OWNERS`] replaces
+/// The maps in which cnm before 0.1.0 lists which networks and endpoints use each chain. [`CHAIN_OWNERS`] replaces
 /// these maps.
 const LAYOUT_1_OWNERS: [&str; 4] = ["masq_members", "guard_members", "apart_members", "firewall_members"];
 
@@ -299,25 +299,25 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Converts the records of which container addresses cnm has added to a firewalld zone. DEL needs such a record to
+    /// Converts the marks of which container addresses cnm has added to a firewalld zone. DEL needs such a mark to
     /// remove the address from the zone again.
     ///
-    /// Before 0.1.0, each record is a set element, and `elements` are these old records. In the current release, each
-    /// record is an empty chain whose name begins with `accept-` and contains the address. So this function adds one
+    /// Before 0.1.0, each mark is a set element, and `elements` are these old marks. In the current release, each
+    /// mark is an empty chain whose name begins with `accept-` and contains the address. So this function adds one
     /// such chain per address to the objects to create.
     fn convert_addresses(&mut self, elements: Vec<Element>) {
         for element in elements {
             let Some(tag) = OwnerTag::read(&element.comment) else { continue };
             let Ok(address) = element.set.show_key(&element.key).parse::<IpAddr>() else { continue };
 
-            // Record the address in the set `firewalld_subnets`, but as outdated, so that the next ADD puts the address
+            // Store the address in the set `firewalld_subnets`, but as outdated, so that the next ADD puts the address
             // into its firewalld zone again.
             //
             // An element of that set counts as up to date only if it contains the current handle of firewalld's
             // nftables table. (The handle changes with each reload of firewalld.) So write the handle 0, which no table
             // has.
             self.new.elements.push(marker_chains::zone_member_element(0, &Member::Source(address.into())));
-            // Pass an empty interface name, because the old set does not record the address's interface.
+            // Pass an empty interface name, because the old set does not store the address's interface.
             let chain = SharedChain::of_subnet(&marker_chains::ACCEPT, "", address.into());
             self.new
                 .elements
@@ -333,7 +333,7 @@ impl Upgrade {
         }
     }
 
-    /// Converts old map elements (`owners`) to elements of the map [`CHAIN_OWNERS`]. Each element records that one
+    /// Converts old map elements (`owners`) to elements of the map [`CHAIN_OWNERS`]. Each element says that one
     /// network or endpoint uses a per-bridge or per-subnet chain.
     ///
     /// A network that was set up before 0.1.0 may lack rules that later releases create. Every converted element

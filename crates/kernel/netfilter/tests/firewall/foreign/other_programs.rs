@@ -56,7 +56,7 @@ fn each_chain_that_may_drop_forwarded_packets_has_accept_rules() {
             firewall.compare(&owner("a"), &intents).unwrap(),
             ["chain FORWARD of table ip mine drops 10.1.2.0/24: the rules that accept it are missing"]
         );
-        // The next ADD looks at these chains again, because the records of the subnets are missing.
+        // The next ADD looks at these chains again, because the marker chains of the subnets are missing.
         run("nft delete table inet cnm");
         firewall.install(&owner("a"), &intents).unwrap();
         assert_eq!(counts(), CHAINS.map(|chain| chain.3), "{:?}", rules());

@@ -1,4 +1,4 @@
-//! Reads prevResult, the result of ADD. The container runtime records that result, and later passes it to CHECK and
+//! Reads prevResult, the result of ADD. The container runtime saves that result, and later passes it to CHECK and
 //! DEL.
 //!
 //! From prevResult, these commands learn the container's interface, its MAC address, and its network namespace (the
@@ -28,7 +28,7 @@ pub(crate) fn require_prev_result<D: Driver>(
 
 /// Returns the container's interface (`owner.ifname`) in prevResult. Fails if prevResult names another sandbox, or if
 /// the sandbox does not exist any more.
-pub(crate) fn recorded_interface<'a, D: Driver>(
+pub(crate) fn previous_interface<'a, D: Driver>(
     kernel: &dyn Kernel,
     owner: &Owner,
     sandbox: &str,
@@ -55,7 +55,7 @@ pub(crate) fn sandbox_interface<'a>(result: &'a AddResult, owner: &Owner) -> Opt
 }
 
 /// Returns the MAC address that an interface had after ADD.
-pub(crate) fn recorded_mac(interface: Option<&Interface>) -> Option<Mac> {
+pub(crate) fn previous_mac(interface: Option<&Interface>) -> Option<Mac> {
     interface?.mac.parse().ok()
 }
 
