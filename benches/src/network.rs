@@ -144,14 +144,14 @@ impl Chain {
 
 /// Returns a macvlan network with addresses of host-local.
 fn macvlan(network: Network) -> Value {
-    json!({"type": "macvlan", "master": PARENT, "mode": "bridge", "ipam": leases(network)})
+    json!({"type": "macvlan", "master": PARENT, "mode": "bridge", "ipam": ipam(network)})
 }
 
 fn bridge(network: Network) -> Value {
-    json!({"type": "bridge", "bridge": BRIDGE, "isGateway": true, "ipMasq": true, "ipam": leases(network)})
+    json!({"type": "bridge", "bridge": BRIDGE, "isGateway": true, "ipMasq": true, "ipam": ipam(network)})
 }
 
-fn leases(network: Network) -> Value {
+fn ipam(network: Network) -> Value {
     let mut ranges = vec![json!([{"subnet": "10.88.0.0/16"}])];
     let mut routes = vec![json!({"dst": "0.0.0.0/0"})];
     if network.dual_stack {

@@ -7,7 +7,7 @@
 //!
 //! - `network` describes the bridge.
 //! - `endpoint` describes a container's veth pair.
-//! - `join` describes the addresses, routes and firewall rules for the IPAM plugin's result (the *lease*).
+//! - `join` describes the addresses, routes and firewall rules for the IPAM plugin's result.
 //!
 //! An [`Owner`] identifies a container's interface by network name, container id and interface name. The *sandbox* is
 //! the container's network namespace.
@@ -17,7 +17,7 @@
 #![forbid(unsafe_code)]
 
 mod conf;
-mod lease;
+mod gateways;
 mod sysctls;
 
 use cni_protocol::{AddResult, Error, Interface, Ip, Request};
@@ -148,11 +148,11 @@ Keys that the CNI reference plugin does not have:
         Endpoint { link: Some(link), resources }
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
+    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
         let in_sandbox = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult {
             interfaces: vec![host_interface(self.bridge.clone()), host_interface(owner.host_link()), in_sandbox],
-            ..lease
+            ..ipam_result
         };
         // Setting `Join::port` makes ADD wait until the container's bridge port forwards frames. Do not wait if the
         // container's interface stays down (`disableContainerInterface`).
@@ -162,7 +162,7 @@ Keys that the CNI reference plugin does not have:
         }
 
         if self.ipam.is_some() {
-            lease::add_gateways_and_routes(self, &mut result)?;
+            gateways::add_gateways_and_routes(self, &mut result)?;
             join.network = self.gateway_resources(&result);
             if self.vlan != 0 && self.is_gateway {
                 result.interfaces.push(host_interface(self.gateway_device()));
@@ -285,9 +285,9 @@ impl Bridge {
     ///   the same MAC address, the LAN's switches would keep sending the frames to that host.
     /// - The IP address comes from DHCP. The server knows the container by the MAC address in its DHCP request, so the
     ///   container must keep that MAC address.
-    fn mac_from_address(&self, lease: &AddResult) -> Option<Mac> {
+    fn mac_from_address(&self, ipam_result: &AddResult) -> Option<Mac> {
         let ipam = self.ipam.as_deref().map(PluginKind::from_name);
-        match (self.other_hosts, &lease.ips[..]) {
+        match (self.other_hosts, &ipam_result.ips[..]) {
             _ if self.mac.is_some() => None,
             // A network on a single host, in which `host-local` has assigned exactly one address, an IPv4 address.
             (OtherHosts::None, [Ip { address: IpNet::V4(address), .. }])
@@ -305,14 +305,14 @@ impl Bridge {
 
     /// Returns the resources that make the host the network's gateway: the gateway addresses, and IP forwarding. All
     /// containers of the network share them.
-    fn gateway_resources(&self, lease: &AddResult) -> Vec<SharedResource> {
+    fn gateway_resources(&self, ipam_result: &AddResult) -> Vec<SharedResource> {
         if !self.is_gateway {
             return Vec::new();
         }
 
         let device = self.gateway_device();
         let mut resources = if self.vlan == 0 { Vec::new() } else { self.vlan_gateway_resources(&device) };
-        for gateway in lease.ips.iter().filter_map(lease::gateway_address) {
+        for gateway in ipam_result.ips.iter().filter_map(gateways::gateway_address) {
             let address = Address::new(gateway, self.dad);
             let link = device.clone();
             let force = self.force_address;
@@ -351,13 +351,13 @@ impl Bridge {
         ]
     }
 
-    /// Returns what a container needs to use `lease`, the IPAM plugin's result: addresses, routes and firewall rules.
-    fn endpoint_resources(&self, owner: &Owner, lease: &AddResult) -> Vec<Resource> {
+    /// Returns what a container needs to use the IPAM plugin's result: addresses, routes and firewall rules.
+    fn endpoint_resources(&self, owner: &Owner, ipam_result: &AddResult) -> Vec<Resource> {
         let link = &owner.ifname;
         let mut resources = sysctls::sandbox_sysctls(link, self.dad);
-        resources.extend(model::interface::link_resources(link, lease, self.dad));
+        resources.extend(model::interface::link_resources(link, ipam_result, self.dad));
 
-        for ip in &lease.ips {
+        for ip in &ipam_result.ips {
             let family = Family::of(ip.address.addr());
             let device = self.gateway_device();
             let address = ip.address;

@@ -5,7 +5,7 @@
 //! `endpoint` describes the container's interface. The method `join` describes the interface's addresses and routes.
 //!
 //! In these methods, `owner` names the network, the container and the interface. `sandbox` is the container's network
-//! namespace, and `lease` is the IPAM plugin's result.
+//! namespace.
 
 #![forbid(unsafe_code)]
 
@@ -60,9 +60,9 @@ Keys: ipam (required), dns";
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
+    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
         let interface = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..lease };
+        let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
         // All addresses belong to entry 0 of `result.interfaces`.
         assign_interface(&mut result, self.ipam.as_deref(), 0)?;
 

@@ -70,10 +70,10 @@ Other keys: ipam, dns, and
         Endpoint { link: (!self.uses_dpdk).then_some(link), resources: Vec::new() }
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
+    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
         let link = &owner.ifname;
         let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..lease };
+        let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
         if self.ipam.is_some() {
             // The addresses belong to `interfaces[0]`, the only interface in the result.
             assign_interface(&mut result, self.ipam.as_deref(), 0)?;

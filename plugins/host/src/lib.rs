@@ -23,7 +23,7 @@ addresses. It has no configuration keys of its own.";
         Ok(Self)
     }
 
-    fn join(&self, _owner: &Owner, _sandbox: &str, _lease: AddResult) -> Result<Join, Error> {
+    fn join(&self, _owner: &Owner, _sandbox: &str, _ipam_result: AddResult) -> Result<Join, Error> {
         Ok(Join { existing_links: Some(ExistingLinks::Host), ..Join::default() })
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! - `network` describes the parent interface, which all containers share.
 //! - `endpoint` describes the ipvlan interface in the container's network namespace (the *sandbox*).
-//! - `join` describes that interface's addresses and routes. Its parameter `lease` is the IPAM plugin's result.
+//! - `join` describes that interface's addresses and routes.
 //!
 //! The parameter `owner` holds the network name, the container id and the interface name.
 
@@ -116,10 +116,11 @@ Other keys: mtu, ipam, dns";
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
+    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
         let interface = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let lease = if lease.ips.is_empty() && self.ipam.is_none() { self.previous.clone() } else { lease };
-        let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..lease };
+        let ipam_result =
+            if ipam_result.ips.is_empty() && self.ipam.is_none() { self.previous.clone() } else { ipam_result };
+        let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
         // All addresses belong to the ipvlan interface, which has the index 0 in `result.interfaces`.
         assign_interface(&mut result, self.ipam.as_deref(), 0)?;
         Ok(Join { endpoint: announced_link_resources(&owner.ifname, &result), result, ..Join::default() })

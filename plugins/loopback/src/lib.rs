@@ -31,7 +31,7 @@ It has no keys of its own.";
         Endpoint { link: None, resources: vec![Resource::OnlyLoopbackAddresses, lo] }
     }
 
-    fn join(&self, _owner: &Owner, _sandbox: &str, _lease: AddResult) -> Result<Join, Error> {
+    fn join(&self, _owner: &Owner, _sandbox: &str, _ipam_result: AddResult) -> Result<Join, Error> {
         Ok(match &self.previous {
             Some(previous) => Join { result: previous.clone(), ..Join::default() },
             // List `lo` and its addresses in the result.

@@ -5,7 +5,7 @@
 //! the trait `Driver` return the descriptions:
 //! - `network`: the links on the host that all containers share, such as the parent.
 //! - `endpoint`: the container's interface.
-//! - `join`: the container's addresses and routes, from the IPAM plugin's result (the parameter `lease`).
+//! - `join`: the container's addresses and routes, from the IPAM plugin's result.
 //!
 //! The parameter `owner` holds the network name, the container id and the interface name. The *sandbox* is the
 //! container's network namespace.
@@ -108,10 +108,10 @@ Keys and values that the CNI reference plugin does not have:
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
+    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
         let link = &owner.ifname;
         let in_sandbox = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let mut result = AddResult { interfaces: vec![in_sandbox], dns: self.dns.clone(), ..lease };
+        let mut result = AddResult { interfaces: vec![in_sandbox], dns: self.dns.clone(), ..ipam_result };
         let mut join = Join::default();
         if self.uplink == Uplink::Internal {
             // Ignore router advertisements: an internal network has no router, so only another container could send

@@ -32,7 +32,7 @@ It has no keys of its own.";
         Endpoint { link: None, resources: vec![lo, Resource::OnlyLoopbackLink] }
     }
 
-    fn join(&self, _owner: &Owner, _sandbox: &str, _lease: AddResult) -> Result<Join, Error> {
+    fn join(&self, _owner: &Owner, _sandbox: &str, _ipam_result: AddResult) -> Result<Join, Error> {
         Ok(Join { existing_links: Some(ExistingLinks::Loopback), ..Join::default() })
     }
 }

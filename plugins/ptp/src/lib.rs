@@ -2,9 +2,8 @@
 //! each container, and is the containers' gateway.
 //!
 //! This crate only describes kernel objects; the crate `lifecycle` creates, checks and deletes them. The method
-//! [`Driver::endpoint`] describes the veth pair. Once the IPAM plugin has returned its result (`lease`),
-//! [`Driver::join`] describes the addresses, routes and masquerading. The *sandbox* is the container's network
-//! namespace.
+//! [`Driver::endpoint`] describes the veth pair. Once the IPAM plugin has returned its result, [`Driver::join`]
+//! describes the addresses, routes and masquerading. The *sandbox* is the container's network namespace.
 
 #![forbid(unsafe_code)]
 
@@ -94,11 +93,11 @@ Other keys: ipam (required), mtu, dns";
         Endpoint { link: Some(link), resources: vec![Resource::Up { netns: Netns::Host, link: host_end }] }
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
+    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
         let host_end = owner.host_link();
         let host = Interface { name: host_end.clone(), ..Interface::default() };
         let in_sandbox = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let mut result = AddResult { interfaces: vec![host, in_sandbox], ..lease };
+        let mut result = AddResult { interfaces: vec![host, in_sandbox], ..ipam_result };
         // In the result, assign all addresses to the container's end of the veth pair, which is `interfaces[1]`.
         assign_interface(&mut result, self.ipam.as_deref(), 1)?;
         if let Some(dns) = &self.dns {
@@ -155,13 +154,15 @@ fn parse_unreachable_subnets(request: &Request) -> Result<Vec<IpNet>, Error> {
 
 /// Returns the resources of the container's end of the veth pair. Only the gateway is on-link; the rest of the subnet
 /// is routed through the gateway.
-fn sandbox_resources(link: &str, lease: &AddResult) -> Vec<Resource> {
+fn sandbox_resources(link: &str, ipam_result: &AddResult) -> Vec<Resource> {
     let mut resources = Vec::new();
-    for mut resource in link_resources(link, lease, Dad::Disabled) {
+    for mut resource in link_resources(link, ipam_result, Dad::Disabled) {
         match &mut resource {
             // Keep the kernel from adding an on-link route to the whole subnet.
             Resource::Address { address, .. } => address.noprefixroute = true,
-            Resource::Route { route, .. } => route.onlink = route.gateway.is_some_and(|hop| needs_onlink(hop, lease)),
+            Resource::Route { route, .. } => {
+                route.onlink = route.gateway.is_some_and(|hop| needs_onlink(hop, ipam_result))
+            }
             _ => {}
         }
         let is_up = matches!(resource, Resource::Up { .. });
@@ -170,7 +171,7 @@ fn sandbox_resources(link: &str, lease: &AddResult) -> Vec<Resource> {
         // ADD creates the resources in the order of this list. So insert the routes to the gateway and the subnet
         // directly after `Resource::Up`: the IPAM plugin's routes, which come later, depend on them.
         if is_up {
-            let routes = lease.ips.iter().filter_map(routes_of_address).flatten();
+            let routes = ipam_result.ips.iter().filter_map(routes_of_address).flatten();
             resources.extend(routes.map(|route| Resource::Route { netns: Netns::Sandbox, link: link.into(), route }));
         }
     }
@@ -190,8 +191,9 @@ fn routes_of_address(ip: &Ip) -> Option<[Route; 2]> {
 /// Returns whether a next hop is in one of the container's subnets, but is not a gateway. With `ptp`, only the gateway
 /// is on-link, and the rest of the subnet is routed through it. So the kernel accepts a route via such a hop only with
 /// the flag `onlink`.
-fn needs_onlink(hop: IpAddr, lease: &AddResult) -> bool {
-    lease.ips.iter().any(|ip| ip.address.contains(&hop)) && lease.ips.iter().all(|ip| ip.gateway != Some(hop))
+fn needs_onlink(hop: IpAddr, ipam_result: &AddResult) -> bool {
+    ipam_result.ips.iter().any(|ip| ip.address.contains(&hop))
+        && ipam_result.ips.iter().all(|ip| ip.gateway != Some(hop))
 }
 
 /// Returns the resources of the host's end of the veth pair: the gateway address, and a route to the container.

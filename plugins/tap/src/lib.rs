@@ -4,7 +4,7 @@
 //! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes:
 //!
 //! - `endpoint` describes the tap device in the container's network namespace (the *sandbox*).
-//! - `join` adds the addresses and routes from the IPAM plugin's result (`lease`).
+//! - `join` adds the addresses and routes from the IPAM plugin's result.
 
 #![forbid(unsafe_code)]
 
@@ -84,10 +84,10 @@ Other keys: multiQueue, mac, mtu, selinuxContext, ipam, dns";
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
+    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
         let link = &owner.ifname;
         let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..lease };
+        let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
         let resources = if self.ipam.is_some() {
             // All addresses belong to the tap, which has the index 0 in `result.interfaces`.
             assign_interface(&mut result, self.ipam.as_deref(), 0)?;

@@ -86,12 +86,12 @@ Keys: master (required), vlanId (0 to 4094), linkInContainer, mtu, ipam, dns";
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
-    /// Describes the container's addresses and routes, and the result of ADD. `lease` is the IPAM plugin's result, and
-    /// `sandbox` is the path of the container's network namespace.
-    fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
+    /// Describes the container's addresses and routes, and the result of ADD. `sandbox` is the path of the container's
+    /// network namespace.
+    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
         let link = &owner.ifname;
         let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..lease };
+        let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
         let endpoint = if self.ipam.is_some() {
             // All addresses belong to entry 0 of `result.interfaces`.
             assign_interface(&mut result, self.ipam.as_deref(), 0)?;

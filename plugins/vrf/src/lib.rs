@@ -46,10 +46,10 @@ Keys:
     fn adjust(&self, owner: &Owner, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
         // Collect the interface's addresses and routes from prevResult. The kernel deletes routes and IPv6 addresses
         // when an interface joins a VRF, so they must be restored afterwards.
-        let lease = AddResult { ips: addresses_of(&previous, &owner.ifname), ..previous.clone() };
+        let ipam_result = AddResult { ips: addresses_of(&previous, &owner.ifname), ..previous.clone() };
         let mut addresses = Vec::new();
         let mut routes = Vec::new();
-        for resource in link_resources(&owner.ifname, &lease, Dad::Disabled) {
+        for resource in link_resources(&owner.ifname, &ipam_result, Dad::Disabled) {
             match resource {
                 Resource::Address { address, .. } => addresses.push(address),
                 Resource::Route { route, .. } => routes.push(route),

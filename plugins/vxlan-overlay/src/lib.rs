@@ -203,8 +203,8 @@ With isGateway, each host is the gateway for its own containers, and takes the f
         endpoint
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
-        let mut join = self.join_bridge(owner, sandbox, lease)?;
+    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
+        let mut join = self.join_bridge(owner, sandbox, ipam_result)?;
         // With `skipIpForward`, do not enable `net.ipv4.ip_forward`. cnm passes this flag when it creates an overlay's
         // links by connecting a temporary, empty sandbox. That can happen before Docker starts. If Docker found
         // forwarding already enabled, it would not protect the host by setting the FORWARD chain's policy to DROP.
@@ -249,22 +249,21 @@ With isGateway, each host is the gateway for its own containers, and takes the f
 }
 
 impl Overlay {
-    /// Returns the addresses, routes and rules that the host and the container need for `lease`, the IPAM plugin's
-    /// result.
+    /// Returns the addresses, routes and rules that the host and the container need for the IPAM plugin's result.
     ///
     /// With `ipv4Only`, the container gets no IPv6 addresses and routes. The bridge still gets its IPv6 gateway
     /// address, because the bridges of all hosts must have the same subnets.
-    fn join_bridge(&self, owner: &Owner, sandbox: &str, mut lease: AddResult) -> Result<Join, Error> {
+    fn join_bridge(&self, owner: &Owner, sandbox: &str, mut ipam_result: AddResult) -> Result<Join, Error> {
         if !self.ipv4_only {
-            return self.bridge.join(owner, sandbox, lease);
+            return self.bridge.join(owner, sandbox, ipam_result);
         }
 
-        // The bridge needs its IPv6 gateway address, so compute the network's shared resources from the whole lease.
-        // Compute the container's resources from the lease's IPv4 addresses and routes only.
-        let network = self.bridge.join(owner, sandbox, lease.clone())?.network;
-        lease.ips.retain(|ip| ip.address.addr().is_ipv4());
-        lease.routes.retain(|route| route.dst.addr().is_ipv4());
-        Ok(Join { network, ..self.bridge.join(owner, sandbox, lease)? })
+        // The bridge needs its IPv6 gateway address, so compute the network's shared resources from the whole IPAM
+        // result. Compute the container's resources from the IPAM result's IPv4 addresses and routes only.
+        let network = self.bridge.join(owner, sandbox, ipam_result.clone())?.network;
+        ipam_result.ips.retain(|ip| ip.address.addr().is_ipv4());
+        ipam_result.routes.retain(|route| route.dst.addr().is_ipv4());
+        Ok(Join { network, ..self.bridge.join(owner, sandbox, ipam_result)? })
     }
 
     /// Returns the static FDB entries of the VXLAN device.

@@ -242,7 +242,7 @@ fn ipam() -> Vec<Case> {
             ipam_network().subnet("10.1.2.0/24").ipam("resolvConf", "/etc/cni/r").routes(&["0.0.0.0/0"]),
         )
         .file("/etc/cni/r", resolv),
-        Case::new("host-local dataDir", ipam_network().subnet("10.1.2.0/24").ipam("dataDir", "/run/leases"))
+        Case::new("host-local dataDir", ipam_network().subnet("10.1.2.0/24").ipam("dataDir", "/run/reservations"))
             .endpoints(2),
         Case::new("host-local old files", ipam_network().subnet("10.1.2.0/24"))
             .file("/var/lib/cni/networks/pool/10.1.2.2", "s0")

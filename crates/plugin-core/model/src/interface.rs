@@ -1,5 +1,5 @@
-//! Turns the IPAM plugin's result (the *lease*) into the addresses, routes and sysctls (*resources*) that ADD sets on
-//! the container's link. All drivers use this module.
+//! Turns the IPAM plugin's result into the addresses, routes and sysctls (*resources*) that ADD sets on the container's
+//! link. All drivers use this module.
 //!
 //! The reference plugins do this in `ipam.ConfigureIface`.
 
@@ -18,18 +18,18 @@ enum Announce {
     Never,
 }
 
-/// Assigns all addresses in the IPAM result `lease` to one interface, given by its index in the result's `interfaces`.
+/// Assigns all addresses in `ipam_result` to one interface, given by its index in the result's `interfaces`.
 /// `ipam` is the IPAM plugin's name, for the error message.
 ///
 /// # Errors
-/// When the lease has no address.
-pub fn assign_interface(lease: &mut AddResult, ipam: Option<&str>, interface: usize) -> Result<(), Error> {
-    if lease.ips.is_empty() {
+/// When the IPAM result has no address.
+pub fn assign_interface(ipam_result: &mut AddResult, ipam: Option<&str>, interface: usize) -> Result<(), Error> {
+    if ipam_result.ips.is_empty() {
         let ipam = ipam.unwrap_or("the IPAM plugin");
         return Err(Error::internal("IPAM plugin returned missing IP config")
             .with_details(format!("{ipam} returned no address; run that plugin with CNI_COMMAND=STATUS to see why")));
     }
-    for ip in &mut lease.ips {
+    for ip in &mut ipam_result.ips {
         ip.interface = Some(interface);
     }
     Ok(())
@@ -74,11 +74,11 @@ pub fn first_address(subnet: IpNet) -> Option<IpAddr> {
     }
 }
 
-/// Returns the resources that apply the IPAM result `lease` to a container's link: they add the addresses, bring the
+/// Returns the resources that apply `ipam_result` to a container's link: they add the addresses, bring the
 /// link up, and add the routes. `dad` selects the duplicate address detection for IPv6.
 #[must_use]
-pub fn link_resources(link: &str, lease: &AddResult, dad: Dad) -> Vec<Resource> {
-    resources(link, lease, dad, Announce::Never)
+pub fn link_resources(link: &str, ipam_result: &AddResult, dad: Dad) -> Vec<Resource> {
+    resources(link, ipam_result, dad, Announce::Never)
 }
 
 /// Returns the same resources as [`link_resources`], and also makes the kernel announce the addresses (gratuitous ARP,
@@ -87,35 +87,35 @@ pub fn link_resources(link: &str, lease: &AddResult, dad: Dad) -> Vec<Resource> 
 /// Duplicate address detection is skipped, because the kernel does not announce an IPv6 address until the detection has
 /// finished.
 #[must_use]
-pub fn announced_link_resources(link: &str, lease: &AddResult) -> Vec<Resource> {
-    resources(link, lease, Dad::Disabled, Announce::OnLinkUp)
+pub fn announced_link_resources(link: &str, ipam_result: &AddResult) -> Vec<Resource> {
+    resources(link, ipam_result, Dad::Disabled, Announce::OnLinkUp)
 }
 
-/// Returns the steps (resources) that configure a container's link for the IPAM result `lease`, in this order: set the
+/// Returns the steps (resources) that configure a container's link for `ipam_result`, in this order: set the
 /// sysctls, add the addresses, bring the link up, add the routes.
-fn resources(link: &str, lease: &AddResult, dad: Dad, announce: Announce) -> Vec<Resource> {
+fn resources(link: &str, ipam_result: &AddResult, dad: Dad, announce: Announce) -> Vec<Resource> {
     let netns = Netns::Sandbox;
     let mut resources = Vec::new();
 
     // List the sysctls first: they are file writes, and would otherwise split the batch of netlink messages.
-    if has_family(&lease.ips, Family::V6) {
+    if has_family(&ipam_result.ips, Family::V6) {
         resources.push(Resource::Ipv6 { link: link.to_owned() });
         resources.push(sandbox_sysctl(&format!("net/ipv6/conf/{link}/keep_addr_on_down"), "1"));
         if announce == Announce::OnLinkUp {
             resources.push(sandbox_sysctl(&format!("net/ipv6/conf/{link}/ndisc_notify"), "1"));
         }
     }
-    if announce == Announce::OnLinkUp && has_family(&lease.ips, Family::V4) {
+    if announce == Announce::OnLinkUp && has_family(&ipam_result.ips, Family::V4) {
         resources.push(Resource::ArpNotify { link: link.to_owned() });
     }
 
-    resources.extend(lease.ips.iter().map(|ip| {
+    resources.extend(ipam_result.ips.iter().map(|ip| {
         let address = Address::new(ip.address, dad);
         Resource::Address { netns, link: link.to_owned(), address }
     }));
     resources.push(Resource::Up { netns, link: link.to_owned() });
-    resources.extend(lease.routes.iter().map(|route| {
-        let route = kernel_route(route, &lease.ips);
+    resources.extend(ipam_result.routes.iter().map(|route| {
+        let route = kernel_route(route, &ipam_result.ips);
         Resource::Route { netns, link: link.to_owned(), route }
     }));
     resources

@@ -5,7 +5,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `conf.json` | the configuration; for a chained plugin with `prevResult` |
-//! | `lease.json` | optional: the result of the IPAM plugin |
+//! | `ipam-result.json` | optional: the result of the IPAM plugin |
 //! | `args` | optional: `CNI_ARGS` |
 //! | `overlay-agent.json` | optional: what `overlay-agent` answers, by default `{}` |
 //! | `device` | optional, for chained plugins: the host's interface to the container, `cni0` by default |
@@ -134,13 +134,13 @@ fn describe_driver<D: Driver>(case: &Path, host: &dyn Host) -> Result<String, cn
     let context = Context { overlay_agent: &overlay_agent, ..context(host) };
     let driver = D::parse(&request(case, Command::Add), &context)?;
     let endpoint = driver.endpoint(&owner(CONTAINER_ID), Mac([2, 0, 0, 0, 0, 1]));
-    let lease = fs::read(case.join("lease.json"))
+    let ipam_result = fs::read(case.join("ipam-result.json"))
         .map(|bytes| {
             let json = Json::parse(&bytes).unwrap();
             AddResult::parse(&Node::root(&json), Version::NEWEST).unwrap()
         })
         .unwrap_or_default();
-    let join = driver.join(&owner(CONTAINER_ID), NETNS, lease)?;
+    let join = driver.join(&owner(CONTAINER_ID), NETNS, ipam_result)?;
     let mut text = String::new();
     write_section(&mut text, "network", &driver.network().resources);
     write_section(&mut text, "endpoint's link", &[&endpoint.link]);

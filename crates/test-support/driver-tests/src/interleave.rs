@@ -15,7 +15,7 @@ use model::{LockMode, LockableKernel};
 
 use crate::case::Case;
 use crate::failures::Failures;
-use crate::ipam::lease;
+use crate::ipam::ipam_result;
 use crate::plugin::{Call, TestedPlugin};
 use crate::request::owner;
 use crate::setup::TestSetup;
@@ -150,7 +150,7 @@ struct FixedIpam {
 
 impl Ipam for FixedIpam {
     fn add(&self) -> Result<AddResult, Error> {
-        if self.fails { Err(Error::internal(NO_ADDRESS)) } else { Ok(lease(self.case, self.number)) }
+        if self.fails { Err(Error::internal(NO_ADDRESS)) } else { Ok(ipam_result(self.case, self.number)) }
     }
 
     fn del(&self) -> Result<(), Error> {
@@ -226,7 +226,7 @@ impl<S: TestSetup> Scenario<S> {
         let detached_state = host.removable_state();
         for ((container, number), operation) in CONTAINERS.into_iter().zip(operations) {
             if operation.needs_attachment() {
-                host.reserve_lease(container, number);
+                host.reserve_address(container, number);
                 host.add(container, Fault::Never).result.unwrap();
             }
         }
@@ -289,9 +289,9 @@ impl<S: TestSetup> Scenario<S> {
         let (results, kernel) = self.run(schedule);
         let mut host = self.host.clone();
         host.kernel = kernel;
-        // `FixedIpam` does not change the host's leases.
+        // `FixedIpam` does not change the host's reservations.
         for (container, _) in CONTAINERS {
-            host.release_lease(container);
+            host.release_address(container);
         }
         let mut any_attached = false;
         for (id, (result, _)) in results.into_iter().enumerate() {
@@ -310,7 +310,7 @@ impl<S: TestSetup> Scenario<S> {
                 Ok(Some(result)) => {
                     any_attached = true;
                     if operation != Operation::AddWithIpamError {
-                        host.reserve_lease(container, number);
+                        host.reserve_address(container, number);
                         failures.expect_ok(&format!("{what}: CHECK of {container}"), host.check(container, &result));
                     }
                 }

@@ -11,12 +11,12 @@ use model::KernelError;
 use crate::case::Case;
 
 /// The reserved addresses: the last octet of the address by container id.
-pub(crate) type Leases = RefCell<BTreeMap<String, u8>>;
+pub(crate) type Reservations = RefCell<BTreeMap<String, u8>>;
 
 /// The IPAM plugin for one request. It counts its calls together with the kernel's.
 pub(crate) struct FakeIpam<'a> {
     pub(crate) case: &'static Case,
-    pub(crate) leases: &'a Leases,
+    pub(crate) reservations: &'a Reservations,
     pub(crate) container: &'a str,
     /// The last octet of the addresses in the result of ADD, if the container is attached.
     pub(crate) previous_number: Option<u8>,
@@ -32,7 +32,7 @@ impl FakeIpam<'_> {
 }
 
 /// Returns the result of an IPAM plugin, with addresses that end with `number`.
-pub(crate) fn lease(case: &Case, number: u8) -> AddResult {
+pub(crate) fn ipam_result(case: &Case, number: u8) -> AddResult {
     let ip = |address: String, gateway: &str| Ip {
         address: address.parse().unwrap(),
         gateway: Some(gateway.parse().unwrap()),
@@ -52,35 +52,35 @@ pub(crate) fn lease(case: &Case, number: u8) -> AddResult {
 impl Ipam for FakeIpam<'_> {
     fn add(&self) -> Result<AddResult, Error> {
         self.call("ADD", || {
-            let mut leases = self.leases.borrow_mut();
-            let free = (2..=254).find(|number| !leases.values().any(|taken| taken == number)).unwrap();
-            lease(self.case, *leases.entry(self.container.to_owned()).or_insert(free))
+            let mut reservations = self.reservations.borrow_mut();
+            let free = (2..=254).find(|number| !reservations.values().any(|taken| taken == number)).unwrap();
+            ipam_result(self.case, *reservations.entry(self.container.to_owned()).or_insert(free))
         })
     }
 
     fn del(&self) -> Result<(), Error> {
         self.call("DEL", || {
-            self.leases.borrow_mut().remove(self.container);
+            self.reservations.borrow_mut().remove(self.container);
         })
     }
 
     fn repair(&self) -> Option<Result<(), Error>> {
         let number = self.previous_number?;
         Some(self.call("REPAIR", || {
-            self.leases.borrow_mut().insert(self.container.to_owned(), number);
+            self.reservations.borrow_mut().insert(self.container.to_owned(), number);
         }))
     }
 
     fn check(&self) -> Result<(), Error> {
-        if self.call("CHECK", || self.leases.borrow().contains_key(self.container))? {
+        if self.call("CHECK", || self.reservations.borrow().contains_key(self.container))? {
             return Ok(());
         }
-        Err(Error::internal(format!("no lease for {}", self.container)))
+        Err(Error::internal(format!("no reservation for {}", self.container)))
     }
 
     fn gc(&self, valid: &[Attachment]) -> Result<(), Error> {
         let is_valid = |container: &String| valid.iter().any(|one| one.container_id == *container);
-        self.call("GC", || self.leases.borrow_mut().retain(|container, _| is_valid(container)))
+        self.call("GC", || self.reservations.borrow_mut().retain(|container, _| is_valid(container)))
     }
 
     fn status(&self) -> Result<(), Error> {

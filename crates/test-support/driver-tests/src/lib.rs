@@ -29,7 +29,7 @@
 //!
 //! ```text
 //! v4: ADD, call 5: create address 10.1.0.2/24 on link 2 in the sandbox: the state differs
-//!     + lease 2 of one
+//!     + reservation 2 of one
 //! ```
 
 #![expect(clippy::unwrap_used, reason = "a panic shows the line where the test failed")]

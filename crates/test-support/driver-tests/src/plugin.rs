@@ -9,7 +9,7 @@ use lifecycle::Ipam;
 use model::{Chained, Context, Driver, Kernel, LinkKind, LinkSpec, Mac, Netns, Owner, Peer};
 
 use crate::case::Case;
-use crate::ipam::lease;
+use crate::ipam::ipam_result;
 use crate::request::netns_path;
 
 /// What a plugin works with during one request.
@@ -151,7 +151,7 @@ impl<C: Chained + Debug + Clone + Sync> TestedPlugin for TestedChainedPlugin<C> 
         let spec = LinkSpec { up: true, master: Some("cni0".into()), mac: mac(0), ..LinkSpec::veth(&host_end, peer) };
         kernel.create(&spec).unwrap();
         let interface = |name: &str, sandbox: String| Interface { name: name.into(), sandbox, ..Interface::default() };
-        let mut result = lease(case, number);
+        let mut result = ipam_result(case, number);
         result.interfaces = vec![
             interface("cni0", String::new()),
             interface(&host_end, String::new()),

@@ -11,7 +11,7 @@ use lifecycle::Ipam;
 use model::{Change, Kernel, LinkName, LockableKernel, Netns};
 
 use crate::case::Case;
-use crate::ipam::{FakeIpam, Leases};
+use crate::ipam::{FakeIpam, Reservations};
 use crate::plugin::{Call, TestedPlugin};
 use crate::request::{CONTAINER, IFNAME, NETWORK, context, owner, request};
 use crate::setup::TestSetup;
@@ -29,7 +29,7 @@ pub struct TestHost<S: TestSetup> {
     /// The kernel.
     pub kernel: FakeKernel,
     containers: BTreeMap<String, Container>,
-    leases: Leases,
+    reservations: Reservations,
     setup: PhantomData<S>,
 }
 
@@ -85,7 +85,7 @@ impl<S: TestSetup> TestHost<S> {
     pub fn new(case: &'static Case) -> Self {
         let mut kernel = FakeKernel::without_sandbox().with_vlan_filtering();
         S::prepare_host(&mut kernel);
-        Self { case, kernel, containers: BTreeMap::new(), leases: Leases::default(), setup: PhantomData }
+        Self { case, kernel, containers: BTreeMap::new(), reservations: Reservations::default(), setup: PhantomData }
     }
 
     /// Returns a host without containers, for the case with this name.
@@ -144,13 +144,13 @@ impl<S: TestSetup> TestHost<S> {
     }
 
     /// Reserves the addresses that end with `number` for a container.
-    pub(crate) fn reserve_lease(&mut self, container: &str, number: u8) {
-        self.leases.borrow_mut().insert(container.to_owned(), number);
+    pub(crate) fn reserve_address(&mut self, container: &str, number: u8) {
+        self.reservations.borrow_mut().insert(container.to_owned(), number);
     }
 
     /// Releases the addresses of a container. Returns whether it had any.
-    pub fn release_lease(&mut self, container: &str) -> bool {
-        self.leases.borrow_mut().remove(container).is_some()
+    pub fn release_address(&mut self, container: &str) -> bool {
+        self.reservations.borrow_mut().remove(container).is_some()
     }
 
     /// Selects a container's sandbox for the next calls of [`TestHost::kernel`].
@@ -231,8 +231,13 @@ impl<S: TestSetup> TestHost<S> {
             IpAddr::V4(address) => address.octets()[3],
             IpAddr::V6(address) => format!("{:x}", address.segments()[7]).parse().unwrap(),
         });
-        let ipam =
-            FakeIpam { case: self.case, leases: &self.leases, container, previous_number, faults: faults.clone() };
+        let ipam = FakeIpam {
+            case: self.case,
+            reservations: &self.reservations,
+            container,
+            previous_number,
+            faults: faults.clone(),
+        };
         let ipam = plugin.uses_ipam().then_some(&ipam as &dyn Ipam);
         let result = run(plugin, Call { kernel: &mut kernel, ipam, owner: &owner(container) });
         self.kernel = kernel.into_inner();
@@ -288,9 +293,10 @@ impl<S: TestSetup> TestHost<S> {
 
     /// Returns the state of the kernel and the IPAM plugin, with one line for each object.
     pub fn state(&self) -> Vec<String> {
-        let leases = self.leases.borrow();
-        let leases = leases.iter().map(|(container, number)| format!("lease {number} of {container}"));
-        self.kernel.snapshot().lines().map(str::to_owned).chain(leases).collect()
+        let reservations = self.reservations.borrow();
+        let reservations =
+            reservations.iter().map(|(container, number)| format!("reservation {number} of {container}"));
+        self.kernel.snapshot().lines().map(str::to_owned).chain(reservations).collect()
     }
 
     /// Returns the state without the lines that may remain after DEL ([`TestSetup::may_remain`]).

@@ -174,8 +174,8 @@ const TAMPERS: &[Tamper<BridgeSetup>] = &[
     },
     Tamper {
         name: "the IPAM plugin has released the addresses",
-        apply: |host, _| host.release_lease(CONTAINER),
-        error: "no lease for one",
+        apply: |host, _| host.release_address(CONTAINER),
+        error: "no reservation for one",
     },
 ];
 
@@ -199,9 +199,9 @@ fn remove_addresses(host: &mut TestHost, netns: Netns, link: &str, prefix: &str)
 /// The firewall intents of the first container.
 fn intents(host: &mut TestHost, result: &AddResult) -> Vec<Intent> {
     let mac = result.interfaces[2].mac.parse().unwrap();
-    let lease = AddResult { interfaces: Vec::new(), ..result.clone() };
+    let ipam_result = AddResult { interfaces: Vec::new(), ..result.clone() };
     let bridge = host.plugin(Command::Add, CONTAINER, true);
-    let join = bridge.join(&owner(CONTAINER), "/run/netns/one", lease).unwrap();
+    let join = bridge.join(&owner(CONTAINER), "/run/netns/one", ipam_result).unwrap();
     let resources = bridge.endpoint(&owner(CONTAINER), mac).resources.into_iter().chain(join.endpoint);
     let intent = |resource| if let Resource::Firewall(intent) = resource { Some(intent) } else { None };
     resources.filter_map(intent).collect()

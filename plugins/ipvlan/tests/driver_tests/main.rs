@@ -73,8 +73,8 @@ const TAMPERS: &[Tamper<IpvlanSetup>] = &[
     },
     Tamper {
         name: "the IPAM plugin has released the address",
-        apply: |host, _| host.release_lease(CONTAINER),
-        error: "no lease for one",
+        apply: |host, _| host.release_address(CONTAINER),
+        error: "no reservation for one",
     },
 ];
 

@@ -109,8 +109,8 @@ const TAMPERS: &[Tamper<MacvlanSetup>] = &[
     },
     Tamper {
         name: "the IPAM plugin has released the addresses",
-        apply: |host, _| host.release_lease(CONTAINER),
-        error: "no lease for one",
+        apply: |host, _| host.release_address(CONTAINER),
+        error: "no reservation for one",
     },
 ];
 

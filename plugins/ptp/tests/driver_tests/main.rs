@@ -62,8 +62,8 @@ const TAMPERS: &[Tamper<PtpSetup>] = &[
     Tamper { name: "the host's route is deleted", apply: |host, _| delete_route(host), error: "route 10.1.0." },
     Tamper {
         name: "the IPAM plugin has released the address",
-        apply: |host, _| host.release_lease(CONTAINER),
-        error: "no lease for one",
+        apply: |host, _| host.release_address(CONTAINER),
+        error: "no reservation for one",
     },
 ];
 

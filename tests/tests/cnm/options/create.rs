@@ -175,9 +175,9 @@ pub(super) fn any_ipam_driver() {
     assert_eq!(shown["Plugins"][0]["ipam"]["priority"], 77);
     host.cnm("network rm n");
 
-    host.cnm("network create --subnet 10.7.0.0/24 --ipam-opt dataDir=/run/leases n");
+    host.cnm("network create --subnet 10.7.0.0/24 --ipam-opt dataDir=/run/reservations n");
     host.cnm("connect n one");
-    assert!(host.list_directory("/run/leases/n").contains(&"10.7.0.2".to_owned()));
+    assert!(host.list_directory("/run/reservations/n").contains(&"10.7.0.2".to_owned()));
     for (options, error) in [
         ("--ipam-driver static --subnet 10.8.0.0/24", "use --ipam-opt KEY=VALUE instead of --subnet"),
         ("--ipam-driver none --ipam-opt dataDir=/run/x", "containers of this network have no addresses"),

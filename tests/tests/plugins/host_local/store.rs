@@ -25,9 +25,9 @@ fn a_reservation_is_a_file_with_container_and_interface() {
 #[test]
 fn data_dir_sets_the_directory() {
     let host = Host::new();
-    let conf = pool().subnet("10.1.2.0/24").ipam("dataDir", "/run/leases");
+    let conf = pool().subnet("10.1.2.0/24").ipam("dataDir", "/run/reservations");
     let _ = add(&host, &conf, "a");
-    assert!(host.list_directory("/run/leases/pool").contains(&"10.1.2.2".to_owned()));
+    assert!(host.list_directory("/run/reservations/pool").contains(&"10.1.2.2".to_owned()));
     assert_eq!(host.list_directory("/var/lib/cni/networks"), Vec::<String>::new());
 }
 

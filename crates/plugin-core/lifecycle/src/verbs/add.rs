@@ -66,15 +66,15 @@ impl<D: Driver> PendingAdd<'_, D> {
             session.write_initial_sysctls(spec)?;
         }
 
-        let lease = match ipam {
+        let ipam_result = match ipam {
             Some(ipam) => ipam.add()?,
             None => AddResult::default(),
         };
-        // Copy the DHCP server's DNS settings before `driver.join` consumes the lease.
-        let dhcp_dns = ipam.is_some_and(Ipam::is_dhcp).then(|| lease.dns.clone());
+        // Copy the DHCP server's DNS settings before `driver.join` consumes the IPAM result.
+        let dhcp_dns = ipam.is_some_and(Ipam::is_dhcp).then(|| ipam_result.dns.clone());
         // Ask the driver for everything that depends on the assigned IP addresses: the gateway, routes, firewall rules,
         // and the result of ADD.
-        let mut join = driver.join(owner, sandbox, lease)?;
+        let mut join = driver.join(owner, sandbox, ipam_result)?;
         // Most drivers leave an IPAM plugin's DNS settings out of the result, as the reference plugins do. Make an
         // exception for DHCP: report the DHCP server's DNS settings, unless the CNI request has its own.
         if let Some(dns) = dhcp_dns

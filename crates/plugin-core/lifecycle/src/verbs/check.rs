@@ -105,8 +105,8 @@ impl<D: Driver> Verbs<'_, D> {
 
         // `driver.join()` derives the expected gateway, routes and firewall rules from the IPAM plugin's result. CHECK
         // gets no such result, so use prevResult, which has the addresses that ADD has assigned.
-        let lease = AddResult { interfaces: Vec::new(), ..previous.clone() };
-        let mut join = driver.join(owner, sandbox, lease)?;
+        let ipam_result = AddResult { interfaces: Vec::new(), ..previous.clone() };
+        let mut join = driver.join(owner, sandbox, ipam_result)?;
         scope.retain_covered(&mut join.endpoint);
         // Do not expect this network's default route in a pod that has its default route through another network
         // (Multus).

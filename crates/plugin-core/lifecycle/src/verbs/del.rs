@@ -174,10 +174,10 @@ fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option
 fn intents_of_result<D: Driver>(driver: &D, owner: &Owner, result: &AddResult) -> Option<Vec<Intent>> {
     let mac = previous_mac(sandbox_interface(result, owner));
     let endpoint = driver.endpoint(owner, mac.unwrap_or(Mac::PLACEHOLDER));
-    let lease = AddResult { ips: result.ips.clone(), ..AddResult::default() };
+    let ipam_result = AddResult { ips: result.ips.clone(), ..AddResult::default() };
     // `join` changes nothing in the kernel: it only lists the objects that ADD creates for these addresses. Pass an
     // empty path for the sandbox, because no firewall rule depends on that path.
-    let join = driver.join(owner, "", lease).ok()?;
+    let join = driver.join(owner, "", ipam_result).ok()?;
 
     let intents = intents(endpoint.resources.iter().chain(&join.endpoint));
     let needs_mac = intents.iter().any(|intent| matches!(intent, Intent::SpoofCheck { .. }));

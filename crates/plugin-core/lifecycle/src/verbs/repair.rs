@@ -50,22 +50,22 @@ impl<D: Driver> Verbs<'_, D> {
         // Reserve the container's addresses again. A failure normally ends the repair at once. DHCP is the exception:
         // its server may be unreachable because of the very fault that is to be repaired. So after a DHCP error,
         // continue, and return the error at the end.
-        let lease_outcome = match ipam {
-            Some(ipam) if ipam.is_dhcp() => restore_lease(ipam),
+        let ipam_outcome = match ipam {
+            Some(ipam) if ipam.is_dhcp() => restore_addresses(ipam),
             Some(ipam) => {
-                restore_lease(ipam)?;
+                restore_addresses(ipam)?;
                 Ok(())
             }
             None => Ok(()),
         };
         // If the DHCP lease could not be restored, the container must not get its IP address back. In that case, repair
         // only the objects on the host, and leave the container's namespace alone.
-        let scope = if lease_outcome.is_ok() { scope } else { Scope::Host };
+        let scope = if ipam_outcome.is_ok() { scope } else { Scope::Host };
         scope.retain_covered(&mut endpoint.resources);
         scope.retain_covered(&mut join.endpoint);
 
         let pending = PendingRepair { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope };
-        pending.repair(kernel, driver.network(), &link.unwrap_or_default().alias).and(lease_outcome)
+        pending.repair(kernel, driver.network(), &link.unwrap_or_default().alias).and(ipam_outcome)
     }
 }
 
@@ -240,7 +240,7 @@ impl PendingRepair<'_> {
 }
 
 /// Reserves the addresses of an attachment again, if they are not reserved any more.
-fn restore_lease(ipam: &dyn Ipam) -> Result<(), Error> {
+fn restore_addresses(ipam: &dyn Ipam) -> Result<(), Error> {
     // `repair` returns `None` if the IPAM plugin does not support REPAIR.
     ipam.check().or_else(|difference| ipam.repair().unwrap_or(Err(difference)))
 }

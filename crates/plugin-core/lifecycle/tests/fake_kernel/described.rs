@@ -51,10 +51,10 @@ impl Driver for Described {
         endpoint
     }
 
-    fn join(&self, owner: &Owner, _: &str, lease: AddResult) -> Result<Join, Error> {
-        assert!(lease.interfaces.is_empty(), "an IPAM plugin knows no interfaces: {lease:?}");
+    fn join(&self, owner: &Owner, _: &str, ipam_result: AddResult) -> Result<Join, Error> {
+        assert!(ipam_result.interfaces.is_empty(), "an IPAM plugin knows no interfaces: {ipam_result:?}");
         let mut join = self.join.clone();
-        for ip in lease.ips.iter().filter(|_| !self.addresses.is_empty()) {
+        for ip in ipam_result.ips.iter().filter(|_| !self.addresses.is_empty()) {
             let (netns, link, address) = (Netns::Sandbox, owner.ifname.clone(), Address::without_dad(ip.address));
             join.endpoint.insert(0, Resource::Address { netns, link, address });
             if self.masquerade {
@@ -68,7 +68,7 @@ impl Driver for Described {
             }
         }
         let at = join.result.interfaces.iter().position(|link| !link.sandbox.is_empty());
-        join.result.ips = lease.ips.into_iter().map(|ip| Ip { interface: at, ..ip }).collect();
+        join.result.ips = ipam_result.ips.into_iter().map(|ip| Ip { interface: at, ..ip }).collect();
         Ok(join)
     }
 }

@@ -233,11 +233,11 @@ pub trait Driver: Sized {
 
     /// Describes the kernel objects that depend on the IP addresses of the endpoint `owner`, and the result of ADD.
     ///
-    /// `lease` is the IPAM plugin's result, or empty without such a plugin. `sandbox` is `CNI_NETNS`.
+    /// `ipam_result` is empty without an IPAM plugin. `sandbox` is `CNI_NETNS`.
     ///
     /// # Errors
-    /// When the lease cannot be used, for example if it has no address.
-    fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error>;
+    /// When the IPAM result cannot be used, for example if it has no address.
+    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error>;
 
     /// Returns ADD's additional requirements on the host, such as a firewall backend. STATUS checks them.
     fn needs(&self) -> Vec<Need> {

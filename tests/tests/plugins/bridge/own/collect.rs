@@ -21,8 +21,8 @@ fn gc_keeps_the_valid_attachments() {
         for (n, (sandbox, result)) in all.iter().enumerate() {
             let kept = n % 2 == 1;
             assert_eq!(sandbox.has_link("eth0"), kept, "{backend} s{n}");
-            let lease = host.reserved_addresses("web").contains(&result.ip().to_string());
-            assert_eq!(lease, kept, "{backend} lease of s{n}");
+            let is_reserved = host.reserved_addresses("web").contains(&result.ip().to_string());
+            assert_eq!(is_reserved, kept, "{backend} reservation of s{n}");
             let rules = host.ruleset();
             assert_eq!(!rules.mentions(&format!("if: eth0, id: s{n}")).is_empty(), kept, "{backend} rules of s{n}");
             let chain = rules.mentions(&format!("-s {}/32", result.ip()));

@@ -19,11 +19,11 @@ fn addresses_are_not_tentative_after_add() {
 #[test]
 fn configured_dns_overrides_dns_from_ipam() {
     let host = Host::new();
-    host.write_file("/etc/cni/resolv.conf", "nameserver 192.0.2.53\nsearch lease.example\n");
-    let from_lease = ipv4_network().ipam("resolvConf", "/etc/cni/resolv.conf");
-    let (_one, result) = host.attach(&from_lease, "one");
-    assert_eq!(result["dns"], json!({ "nameservers": ["192.0.2.53"], "search": ["lease.example"] }));
-    let own = from_lease.with("dns", json!({ "nameservers": ["192.0.2.54"] }));
+    host.write_file("/etc/cni/resolv.conf", "nameserver 192.0.2.53\nsearch ipam.example\n");
+    let from_ipam = ipv4_network().ipam("resolvConf", "/etc/cni/resolv.conf");
+    let (_one, result) = host.attach(&from_ipam, "one");
+    assert_eq!(result["dns"], json!({ "nameservers": ["192.0.2.53"], "search": ["ipam.example"] }));
+    let own = from_ipam.with("dns", json!({ "nameservers": ["192.0.2.54"] }));
     let (_two, result) = host.attach(&own, "two");
     assert_eq!(result["dns"], json!({ "nameservers": ["192.0.2.54"] }));
 }

@@ -11,7 +11,7 @@
 //!   own commands, such as `cnm status`, get this error; a runtime gets success (see [`Problems`]).
 
 mod next_add;
-mod sample_lease;
+mod sample_ipam_result;
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ use crate::resources::link_errors::{check_mtu, find_conflict};
 use crate::resources::{link, unmanaged};
 use crate::session::{CallState, Session};
 use crate::{Ipam, Verbs};
-use sample_lease::sample_lease;
+use sample_ipam_result::sample_ipam_result;
 
 /// Which problems STATUS reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl<D: Driver> Verbs<'_, D> {
             owner: &owner,
             network: &driver.network(),
             endpoint: &driver.endpoint(&owner, Mac::PLACEHOLDER),
-            join: &|lease| driver.join(&owner, "", lease),
+            join: &|ipam_result| driver.join(&owner, "", ipam_result),
             request,
             ipam_conf: driver.ipam_conf(),
         };
@@ -72,8 +72,8 @@ struct SampleAdd<'a> {
     owner: &'a Owner,
     network: &'a Network,
     endpoint: &'a Endpoint,
-    /// Calls `Driver::join`. It takes the result of the IPAM plugin (the *lease*), and returns the gateway, routes and
-    /// firewall rules that ADD would set up for these addresses.
+    /// Calls `Driver::join`. It takes the result of the IPAM plugin, and returns the gateway, routes and firewall
+    /// rules that ADD would set up for these addresses.
     join: &'a dyn Fn(AddResult) -> Result<Join, Error>,
     request: Option<&'a Request>,
     /// The `ipam` object that the driver passes to the IPAM plugin instead of the configured one, if any.
@@ -92,13 +92,13 @@ impl SampleAdd<'_> {
         // gets that plugin's "invalid configuration" error instead of a later failure.
         ipam.map_or(Ok(()), Ipam::status)?;
         // STATUS must not reserve addresses, so guess the IPAM plugin's result from the configuration.
-        let lease = sample_lease(self.request, self.ipam_conf);
-        let is_lease_known = !lease.ips.is_empty();
-        let join = match (self.join)(lease) {
-            Err(error) if is_lease_known && problems == Problems::All => return Err(into_not_available(error)),
-            // `lease` is only a guess, so `join` may fail here although a real ADD would succeed. Ignore its error in
-            // two cases:
-            // - `lease` is empty, because the addresses cannot be predicted, as with DHCP.
+        let ipam_result = sample_ipam_result(self.request, self.ipam_conf);
+        let are_addresses_known = !ipam_result.ips.is_empty();
+        let join = match (self.join)(ipam_result) {
+            Err(error) if are_addresses_known && problems == Problems::All => return Err(into_not_available(error)),
+            // `ipam_result` is only a guess, so `join` may fail here although a real ADD would succeed. Ignore its
+            // error in two cases:
+            // - `ipam_result` is empty, because the addresses cannot be predicted, as with DHCP.
             // - The caller is a runtime (`Problems::OfAdd`). A runtime may give ADD address ranges that it does not
             //   give STATUS.
             join => join.unwrap_or_default(),

@@ -1,5 +1,5 @@
-//! Builds a sample of the IPAM result (the *lease*) that ADD would get, from the configuration alone. STATUS uses the
-//! sample in place of a real result, because CNI has no command that returns addresses without reserving them.
+//! Builds a sample of the IPAM result that ADD would get, from the configuration alone. STATUS uses the sample in place
+//! of a real result, because CNI has no command that returns addresses without reserving them.
 
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{AddResult, Ip, Request};
@@ -14,24 +14,24 @@ use model::plugin_kind::PluginKind;
 ///
 /// The subnets are read from the `ipam` object in `request`. If the network's driver modifies that object before it
 /// calls the IPAM plugin, pass the modified object as `ipam_conf`, which then takes precedence.
-pub(super) fn sample_lease(request: Option<&Request>, ipam_conf: Option<&Json>) -> AddResult {
-    let mut lease = AddResult::default();
-    let Some(ipam) = ipam_conf.map(Node::root).or_else(|| request?.ipam().ok()?) else { return lease };
+pub(super) fn sample_ipam_result(request: Option<&Request>, ipam_conf: Option<&Json>) -> AddResult {
+    let mut ipam_result = AddResult::default();
+    let Some(ipam) = ipam_conf.map(Node::root).or_else(|| request?.ipam().ok()?) else { return ipam_result };
     let kind = ipam.text("type").unwrap_or_default().map(PluginKind::from_name);
     if !matches!(kind, Some(PluginKind::HostLocal | PluginKind::HostLocalIpam)) {
-        return lease;
+        return ipam_result;
     }
 
     // `host-local` accepts one range directly in `ipam`, and further ranges in `ipam.ranges`.
-    lease.ips.extend(sample_address(&ipam));
+    ipam_result.ips.extend(sample_address(&ipam));
     for set in &ipam.list("ranges").unwrap_or_default() {
         for ip in set.as_list().unwrap_or_default().iter().filter_map(sample_address) {
-            if !lease.ips.contains(&ip) {
-                lease.ips.push(ip);
+            if !ipam_result.ips.contains(&ip) {
+                ipam_result.ips.push(ip);
             }
         }
     }
-    lease
+    ipam_result
 }
 
 /// Returns the made-up result entry for one address range of `host-local`, or `None` if the range has no `subnet` or is

@@ -1,4 +1,4 @@
-//! Adds gateways and default routes to the *lease*, which is the IPAM plugin's result.
+//! Adds gateways and default routes to the IPAM plugin's result.
 
 use cni_protocol::{AddResult, Error, Ip, Route};
 use ipnet::IpNet;
@@ -12,9 +12,9 @@ const SANDBOX_INTERFACE: usize = 2;
 
 /// Completes the IPAM result: assigns its addresses to the container's interface, and adds the gateways and default
 /// routes that the configuration asks for.
-pub(crate) fn add_gateways_and_routes(network: &Bridge, lease: &mut AddResult) -> Result<(), Error> {
-    assign_interface(lease, network.ipam.as_deref(), SANDBOX_INTERFACE)?;
-    for ip in &mut lease.ips {
+pub(crate) fn add_gateways_and_routes(network: &Bridge, ipam_result: &mut AddResult) -> Result<(), Error> {
+    assign_interface(ipam_result, network.ipam.as_deref(), SANDBOX_INTERFACE)?;
+    for ip in &mut ipam_result.ips {
         let family = Family::of(ip.address.addr());
         if network.is_gateway && !network.has_gateway(family) {
             // This address family has the gateway mode `isolated`, in which the host has no address in the network.
@@ -26,26 +26,26 @@ pub(crate) fn add_gateways_and_routes(network: &Bridge, lease: &mut AddResult) -
 
     if network.internal {
         // Omit routes that lead out of an internal network, because the host would drop their packets.
-        lease.routes.retain(|route| !leaves_network(route, &lease.ips));
+        ipam_result.routes.retain(|route| !leaves_network(route, &ipam_result.ips));
     } else if network.default_route {
-        add_default_routes(lease);
+        add_default_routes(ipam_result);
     }
     Ok(())
 }
 
 /// Ensures that the IPAM result has a default route for each address family with a gateway. If an existing default
 /// route has no next hop, the gateway becomes its next hop.
-fn add_default_routes(lease: &mut AddResult) {
+fn add_default_routes(ipam_result: &mut AddResult) {
     for family in Family::BOTH {
-        let mut ips = lease.ips.iter().filter(|ip| Family::of(ip.address.addr()) == family);
+        let mut ips = ipam_result.ips.iter().filter(|ip| Family::of(ip.address.addr()) == family);
         let Some((address, gateway)) = ips.find_map(|ip| Some((ip.address.addr(), ip.gateway?))) else { continue };
 
-        match lease.routes.iter_mut().find(|route| is_default_route(route, family)) {
+        match ipam_result.routes.iter_mut().find(|route| is_default_route(route, family)) {
             Some(route) => {
                 route.gw.get_or_insert(gateway);
             }
             // Prefix length 0 turns the address into `0.0.0.0/0` or `::/0`.
-            None => lease.routes.push(Route::new(IpNet::new_assert(address, 0).trunc(), Some(gateway))),
+            None => ipam_result.routes.push(Route::new(IpNet::new_assert(address, 0).trunc(), Some(gateway))),
         }
     }
 }
