@@ -20,9 +20,9 @@ pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan
         return Ok(());
     }
 
-    let refuse = |holder: String, advice: &str| {
+    let refuse = |user: String, advice: &str| {
         let advice = format!("{advice}, or create the network with another port on all hosts: -o port=4790");
-        Err(Error::new(Code::NotAvailable, format!("UDP port {port} is in use by {holder}")).with_details(advice))
+        Err(Error::new(Code::NotAvailable, format!("UDP port {port} is in use by {user}")).with_details(advice))
     };
     for device in devices.iter().filter(|device| device.name != format!("vx{vni}")) {
         let LinkKind::Vxlan(other) = device.kind else { continue };

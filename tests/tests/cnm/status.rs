@@ -166,7 +166,8 @@ fn a_full_range_is_a_problem_but_no_error_for_a_runtime() {
 
 #[test]
 fn a_container_that_waits_for_a_port_is_reported_and_keeps_waiting_after_a_repair() {
-    // Saved results are listed by container id. Try several names, so that one id sorts before the port holder's id.
+    // Saved results are listed by container id. Try several names, so that one id sorts before the first publisher's
+    // id.
     for name in ["two", "four", "five"] {
         wait_for_a_port(name);
     }
@@ -190,7 +191,7 @@ fn wait_for_a_port(name: &str) {
     let _server = second.echo_on(80);
     host.run("nft flush ruleset");
     host.cnm("repair");
-    assert!(outside.query_tcp((UPLINK[0], 8080)).is_none(), "{name}: the holder has no server");
+    assert!(outside.query_tcp((UPLINK[0], 8080)).is_none(), "{name}: the first publisher has no server");
 
     host.delete(first);
     assert_problem(&host, "web", "waits for port 8080/tcp, which is held by the exited container one (eth0)");

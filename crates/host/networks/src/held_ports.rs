@@ -1,7 +1,7 @@
 //! Finds out which container publishes each host port, to detect two containers that want the same port.
 //!
 //! The published ports are read from the DNAT rules that the plugin `portmap` has created in nftables or iptables. A
-//! port's *holder* is the container to which the port's rule forwards.
+//! port's *publisher* is the container to which the port's rule forwards.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ pub struct HeldPort<'a> {
     /// The port's forwarding in the firewall.
     pub port: Redirection,
     /// The attachment that publishes the port.
-    pub holder: &'a Attachment,
+    pub publisher: &'a Attachment,
 }
 
 impl HeldPort<'_> {
@@ -57,19 +57,22 @@ pub fn list_by_netns_state<'a>(
     state: NetnsState,
 ) -> Result<Vec<HeldPort<'a>>, Error> {
     let locator = Locator::default();
-    let holders = attachments.iter().filter(|attachment| {
+    let publishers = attachments.iter().filter(|attachment| {
         !attachment.port_mappings().is_empty()
             && network_of(runtime, attachment).is_ok_and(|network| !shares_ports(&network))
             && locator.netns_state(attachment) == state
     });
-    let holders: HashMap<IpAddr, &Attachment> =
-        holders.flat_map(|attachment| attachment.ips().map(move |ip| (ip, attachment))).collect();
-    if holders.is_empty() {
+    let publishers: HashMap<IpAddr, &Attachment> =
+        publishers.flat_map(|attachment| attachment.ips().map(move |ip| (ip, attachment))).collect();
+    if publishers.is_empty() {
         return Ok(Vec::new());
     }
 
     let ports = HostFirewall::new(linux::is_own_address).redirections()?;
-    Ok(ports.into_iter().filter_map(|port| Some(HeldPort { holder: holders.get(&port.target.ip())?, port })).collect())
+    Ok(ports
+        .into_iter()
+        .filter_map(|port| Some(HeldPort { publisher: publishers.get(&port.target.ip())?, port }))
+        .collect())
 }
 
 /// Finds the attachments that may be waiting for a host port to become free, because an older attachment publishes the

@@ -59,9 +59,10 @@ mod tests {
             let sets = maps(Family::V4);
             let port = Element { data: vec![0; 8], ..Element::new(&sets.ports, Key::default().bytes(&[0; 8])) };
             assert!(!is_of_concern(&[Step::AddElement(port)]));
-            let holder = Element { data: vec![0; 32], ..Element::new(&sets.published, Key::default().bytes(&[0; 12])) };
-            assert!(is_of_concern(&[Step::AddElement(holder.clone())]));
-            assert!(is_of_concern(&[Step::DeleteElement(holder)]));
+            let publisher =
+                Element { data: vec![0; 32], ..Element::new(&sets.published, Key::default().bytes(&[0; 12])) };
+            assert!(is_of_concern(&[Step::AddElement(publisher.clone())]));
+            assert!(is_of_concern(&[Step::DeleteElement(publisher)]));
             assert!(is_of_concern(&[Step::DeleteSet(INET, sets.published.name.into())]));
         });
     }

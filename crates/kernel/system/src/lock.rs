@@ -249,13 +249,13 @@ fn acquire(file: &File, lock: Lock, limit: Duration) -> io::Result<()> {
         }
     }
     // For `F_OFD_SETLK`, the kernel does not show which process holds the lock.
-    let holder = match lock {
-        Lock::File(_) => describe_lock_holder(file),
+    let locker = match lock {
+        Lock::File(_) => describe_locking_process(file),
         Lock::Byte(..) => None,
     };
     let text = format!(
         "{} has had the lock for {} seconds; try again, and end that process if it hangs",
-        holder.as_deref().unwrap_or("another process"),
+        locker.as_deref().unwrap_or("another process"),
         limit.as_secs()
     );
     Err(io::Error::new(io::ErrorKind::TimedOut, text))
@@ -287,7 +287,7 @@ impl Alarm {
 }
 
 /// Describes the process that holds an flock(2) on the file, for example `process 1234 (bridge)`.
-fn describe_lock_holder(file: &File) -> Option<String> {
+fn describe_locking_process(file: &File) -> Option<String> {
     let data = file.metadata().ok()?;
     let id = format!("{:02x}:{:02x}:{}", libc::major(data.dev()), libc::minor(data.dev()), data.ino());
     // The kernel skips a line if any process releases a lock between two reads. With a large buffer, one read returns
@@ -325,12 +325,12 @@ mod tests {
     #[test]
     fn a_waiting_process_gets_the_lock_when_it_is_released() {
         let path = std::env::temp_dir().join(format!("cnm-lock-released-{}", std::process::id()));
-        let (holder, waiter, other) = (create(&path), create(&path), create(&path));
-        acquire(&holder, Lock::Byte(1, LockMode::Exclusive), TIMEOUT).unwrap();
+        let (locker, waiter, other) = (create(&path), create(&path), create(&path));
+        acquire(&locker, Lock::Byte(1, LockMode::Exclusive), TIMEOUT).unwrap();
         acquire(&other, Lock::Byte(2, LockMode::Exclusive), TIMEOUT).unwrap();
         std::thread::scope(|scope| {
             let waiting = scope.spawn(|| acquire(&waiter, Lock::Byte(1, LockMode::Exclusive), TIMEOUT));
-            drop(holder);
+            drop(locker);
             waiting.join().unwrap().unwrap();
         });
         fs::remove_file(path).unwrap();

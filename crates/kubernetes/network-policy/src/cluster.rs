@@ -156,11 +156,11 @@ impl Cluster {
             }
         }
         // This change may take an address away from a pod. Such an address must be added to `released`, so that its
-        // conntrack entries get deleted. To detect this, compare each address's owner before and after the change. Only
-        // the pods of other nodes are examined here; `set_sandboxes` releases the addresses of local pods.
+        // conntrack entries get deleted. To detect this, compare each address's holder before and after the change.
+        // Only the pods of other nodes are examined here; `set_sandboxes` releases the addresses of local pods.
         let remote_pods = old.as_deref().into_iter().chain(&new).filter(|pod| !pod.is_on_this_node);
         let addresses = remote_pods.flat_map(Pod::all_addresses);
-        let owners = Vec::from_iter(addresses.filter_map(|address| Some((address, self.owner(address)?.id.clone()))));
+        let holders = Vec::from_iter(addresses.filter_map(|address| Some((address, self.holder(address)?.id.clone()))));
 
         if let Some(old) = old {
             self.forget_pod(&old);
@@ -168,8 +168,8 @@ impl Cluster {
         if let Some(new) = new {
             self.insert_pod(new);
         }
-        for (address, previous) in owners {
-            if self.owner(address).is_none_or(|owner| owner.id != previous) {
+        for (address, previous) in holders {
+            if self.holder(address).is_none_or(|holder| holder.id != previous) {
                 self.released.insert(address);
             }
         }
@@ -281,7 +281,7 @@ impl Cluster {
 
     /// Returns the pod that currently has `address`. Local pods are found by their sandboxes' actual addresses, because
     /// the Kubernetes API lags behind.
-    pub(crate) fn owner(&self, address: IpAddr) -> Option<&Pod> {
+    pub(crate) fn holder(&self, address: IpAddr) -> Option<&Pod> {
         match self.local_addresses.get(&address) {
             Some(id) => self.find_pod(id),
             None => self.likeliest_pod(address).filter(|pod| !pod.is_on_this_node),
@@ -317,7 +317,7 @@ impl Cluster {
     /// Whether a pod of any node has `address`.
     #[must_use]
     pub fn is_pod_address(&self, address: IpAddr) -> bool {
-        self.owner(address).is_some()
+        self.holder(address).is_some()
     }
 
     /// Returns the sandbox whose veth has the name `link` on the node.
@@ -337,7 +337,7 @@ impl Cluster {
     #[must_use]
     pub fn has_reused_address(&self) -> bool {
         let mut candidates = self.changed_addresses.intersection(&self.released);
-        candidates.any(|address| self.local_addresses.contains_key(address) || self.owner(*address).is_some())
+        candidates.any(|address| self.local_addresses.contains_key(address) || self.holder(*address).is_some())
     }
 
     /// Returns the namespaces that have a policy.

@@ -162,7 +162,7 @@ struct AddressInfo<'a> {
 
 impl<'a> AddressInfo<'a> {
     fn new(cluster: &'a Cluster, address: IpAddr) -> Self {
-        let pod = cluster.owner(address);
+        let pod = cluster.holder(address);
         let namespace_labels = pod.and_then(|pod| cluster.namespaces.get(&pod.id.name.namespace)?.labels.as_ref());
         let node_addresses = cluster.gateways.get(&address).map(Vec::as_slice).unwrap_or_default();
         Self { address, pod, namespace_labels, node_addresses }

@@ -246,7 +246,7 @@ mod own {
     use super::*;
 
     #[test]
-    fn a_pod_gets_a_used_host_port_when_its_holder_is_deleted() {
+    fn a_pod_gets_a_used_host_port_when_the_first_pod_is_deleted() {
         let (containerd, _outside, before) = start_containerd(&network());
         let [first, second] = ["first", "second"]
             .map(|name| containerd.run_pod(&with_published_port(containerd.pod_config(name), 8080, 80)));

@@ -36,7 +36,7 @@ fn add_fails_and_names_the_process_that_holds_the_lock() {
     let host = Host::new();
     let web = Conf::bridge("web").subnet(V4).with_nat();
     host.prepare_network(&web);
-    let holder = host.start("flock", &["--no-fork", "/run/cnm.lock", "sleep", "100"]);
+    let locker = host.start("flock", &["--no-fork", "/run/cnm.lock", "sleep", "100"]);
     eventually("the host lock is taken", || {
         if host.try_run("flock --nonblock /run/cnm.lock true").status.success() { Err("free".into()) } else { Ok(()) }
     });
@@ -45,7 +45,7 @@ fn add_fails_and_names_the_process_that_holds_the_lock() {
     host.add(&web, &sandbox)
         .fails_with(999, &["lock /run/cnm.lock: process", "(sleep) has had the lock for 30 seconds"]);
     host.assert_unchanged(&before);
-    drop(holder);
+    drop(locker);
 }
 
 /// `/run` can be read-only if the plugins run in a container, for example.

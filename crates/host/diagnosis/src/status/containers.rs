@@ -1,8 +1,7 @@
 //! The checks of `cnm status` for connected containers: each container must match its configuration, and the
 //! containers' published ports must not conflict.
 //!
-//! A container is checked by a dry run of `cnm repair`. A `HeldPort` is a published port together with its *holder*,
-//! the attachment that publishes it.
+//! A container is checked by a dry run of `cnm repair`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -109,19 +108,19 @@ pub(super) fn examine_port_conflicts(
         by_port.entry(key).or_default().push(held_port);
     }
     let mut reported = BTreeSet::new();
-    for ((port, protocol, _), holders) in by_port {
+    for ((port, protocol, _), publishers) in by_port {
         for (held_port, other_port) in
-            holders.iter().flat_map(|held_port| holders.iter().map(move |other_port| (held_port, other_port)))
+            publishers.iter().flat_map(|held_port| publishers.iter().map(move |other_port| (held_port, other_port)))
         {
-            let first = held_port.holder;
-            let second = other_port.holder;
-            let holder_in_examined_network =
-                [second, first].into_iter().find(|holder| only_network.is_none_or(|name| holder.network == name));
+            let first = held_port.publisher;
+            let second = other_port.publisher;
+            let publisher_in_examined_network =
+                [second, first].into_iter().find(|publisher| only_network.is_none_or(|name| publisher.network == name));
             // The loop visits each pair in both orders. Comparing the ids selects one order, and skips a container that
             // is paired with itself.
             if first.container_id < second.container_id
                 && held_port.collides_at(other_port.port.host)
-                && let Some(Attachment { network, .. }) = holder_in_examined_network
+                && let Some(Attachment { network, .. }) = publisher_in_examined_network
                 && reported.insert((&first.container_id, &second.container_id))
             {
                 let msg = format!(
@@ -162,22 +161,22 @@ fn examine_ports_of_exited_containers(
         let is_waiting = |held_port: &&HeldPort<'_>| {
             (held_port.port.port, held_port.port.protocol) == (port, protocol)
                 && held_port.collides_at(exited.port.host)
-                && only_network.is_none_or(|name| held_port.holder.network == name)
-                && runtime.cache.saved_at(exited.holder) < runtime.cache.saved_at(held_port.holder)
+                && only_network.is_none_or(|name| held_port.publisher.network == name)
+                && runtime.cache.saved_at(exited.publisher) < runtime.cache.saved_at(held_port.publisher)
         };
-        if let Some(HeldPort { holder, .. }) = held.iter().find(is_waiting)
-            && reported.insert(&holder.container_id)
+        if let Some(HeldPort { publisher, .. }) = held.iter().find(is_waiting)
+            && reported.insert(&publisher.container_id)
         {
             let advice = format!(
                 "to release the port that the exited container still holds, run: cnm prune {}",
-                exited.holder.network
+                exited.publisher.network
             );
-            let waiting = describe(holder);
-            let exited = describe(exited.holder);
+            let waiting = describe(publisher);
+            let exited = describe(exited.publisher);
             let error = Error::config(format!(
                 "{waiting} waits for port {port}/{protocol}, which is held by the exited container {exited}"
             ));
-            findings.add(network_problem(&holder.network, error.with_details(advice)));
+            findings.add(network_problem(&publisher.network, error.with_details(advice)));
         }
     }
     Ok(())

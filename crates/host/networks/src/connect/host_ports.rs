@@ -46,7 +46,7 @@ pub(crate) fn check_host_ports(
         if let Some(other) = held.iter().filter(is_same_port).find(|other| other.collides_at(host_ip)) {
             let msg = format!(
                 "port {port}/{protocol} is published by another container, {}",
-                container::describe(other.holder)
+                container::describe(other.publisher)
             );
             return Err(Error::new(Code::InvalidEnvironment, msg)
                 .with_details("choose another port or address of the host, or stop that container"));

@@ -110,7 +110,9 @@ pub fn connect(
         let mut held = held_ports::list(runtime, &connector.attachments)?;
         // A container does not conflict with itself, so ignore its own ports. Ignore all ports if the network lets
         // several containers publish the same host port, as it does with the option `ingress` (load balancing).
-        held.retain(|port| port.holder.container_id != attachment.container_id && !held_ports::shares_ports(&network));
+        held.retain(|port| {
+            port.publisher.container_id != attachment.container_id && !held_ports::shares_ports(&network)
+        });
         check_host_ports(&mappings, default_host_ip(&network), &held)?;
     }
 

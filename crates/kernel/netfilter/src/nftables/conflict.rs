@@ -68,9 +68,9 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element
 /// Builds the error for an element (`wanted`) that cannot be added, because an element of another network or endpoint
 /// (`existing`) already has the same key.
 pub(super) fn owner_conflict(wanted: &Element, existing: &Element) -> KernelError {
-    let holder = if existing.comment.is_empty() { "an unknown program" } else { &existing.comment };
+    let rule_owner = if existing.comment.is_empty() { "an unknown program" } else { &existing.comment };
     let message = format!(
-        "this nftables element already belongs to {holder}, so it cannot be added for {}; stop the container that \
+        "this nftables element already belongs to {rule_owner}, so it cannot be added for {}; stop the container that \
          owns the element, or run `cnm disconnect NETWORK CONTAINER`; if that container was deleted, run \
          `cnm prune NETWORK`",
         wanted.comment

@@ -137,11 +137,11 @@ pub(crate) fn find_conflicts(
         for chain_owner in chain_owners.iter().filter(|chain_owner| !contradicting.contains(chain_owner)) {
             // The element's comment names the network or container that needs the chain. Only its id matters here, so
             // pass no interface (`""`) and no address (`None`) to the parser.
-            let holder = RuleOwner::of_comment(&chain_owner.comment, "", None).map(|holder| holder.id);
-            conflicts.push(RuleConflict { error: error.clone(), holder });
+            let rule_owner = RuleOwner::of_comment(&chain_owner.comment, "", None).map(|rule_owner| rule_owner.id);
+            conflicts.push(RuleConflict { error: error.clone(), rule_owner });
         }
         if chain_owners.is_empty() {
-            conflicts.push(RuleConflict { error, holder: None });
+            conflicts.push(RuleConflict { error, rule_owner: None });
         }
     }
     Ok(conflicts)

@@ -79,7 +79,7 @@ fn each_port_is_published_by_its_own_backend() {
 
 /// `iptables-restore` has waited ten seconds for the lock, so another attempt would not help.
 #[test]
-fn an_error_about_the_lock_of_iptables_says_how_to_find_its_holder() {
+fn an_error_about_the_lock_of_iptables_says_how_to_find_the_process_that_has_it() {
     for (error, attempts) in [("Another app is currently holding the xtables lock.", 1), ("line 2 failed", 3)] {
         in_namespace(move || {
             use_variant("legacy");

@@ -97,8 +97,9 @@ pub(crate) fn refuse_conflicts(kernel: &mut dyn Kernel, owner: &Owner, intents: 
     }
 
     let stale = stale_rules::find(kernel, DeleteUnproven::InAllNetworks)?;
-    // `holder` is the container or network that has the conflicting rule. An unknown holder never counts as stale.
-    let lasting = conflicts.into_iter().find(|conflict| conflict.holder.as_ref().is_none_or(|id| !stale.contains(id)));
+    // An unknown owner never counts as stale.
+    let lasting =
+        conflicts.into_iter().find(|conflict| conflict.rule_owner.as_ref().is_none_or(|id| !stale.contains(id)));
     lasting.map_or(Ok(()), |conflict| Err(conflict.error.into()))
 }
 

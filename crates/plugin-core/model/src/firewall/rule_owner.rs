@@ -66,7 +66,7 @@ pub struct RuleConflict {
     pub error: KernelError,
     /// The network or container to which the existing rule belongs, if known. A rule with several owners causes one
     /// `RuleConflict` per owner.
-    pub holder: Option<RuleOwnerId>,
+    pub rule_owner: Option<RuleOwnerId>,
 }
 
 impl RuleOwner {

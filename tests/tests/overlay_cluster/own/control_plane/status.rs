@@ -98,10 +98,11 @@ fn status_names_who_has_the_vxlan_port() {
         "/etc/cni/net.d/shop.conf",
         r#"{"cniVersion":"1.1.0","name":"shop","type":"vxlan-overlay","vni":94,"peers":["10.1.2.10"]}"#,
     );
-    for (device, holder) in [("external", Some("does not share")), ("id 94", Some("also has VNI 94")), ("id 1", None)] {
+    for (device, conflict) in [("external", Some("does not share")), ("id 94", Some("also has VNI 94")), ("id 1", None)]
+    {
         host.ip_batch(&[format!("link add other type vxlan dstport 4789 {device}"), "link set other up".into()]);
-        match holder {
-            Some(holder) => host.wait_for_problem("status shop", &["VXLAN device other", holder, "-o port="]),
+        match conflict {
+            Some(conflict) => host.wait_for_problem("status shop", &["VXLAN device other", conflict, "-o port="]),
             None => assert!(host.cnm("status shop").starts_with("shop is ready\n")),
         }
         host.run("ip link delete other");

@@ -12,7 +12,7 @@ fn at(host_ip: &str, port: u16, target: u16) -> Value {
 }
 
 #[test]
-fn a_taken_port_is_handed_over_when_its_holder_is_deleted() {
+fn a_taken_port_is_handed_over_when_its_first_publisher_is_deleted() {
     for (backend, host_ip) in BACKENDS.into_iter().flat_map(|backend| [(backend, ""), (backend, UPLINK[0])]) {
         let (host, web) = (Host::new(), network("web", 1));
         let outside = host.outside();
@@ -31,7 +31,7 @@ fn a_taken_port_is_handed_over_when_its_holder_is_deleted() {
         let answers =
             || [outside.query_tcp((UPLINK[0], 8080)), outside.query_udp((UPLINK[0], 53))].map(|it| it.is_some());
         let _newcomer = new.echo_on(81);
-        assert_eq!(answers(), [false; 2], "{backend} {host_ip}: the holder has no server yet");
+        assert_eq!(answers(), [false; 2], "{backend} {host_ip}: the first publisher has no server yet");
         let server = old.echo_on(80);
         assert_eq!(answers(), [true; 2], "{backend} {host_ip}");
         drop(server);
@@ -45,33 +45,33 @@ fn a_taken_port_is_handed_over_when_its_holder_is_deleted() {
 }
 
 #[test]
-fn the_holder_keeps_its_port_when_a_waiting_container_is_deleted() {
+fn the_first_publisher_keeps_its_port_when_a_waiting_container_is_deleted() {
     for backend in BACKENDS {
         let (host, web) = (Host::new(), network("web", 1));
         let outside = host.outside();
         let conf = portmap(&web, &[mapping(8080, 80, "tcp")]).with("backend", backend);
-        let [holder, waiting] = ["holder", "waiting"].map(|name| {
+        let [publisher, waiting] = ["publisher", "waiting"].map(|name| {
             let (sandbox, result) = host.attach(&web, name);
             host.add_chained(&conf, &sandbox, &result).succeeds();
             sandbox
         });
-        let _server = holder.echo_on(80);
+        let _server = publisher.echo_on(80);
         host.del(&conf, &waiting).succeeds_silently();
         assert!(outside.query_tcp((UPLINK[0], 8080)).is_some(), "{backend}");
     }
 }
 
 #[test]
-fn the_holder_keeps_its_port_when_it_is_added_again_with_other_settings() {
+fn the_first_publisher_keeps_its_port_when_it_is_added_again_with_other_settings() {
     for backend in BACKENDS {
         let (host, web) = (Host::new(), network("web", 1));
         let outside = host.outside();
         let conf = portmap(&web, &[mapping(8080, 80, "tcp")]).with("backend", backend);
-        let [(holder, result), (waiting, other)] = ["holder", "waiting"].map(|name| host.attach(&web, name));
-        host.add_chained(&conf, &holder, &result).succeeds();
+        let [(publisher, result), (waiting, other)] = ["publisher", "waiting"].map(|name| host.attach(&web, name));
+        host.add_chained(&conf, &publisher, &result).succeeds();
         host.add_chained(&conf, &waiting, &other).succeeds();
-        host.add_chained(&conf.with("masqAll", true), &holder, &result).succeeds();
-        let _server = holder.echo_on(80);
+        host.add_chained(&conf.with("masqAll", true), &publisher, &result).succeeds();
+        let _server = publisher.echo_on(80);
         assert!(outside.query_tcp((UPLINK[0], 8080)).is_some(), "{backend}");
     }
 }

@@ -12,12 +12,11 @@
 //! Terms:
 //!
 //! - `owner` is the attachment for which the plugin runs, and `tag` is the hash that identifies an attachment.
-//! - A *holder* is an attachment that publishes a host port. A port can have several holders, for example if a
-//!   container publishes it on two networks.
-//! - With `may_wait`, ADD accepts a host port that another container already uses. The new holder then *waits*: it gets
-//!   the port's traffic once the other container is deleted.
+//! - A host port can have several publishers, for example if a container publishes it on two networks.
+//! - With `may_wait`, ADD accepts a host port that another container already uses. The new publisher then *waits*: it
+//!   gets the port's traffic once the other container is deleted.
 //! - A *redirection* is a host port together with its target, such as TCP port 8080 to 10.1.2.3:80.
-//! - A [`Registry`] is a partial copy of the maps: one attachment's port ranges, and the holders of some host ports.
+//! - A [`Registry`] is a partial copy of the maps: one attachment's port ranges, and the publishers of some host ports.
 
 pub(crate) mod conditions;
 mod entry;
@@ -116,8 +115,8 @@ pub(crate) fn install(
             // `before` and `after` are the map elements that these host ports need before and after this ADD.
             let before = derive_elements(&registry.entries);
             entries = registry.entries;
-            for (port, holders) in &mut entries {
-                replace_holder(holders, &tag, &wanted[port], may_wait)?;
+            for (port, publishers) in &mut entries {
+                replace_publisher(publishers, &tag, &wanted[port], may_wait)?;
             }
 
             // Store the attachment's new host ports in the map `publishers`, where DEL looks them up.
@@ -142,48 +141,49 @@ pub(crate) fn install(
     Ok(published)
 }
 
-/// Replaces the entries of the attachment `tag` in `holders` with the entries `wanted`.
+/// Replaces the entries of the attachment `tag` in `publishers` with the entries `wanted`.
 ///
-/// `holders` lists the entries of all attachments that publish one host port. The list is a queue: if several
+/// `publishers` lists the entries of all attachments that publish one host port. The list is a queue: if several
 /// containers compete for the port, the first gets the traffic, and the others wait until it is deleted.
 ///
 /// Fails if another container already uses the port, unless `may_wait` allows the attachment to wait in the queue.
-fn replace_holder(
-    holders: &mut Vec<Entry>,
+fn replace_publisher(
+    publishers: &mut Vec<Entry>,
     tag: &OwnerTag,
     wanted: &[Entry],
     may_wait: bool,
 ) -> Result<(), KernelError> {
-    if holders.iter().filter(|entry| entry.is_of(tag)).eq(wanted) {
+    if publishers.iter().filter(|entry| entry.is_of(tag)).eq(wanted) {
         return Ok(());
     }
     // Keep this container's place in the queue: count the entries that wait behind the container, and insert `wanted`
     // in front of them. A new container has a count of 0, and so goes to the end.
-    let is_of_container = |holder: &Entry| wanted.iter().any(|entry| entry.has_same_container(holder));
-    let waiting_count = holders.iter().rev().position(is_of_container).unwrap_or(0);
-    holders.retain(|entry| !entry.is_of(tag));
+    let is_of_container = |publisher: &Entry| wanted.iter().any(|entry| entry.has_same_container(publisher));
+    let waiting_count = publishers.iter().rev().position(is_of_container).unwrap_or(0);
+    publishers.retain(|entry| !entry.is_of(tag));
 
     for entry in wanted {
         // A conflict with another container is an error in these cases:
         // - This container is not allowed to wait for the port.
         // - One of the two containers publishes the port on all hosts of an overlay (`ingress`). Waiting is then
         //   impossible, because the other hosts would not know that a container is waiting.
-        let refuses = |holder: &&Entry| holder.conflicts(entry) && (!may_wait || holder.ingress || entry.ingress);
-        if let Some(holder) = holders.iter().find(refuses) {
-            return Err(port_in_use_error(entry, holder));
+        let refuses =
+            |publisher: &&Entry| publisher.conflicts(entry) && (!may_wait || publisher.ingress || entry.ingress);
+        if let Some(publisher) = publishers.iter().find(refuses) {
+            return Err(port_in_use_error(entry, publisher));
         }
-        holders.insert(holders.len().saturating_sub(waiting_count), entry.clone());
+        publishers.insert(publishers.len().saturating_sub(waiting_count), entry.clone());
     }
     Ok(())
 }
 
-fn port_in_use_error(entry: &Entry, holder: &Entry) -> KernelError {
+fn port_in_use_error(entry: &Entry, publisher: &Entry) -> KernelError {
     // The entry's nftables comment has the form `HASHES, net: NETWORK, if: INTERFACE, id: CONTAINER`. Omit the hashes.
-    let name = holder.comment.split_once(", ").map_or(holder.comment.as_str(), |(_, name)| name);
+    let name = publisher.comment.split_once(", ").map_or(publisher.comment.as_str(), |(_, name)| name);
     let message = format!(
         "port {} is published by another container ({name}); choose another hostPort or hostIP, or remove that \
          container; if it no longer exists, run `cnm prune NETWORK`",
-        holder.port()
+        publisher.port()
     );
     KernelError::new(format!("publish port {} of the host", entry.port()), EADDRINUSE, message)
 }
@@ -197,10 +197,10 @@ pub(crate) fn check_ports_free(nft: &mut Nft, owner: &Owner, publication: &Publi
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     // Read which attachments publish `ports`. `Registry::read` also returns the port ranges of `owner`, which are not
     // needed here.
-    for (port, holders) in Registry::read(nft, &RequiredObjects::default(), &owner.tag(), 0, &ports)?.entries {
+    for (port, publishers) in Registry::read(nft, &RequiredObjects::default(), &owner.tag(), 0, &ports)?.entries {
         for entry in &wanted[&port] {
-            if let Some(holder) = holders.iter().find(|holder| holder.conflicts(entry)) {
-                return Err(port_in_use_error(entry, holder));
+            if let Some(publisher) = publishers.iter().find(|publisher| publisher.conflicts(entry)) {
+                return Err(port_in_use_error(entry, publisher));
             }
         }
     }

@@ -3,10 +3,10 @@
 //! cnm stores two kinds of lists in nftables maps:
 //!
 //! - For each attachment, the map `publishers` lists the port ranges that it publishes.
-//! - For each host port, the map `published4` or `published6` lists the attachments that publish it (its *holders*).
+//! - For each host port, the map `published4` or `published6` lists the attachments that publish it.
 //!
-//! Each list item is a map element whose key ends with the item's index (a *slot*). For example, the holders of port 80
-//! have the keys `tcp . 80 . 0`, `tcp . 80 . 1` and so on. So a list can be read by looking up its keys until one is
+//! Each list item is a map element whose key ends with the item's index (a *slot*). For example, the publishers of port
+//! 80 have the keys `tcp . 80 . 0`, `tcp . 80 . 1` and so on. So a list can be read by looking up its keys until one is
 //! missing, without dumping the whole map.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -26,7 +26,7 @@ use crate::wire::{Element, Nft, Reply, Request, Step};
 const PREFETCHED_RANGES: usize = 4;
 /// Several attachments can publish the same host port. The first netlink batch asks for this many attachments per port.
 /// A port with more attachments needs further requests.
-const PREFETCHED_HOLDERS: usize = 2;
+const PREFETCHED_PUBLISHERS: usize = 2;
 
 /// For each host port, the attachments that publish it, in order of precedence.
 pub(super) type Entries = BTreeMap<HostPort, Vec<Entry>>;
@@ -65,7 +65,7 @@ impl Registry {
     ) -> Result<Self, KernelError> {
         let range_slot = |index: usize| PortRange::slot(tag, first_range_index + index);
         let mut slots: Vec<Element> = (0..PREFETCHED_RANGES).map(range_slot).collect();
-        slots.extend(ports.iter().flat_map(|port| (0..PREFETCHED_HOLDERS).map(|index| slot(*port, index))));
+        slots.extend(ports.iter().flat_map(|port| (0..PREFETCHED_PUBLISHERS).map(|index| slot(*port, index))));
         // This chain exists only if the attachment has ports with `conditionsV4` or `conditionsV6`.
         let conditional = conditions::chain_name(tag);
         let mut requests = vec![Request::Chain(INET, &conditional)];
@@ -80,9 +80,9 @@ impl Registry {
 
         let mut entries = Entries::new();
         for &port in ports {
-            let holders =
-                read_slots(nft, replies.by_ref().take(PREFETCHED_HOLDERS).collect(), &|index| slot(port, index))?;
-            entries.insert(port, holders.iter().filter_map(|element| Entry::read(port, element)).collect());
+            let publishers =
+                read_slots(nft, replies.by_ref().take(PREFETCHED_PUBLISHERS).collect(), &|index| slot(port, index))?;
+            entries.insert(port, publishers.iter().filter_map(|element| Entry::read(port, element)).collect());
         }
         Ok(Self { snapshot, ranges, has_conditions, entries })
     }

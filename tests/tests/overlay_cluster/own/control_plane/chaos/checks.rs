@@ -58,14 +58,15 @@ pub(super) fn definitions(world: &World) -> Vec<String> {
     for network in &NETWORKS {
         let name = network.name;
         let is_removal = |text: &String| text.contains(name) && text.contains("has removed the network");
-        let holders = world.systems().filter(|(_, system)| system.way_of(network).is_some());
-        let (stale, holders): (Vec<_>, Vec<_>) =
-            holders.partition(|(_, system)| problems(system).iter().any(is_removal));
-        for (machine, _) in stale.iter().filter(|(machine, _)| !machine.was_outside || !holders.is_empty()) {
+        let hosts_with_network = world.systems().filter(|(_, system)| system.way_of(network).is_some());
+        let (stale, hosts_with_network): (Vec<_>, Vec<_>) =
+            hosts_with_network.partition(|(_, system)| problems(system).iter().any(is_removal));
+        for (machine, _) in stale.iter().filter(|(machine, _)| !machine.was_outside || !hosts_with_network.is_empty()) {
             found.push(format!("{} has lost {name} by another host's removal", machine.name));
         }
 
-        let ways: BTreeSet<usize> = holders.iter().filter_map(|(_, system)| system.way_of(network)).collect();
+        let ways: BTreeSet<usize> =
+            hosts_with_network.iter().filter_map(|(_, system)| system.way_of(network)).collect();
         let mut offered = BTreeSet::new();
         for (machine, system) in world.systems() {
             if system.way_of(network).is_some() {
@@ -100,7 +101,7 @@ pub(super) fn is_told_to_remove(system: &System, network: &str) -> bool {
 
 /// Checks that no address exists twice, and no kernel has an entry for a container that does not exist.
 pub(super) fn tables(world: &World) -> Vec<String> {
-    let (mut found, mut owners) = (Vec::new(), BTreeMap::new());
+    let (mut found, mut holders) = (Vec::new(), BTreeMap::new());
     let mut macs = BTreeSet::from(["00:00:00:00:00:00".to_owned()]);
     let hosts = world.systems().map(|(machine, system)| (machine.name.as_str(), system.json("ip -j address")));
     let containers = world.containers().map(|one| (one.sandbox.name(), one.sandbox.json("ip -j address")));
@@ -108,7 +109,7 @@ pub(super) fn tables(world: &World) -> Vec<String> {
         for link in array(&links) {
             macs.insert(text(&link["address"]));
             for address in array(&link["addr_info"]).filter(|address| address["scope"] == "global") {
-                let other = owners.insert(text(&address["local"]), name).filter(|other| *other != name);
+                let other = holders.insert(text(&address["local"]), name).filter(|other| *other != name);
                 found.extend(other.map(|other| format!("{name} and {other} have {}", address["local"])));
             }
         }
@@ -119,7 +120,7 @@ pub(super) fn tables(world: &World) -> Vec<String> {
         let stale_neighbours = array(&neighbours).filter(|entry| {
             let is_written =
                 entry.get("extern_learn").is_some() || array(&entry["state"]).any(|state| state == "PERMANENT");
-            is_written && !owners.contains_key(&text(&entry["dst"])) && !text(&entry["dst"]).starts_with("fe80")
+            is_written && !holders.contains_key(&text(&entry["dst"])) && !text(&entry["dst"]).starts_with("fe80")
         });
         let stale_entries =
             array(&entries).filter(|entry| entry["dst"].is_string() && !macs.contains(&text(&entry["mac"])));
