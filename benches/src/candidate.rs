@@ -54,9 +54,9 @@ pub struct Candidate {
     pub network: Network,
 }
 
-/// An endpoint.
+/// The sandbox and the number of an endpoint.
 #[derive(Debug, Clone)]
-pub struct Endpoint {
+pub struct NumberedSandbox {
     /// The endpoint's number, from 0, from which the container id is derived.
     pub number: usize,
     /// The path of the endpoint's network namespace.
@@ -96,7 +96,7 @@ impl Candidate {
 
     /// Returns the processes that run `verb`. `previous` is the result of ADD.
     #[must_use]
-    pub fn operation(&self, verb: Verb, endpoint: &Endpoint, previous: Option<&str>) -> Operation {
+    pub fn operation(&self, verb: Verb, endpoint: &NumberedSandbox, previous: Option<&str>) -> Operation {
         if self.implementation == Implementation::Minimum {
             let invocation = self.invocation(self.path.clone(), Path::new("/"), verb, endpoint);
             return Operation { steps: vec![(invocation, None)], previous: None, pass_results: false };
@@ -124,7 +124,13 @@ impl Candidate {
     }
 
     /// Returns the process of one plugin, without standard input.
-    pub(crate) fn invocation(&self, program: PathBuf, path: &Path, verb: Verb, endpoint: &Endpoint) -> Invocation {
+    pub(crate) fn invocation(
+        &self,
+        program: PathBuf,
+        path: &Path,
+        verb: Verb,
+        endpoint: &NumberedSandbox,
+    ) -> Invocation {
         let mut environment = vec![
             (String::from("CNI_COMMAND"), verb.as_str().to_owned()),
             (String::from("CNI_PATH"), path.display().to_string()),

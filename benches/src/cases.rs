@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
 
-use crate::candidate::{Candidate, Endpoint, Verb};
+use crate::candidate::{Candidate, NumberedSandbox, Verb};
 use crate::host::Host;
 use crate::network::{Chain, Implementation, Network};
 use crate::operation::Operation;
@@ -178,20 +178,23 @@ impl Case {
 
 impl Setup {
     /// Returns the numbers the next `count` endpoints. They use the last sandboxes of the host.
-    fn endpoints(&mut self, count: usize) -> Vec<Endpoint> {
+    fn endpoints(&mut self, count: usize) -> Vec<NumberedSandbox> {
         let sandboxes = self.host.sandboxes();
         let first = self.next;
         self.next += count;
         let free = &sandboxes[sandboxes.len() - count..];
-        free.iter().enumerate().map(|(at, sandbox)| Endpoint { number: first + at, sandbox: sandbox.clone() }).collect()
+        free.iter()
+            .enumerate()
+            .map(|(at, sandbox)| NumberedSandbox { number: first + at, sandbox: sandbox.clone() })
+            .collect()
     }
 
     /// Attaches endpoints that are not measured.
     fn fill(&mut self, count: usize) -> Result<()> {
-        let endpoints: Vec<Endpoint> = self.host.sandboxes()[..count]
+        let endpoints: Vec<NumberedSandbox> = self.host.sandboxes()[..count]
             .iter()
             .enumerate()
-            .map(|(number, sandbox)| Endpoint { number, sandbox: sandbox.clone() })
+            .map(|(number, sandbox)| NumberedSandbox { number, sandbox: sandbox.clone() })
             .collect();
         self.next = count;
         let additions: Vec<_> =

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use crate::candidate::{Candidate, Endpoint, Verb};
+use crate::candidate::{Candidate, NumberedSandbox, Verb};
 use crate::cases::Paths;
 use crate::host::Host;
 use crate::network::{Chain, Implementation, Network};
@@ -179,7 +179,7 @@ pub fn count(candidate: &Candidate, measurements: &[Measurement]) -> Result<Vec<
 /// Calls `run` for each plugin of each verb. It must return the plugin's standard output.
 fn run_verbs(
     candidate: &Candidate,
-    endpoint: &Endpoint,
+    endpoint: &NumberedSandbox,
     verbs: &[Verb],
     mut run: impl FnMut(Verb, &Invocation) -> Result<String>,
 ) -> Result<()> {
@@ -199,7 +199,7 @@ fn host_with_endpoint(candidate: &Candidate) -> Result<(Host, PathBuf)> {
     let host = Host::new(2)?;
     candidate.prepare(&host)?;
     let sandbox = |number: usize| host.sandboxes()[number].clone();
-    let present = candidate.operation(Verb::Add, &Endpoint { number: 0, sandbox: sandbox(0) }, None);
+    let present = candidate.operation(Verb::Add, &NumberedSandbox { number: 0, sandbox: sandbox(0) }, None);
     host.run(move || present.run())??;
     let other = sandbox(1);
     Ok((host, other))
@@ -210,7 +210,7 @@ fn count_verbs(candidate: &Candidate, measurements: &[Measurement], sandbox: &Pa
     verbs.retain(|verb| candidate.can(*verb));
     let mut all: Vec<Counts> = verbs.iter().map(|verb| Counts::zero(candidate, *verb)).collect();
     for (measurement, number) in measurements.iter().zip(1..) {
-        let endpoint = Endpoint { number, sandbox: sandbox.to_owned() };
+        let endpoint = NumberedSandbox { number, sandbox: sandbox.to_owned() };
         run_verbs(candidate, &endpoint, &verbs, |verb, plugin| {
             let counts = all.iter_mut().find(|counts| counts.verb == verb).context("a verb that is not counted")?;
             counts.measure(*measurement, plugin)

@@ -10,7 +10,7 @@ use nix::libc::{NLM_F_ACK, NLM_F_REQUEST, RTM_SETLINK};
 use nix::net::if_::if_nametoindex;
 use serde_json::json;
 
-use crate::candidate::{Candidate, Endpoint, Verb};
+use crate::candidate::{Candidate, NumberedSandbox, Verb};
 use crate::cases::Paths;
 use crate::host::Host;
 use crate::network::{Chain, Implementation, Network};
@@ -28,7 +28,7 @@ pub(crate) struct Site {
     pub(crate) host: Host,
     outside: Host,
     /// The endpoints to disconnect at the end, which also stops the resolver.
-    connected: Vec<(Candidate, Endpoint)>,
+    connected: Vec<(Candidate, NumberedSandbox)>,
 }
 
 /// Compares all set-ups, and returns a table. `netavark` is a shell command.
@@ -86,7 +86,7 @@ impl Site {
         let candidate =
             Candidate { implementation, path: path.to_owned(), network: Network { chain, ..Network::plain() } };
         for (number, sandbox) in self.host.sandboxes().iter().enumerate() {
-            let endpoint = Endpoint { number, sandbox: sandbox.clone() };
+            let endpoint = NumberedSandbox { number, sandbox: sandbox.clone() };
             let add = candidate.operation(Verb::Add, &endpoint, None);
             self.host.run(move || add.run())??;
             self.connected.push((candidate.clone(), endpoint));

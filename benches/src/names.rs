@@ -12,7 +12,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::candidate::{Candidate, Endpoint, Verb};
+use crate::candidate::{Candidate, NumberedSandbox, Verb};
 use crate::cases::{Paths, Row};
 use crate::host::Host;
 use crate::network::{Chain, Implementation, Network};
@@ -46,7 +46,7 @@ const HOSTS_DIRECTORY: &str = "/run/cnm-dns/hosts/bench";
 struct Container {
     host: Host,
     candidate: Candidate,
-    endpoint: Endpoint,
+    endpoint: NumberedSandbox,
 }
 
 /// The measurement for one row of the report.
@@ -109,7 +109,7 @@ impl Container {
         let network = Network { chain, ..Network::plain() };
         let candidate = Candidate { implementation: Implementation::Ours, path: plugins.to_owned(), network };
         let host = Host::new(1).context("make a host")?;
-        let endpoint = Endpoint { number: 0, sandbox: host.sandboxes()[0].clone() };
+        let endpoint = NumberedSandbox { number: 0, sandbox: host.sandboxes()[0].clone() };
         let add = candidate.operation(Verb::Add, &endpoint, None);
         host.run(move || add.run())??;
         Ok(Self { host, candidate, endpoint })

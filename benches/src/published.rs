@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use crate::candidate::{Candidate, Endpoint, Verb};
+use crate::candidate::{Candidate, NumberedSandbox, Verb};
 use crate::cases::{Paths, Row};
 use crate::host::Host;
 use crate::network::{Implementation, Network};
@@ -137,7 +137,7 @@ impl Setup {
     fn new(candidate: Candidate, ports: usize) -> Result<Self> {
         let host = Host::new(2)?;
         candidate.prepare(&host)?;
-        let endpoint = Endpoint { number: 0, sandbox: host.sandboxes()[SERVER].clone() };
+        let endpoint = NumberedSandbox { number: 0, sandbox: host.sandboxes()[SERVER].clone() };
         let attach = candidate.operation(Verb::Add, &endpoint, None);
         let result = host.run(move || attach.run())??.output;
         let previous = serde_json::from_str(&result).context("the bridge's result")?;
@@ -159,7 +159,7 @@ impl Setup {
 
     /// Returns the call of portmap for a container. `address` is given for other containers than the measured one.
     fn operation(&self, verb: Verb, number: usize, address: Option<Ipv4Addr>) -> Operation {
-        let endpoint = Endpoint { number, sandbox: self.host.sandboxes()[SERVER].clone() };
+        let endpoint = NumberedSandbox { number, sandbox: self.host.sandboxes()[SERVER].clone() };
         let mut previous = self.previous.clone();
         if let Some(address) = address {
             previous["ips"][0]["address"] = json!(format!("{address}/16"));

@@ -36,7 +36,7 @@ mod topology;
 pub mod trace;
 
 pub use calls::call::{Call, RunningCall};
-pub use calls::chain::{Attachment, Chain};
+pub use calls::chain::{Chain, RuntimeArguments};
 pub use calls::conf::Conf;
 pub use calls::fault::Fault;
 pub use calls::kill_point::{KillPoint, SystemCalls};

@@ -12,9 +12,9 @@ pub struct Chain {
     plugins: Option<Plugins>,
 }
 
-/// The parameters of one attachment.
+/// What a runtime passes to the plugins for one attachment.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Attachment {
+pub struct RuntimeArguments {
     /// `CNI_CONTAINERID`.
     pub container: String,
     /// `CNI_IFNAME`.
@@ -27,7 +27,7 @@ pub struct Attachment {
     pub capabilities: Value,
 }
 
-impl Attachment {
+impl RuntimeArguments {
     /// Returns a copy with an empty `CNI_NETNS`: most runtimes call DEL after the container has ended.
     #[must_use]
     pub fn without_namespace(&self) -> Self {
@@ -101,7 +101,14 @@ impl Chain {
 
     /// Calls one plugin for an attachment.
     #[track_caller]
-    fn call(&self, host: &Host, verb: &str, plugin: &Value, at: &Attachment, previous: Option<&Value>) -> Outcome {
+    fn call(
+        &self,
+        host: &Host,
+        verb: &str,
+        plugin: &Value,
+        at: &RuntimeArguments,
+        previous: Option<&Value>,
+    ) -> Outcome {
         let declared = plugin["capabilities"].as_object().into_iter().flatten();
         let wanted = declared.filter(|(_, wanted)| **wanted == Value::Bool(true)).map(|(name, _)| name);
         let given: Map<String, Value> =
@@ -120,7 +127,7 @@ impl Chain {
     /// # Errors
     /// Returns the outcome of the plugin that failed. A runtime then calls [`Chain::del`] without a result.
     #[track_caller]
-    pub fn add(&self, host: &Host, at: &Attachment) -> Result<Value, Outcome> {
+    pub fn add(&self, host: &Host, at: &RuntimeArguments) -> Result<Value, Outcome> {
         let mut result = None;
         for plugin in self.plugins() {
             let outcome = self.call(host, "ADD", &plugin, at, result.as_ref());
@@ -137,7 +144,7 @@ impl Chain {
     /// # Errors
     /// Returns the outcome of the plugin that failed.
     #[track_caller]
-    pub fn check(&self, host: &Host, at: &Attachment, result: &Value) -> Result<(), Outcome> {
+    pub fn check(&self, host: &Host, at: &RuntimeArguments, result: &Value) -> Result<(), Outcome> {
         self.plugins()
             .iter()
             .try_for_each(|plugin| expect_silent_success(self.call(host, "CHECK", plugin, at, Some(result))))
@@ -148,7 +155,7 @@ impl Chain {
     /// # Errors
     /// Returns the outcome of the plugin that failed.
     #[track_caller]
-    pub fn del(&self, host: &Host, at: &Attachment, result: Option<&Value>) -> Result<(), Outcome> {
+    pub fn del(&self, host: &Host, at: &RuntimeArguments, result: Option<&Value>) -> Result<(), Outcome> {
         self.plugins()
             .iter()
             .rev()

@@ -13,7 +13,7 @@ use std::thread;
 use ipnet::IpNet;
 use serde_json::{Value, json};
 
-use crate::{AddResult, Attachment, Chain, Host, Outcome, Plugins, Sandbox, UPLINK};
+use crate::{AddResult, Chain, Host, Outcome, Plugins, RuntimeArguments, Sandbox, UPLINK};
 pub use networks::{all_networks, first_port};
 pub use questions::Answers;
 pub use server::{NamedServer, ask, ask_patiently};
@@ -31,7 +31,7 @@ pub struct Container {
     chain: Chain,
     /// The host port that is forwarded to the container, if the network publishes ports.
     port: Option<u16>,
-    at: Attachment,
+    at: RuntimeArguments,
     result: Value,
     sandbox: Sandbox,
     server: NamedServer,
@@ -117,7 +117,7 @@ fn connect_one(host: &Host, chain: &Chain, letter: char, plugins: &Plugins) -> R
         networks::first_port(chain.name()) + u16::try_from(letter.to_digit(36).unwrap_or_default()).unwrap_or_default();
     let mappings =
         ["tcp", "udp"].map(|protocol| json!({ "hostPort": port, "containerPort": PORT, "protocol": protocol }));
-    let at = Attachment {
+    let at = RuntimeArguments {
         container: name.clone(),
         ifname: "eth0".into(),
         netns: sandbox.path().into(),

@@ -22,7 +22,7 @@ use system::lock::lock_endpoint;
 
 use crate::cache::Attachment;
 use crate::configuration::{NetworkConfig, Plugin};
-use crate::endpoint::{Endpoint, LinkState, Locator, NetnsState, is_path_of_process};
+use crate::endpoint::{EndpointState, LinkState, Locator, NetnsState, is_path_of_process};
 use crate::plugin_chain::{PluginChain, network_of};
 use crate::plugin_choice::PluginOrigin;
 use crate::plugin_kind::PluginKind;
@@ -153,7 +153,7 @@ struct ChainRepair<'a> {
     runtime: &'a Runtime,
     chain: PluginChain<'a>,
     attachment: &'a Attachment,
-    endpoint: &'a Endpoint,
+    endpoint: &'a EndpointState,
     mode: RepairMode,
     /// Whether the plugins must leave the container's network namespace alone.
     is_host_only: bool,

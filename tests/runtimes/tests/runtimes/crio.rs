@@ -1,7 +1,7 @@
 //! The calls of CRI-O: VERSION for each file, CHECK after ADD and after a restart, DEL with the cached result, STATUS,
 //! and GC with `null`.
 
-use cnm_tests::{Attachment, Chain, Host};
+use cnm_tests::{Chain, Host, RuntimeArguments};
 use serde_json::{Value, json};
 
 /// CRI-O's default network, with more plugins.
@@ -26,11 +26,11 @@ fn network(version: &str) -> Chain {
 }
 
 /// Returns the attachment of a pod. Its id consists of 64 times `digit`.
-fn pod(digit: char, netns: &str) -> Attachment {
+fn pod(digit: char, netns: &str) -> RuntimeArguments {
     let id: String = std::iter::repeat_n(digit, 64).collect();
     // This is the burst that CRI-O writes if there is no limit.
     let burst = 4_294_967_295_u64 * 8 - 1;
-    Attachment {
+    RuntimeArguments {
         args: format!(
             "IgnoreUnknown=1;K8S_POD_NAMESPACE=default;K8S_POD_NAME=web;K8S_POD_INFRA_CONTAINER_ID={id};K8S_POD_UID=u-{digit}"
         ),
@@ -47,7 +47,7 @@ fn pod(digit: char, netns: &str) -> Attachment {
 }
 
 #[track_caller]
-fn add(host: &Host, chain: &Chain, at: &Attachment) -> Value {
+fn add(host: &Host, chain: &Chain, at: &RuntimeArguments) -> Value {
     chain.add(host, at).unwrap_or_else(|outcome| panic!("ADD: {}{}", outcome.stdout, outcome.stderr))
 }
 

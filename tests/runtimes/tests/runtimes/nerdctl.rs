@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use cnm_tests::{Attachment, Chain, Host, OUTSIDE, Running, Sandbox, UPLINK};
+use cnm_tests::{Chain, Host, OUTSIDE, Running, RuntimeArguments, Sandbox, UPLINK};
 use serde_json::{Value, json};
 
 use crate::assert_answers;
@@ -46,9 +46,9 @@ fn process(sandbox: &Sandbox) -> (Running, String) {
 }
 
 /// Returns an attachment with a published port. The keys of `portMappings` are spelled as go-cni writes them.
-fn attachment(netns: &str, ifname: &str) -> Attachment {
+fn attachment(netns: &str, ifname: &str) -> RuntimeArguments {
     let mapping = |protocol: &str| json!({ "HostPort": 8080, "ContainerPort": 80, "Protocol": protocol, "HostIP": "" });
-    Attachment {
+    RuntimeArguments {
         container: CONTAINER.into(),
         ifname: ifname.into(),
         netns: netns.into(),
@@ -59,15 +59,15 @@ fn attachment(netns: &str, ifname: &str) -> Attachment {
 
 /// Returns the hook createRuntime: DEL without a namespace, then ADD.
 #[track_caller]
-fn attach(host: &Host, chain: &Chain, at: &Attachment) -> Value {
+fn attach(host: &Host, chain: &Chain, at: &RuntimeArguments) -> Value {
     chain.del(host, &at.without_namespace(), None).expect("DEL before ADD");
     chain.add(host, at).unwrap_or_else(|outcome| panic!("ADD: {}{}", outcome.stdout, outcome.stderr))
 }
 
 /// The hook postStop: DEL without a namespace and arguments.
 #[track_caller]
-fn detach(host: &Host, chain: &Chain, at: &Attachment, result: &Value) {
-    let after = Attachment { args: String::new(), ..at.without_namespace() };
+fn detach(host: &Host, chain: &Chain, at: &RuntimeArguments, result: &Value) {
+    let after = RuntimeArguments { args: String::new(), ..at.without_namespace() };
     chain.del(host, &after, Some(result)).unwrap_or_else(|outcome| panic!("DEL: {}{}", outcome.stdout, outcome.stderr));
 }
 
@@ -121,7 +121,7 @@ mod own {
         let sandbox = host.sandbox("web");
         let (container, netns) = process(&sandbox);
         let attachments =
-            ["eth0", "eth1"].map(|ifname| Attachment { capabilities: json!({}), ..attachment(&netns, ifname) });
+            ["eth0", "eth1"].map(|ifname| RuntimeArguments { capabilities: json!({}), ..attachment(&netns, ifname) });
         let results: Vec<Value> = thread::scope(|scope| {
             let calls = chains.iter().zip(&attachments).map(|(chain, at)| scope.spawn(|| attach(&host, chain, at)));
             let calls: Vec<_> = calls.collect();
@@ -197,7 +197,7 @@ mod own {
             .iter()
             .zip([&chain, &chain, &other])
             .map(|(sandbox, chain)| {
-                let at = Attachment {
+                let at = RuntimeArguments {
                     container: format!("default-{}", sandbox.name()),
                     capabilities: json!({}),
                     ..attachment(sandbox.path(), "eth0")

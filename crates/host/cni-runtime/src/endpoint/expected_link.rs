@@ -14,7 +14,7 @@
 //! 3. `find_relocated` searches the other namespaces for the saved MAC address.
 //! 4. `record_missing_link` handles the case that no link was found.
 //!
-//! Each step reports its findings as an [`Endpoint`]. Three of its fields matter most:
+//! Each step reports its findings as an [`EndpointState`]. Three of its fields matter most:
 //!
 //! - `netns` is the path that a later DEL gets as `CNI_NETNS`. DEL deletes the link named `CNI_IFNAME` in that
 //!   namespace. If that link could belong to another container, the path is left empty.
@@ -26,7 +26,7 @@ use linux::Linux;
 use model::{Kernel, KernelError, Link, LinkKind, LinkName, Mac, Netns, OwnerTag};
 
 use super::namespace::NetnsSnapshot;
-use super::{Endpoint, LinkState, is_path_of_process, saved_veths};
+use super::{EndpointState, LinkState, is_path_of_process, saved_veths};
 use crate::cache::Attachment;
 use crate::configuration::saved_plugin_kinds;
 
@@ -63,13 +63,13 @@ impl<'a> ExpectedLink<'a> {
         }
     }
 
-    /// Searches `namespace` for the link whose alias identifies this attachment, and returns it as an `Endpoint`.
-    pub(super) fn find_marked(&self, namespace: &NetnsSnapshot) -> Option<Endpoint> {
+    /// Searches `namespace` for the link whose alias identifies this attachment, and returns it as an `EndpointState`.
+    pub(super) fn find_marked(&self, namespace: &NetnsSnapshot) -> Option<EndpointState> {
         // Accept only a namespace that has an id (nsid) on this host. cnm's ADD assigns an nsid to every container's
         // namespace, so this excludes none of this host's containers. It does exclude the containers of a nested host,
         // like a kind node, whose own cnm may use the same link names and aliases.
         let link = namespace.links.iter().find(|link| namespace.id.is_some() && self.has_mark(link))?;
-        Some(namespace.endpoint(LinkState::Marked, Some(link)))
+        Some(namespace.endpoint_state(LinkState::Marked, Some(link)))
     }
 
     /// Searches `at_saved_path`, the namespace at the path `attachment.netns`, for a link that resembles ADD's saved
@@ -81,7 +81,7 @@ impl<'a> ExpectedLink<'a> {
         &self,
         kernel: &mut Linux,
         at_saved_path: &NetnsSnapshot,
-    ) -> Result<Option<Endpoint>, KernelError> {
+    ) -> Result<Option<EndpointState>, KernelError> {
         let is_named_netns = !is_path_of_process(&at_saved_path.path);
         let mut partial_match = None;
         for link in &at_saved_path.links {
@@ -102,7 +102,7 @@ impl<'a> ExpectedLink<'a> {
             let has_mac_and_ip = self.has_mac(link) && has_ip_address;
             let is_certain = has_mac_and_ip || (has_mac_and_name && (has_identifying_address || has_no_addresses));
             if is_certain {
-                return Ok(Some(at_saved_path.endpoint(LinkState::Foreign, Some(link))));
+                return Ok(Some(at_saved_path.endpoint_state(LinkState::Foreign, Some(link))));
             }
             // The link matches ADD's saved result only in part, so it may belong to another container. Keep the
             // namespace's path, which lets DEL delete the link, only if both conditions hold:
@@ -110,7 +110,7 @@ impl<'a> ExpectedLink<'a> {
             // - A saved IP address or the saved MAC address identifies the link.
             let netns =
                 if is_named_netns && has_identifying_address { at_saved_path.path.clone() } else { String::new() };
-            partial_match = Some(Endpoint { netns, ..at_saved_path.endpoint(LinkState::Foreign, None) });
+            partial_match = Some(EndpointState { netns, ..at_saved_path.endpoint_state(LinkState::Foreign, None) });
         }
         Ok(partial_match)
     }
@@ -135,7 +135,7 @@ impl<'a> ExpectedLink<'a> {
     ///
     /// That happens if the container has moved its link, if the path is deleted, or if the path exists only in the
     /// runtime's mount namespace.
-    pub(super) fn find_relocated(&self, namespace: &NetnsSnapshot) -> Option<Endpoint> {
+    pub(super) fn find_relocated(&self, namespace: &NetnsSnapshot) -> Option<EndpointState> {
         let path = &self.attachment.netns;
         // A link with the saved MAC address normally needs one of the saved IP addresses, too, to count as a match. The
         // MAC address alone is enough if the saved path is private to the runtime's mount namespace, as with Apptainer,
@@ -153,7 +153,7 @@ impl<'a> ExpectedLink<'a> {
         namespace.links.iter().filter(|link| self.has_mac(link)).find(is_candidate)?;
         // A matching link exists, but it may belong to a newer container that has got the same addresses. DEL must not
         // delete such a link, so return the endpoint with an empty namespace path.
-        Some(Endpoint { netns: String::new(), ..namespace.endpoint(LinkState::Foreign, None) })
+        Some(EndpointState { netns: String::new(), ..namespace.endpoint_state(LinkState::Foreign, None) })
     }
 
     /// Records in `endpoint` that the container's link was not found in any namespace. `at_saved_path` is the namespace
@@ -161,8 +161,8 @@ impl<'a> ExpectedLink<'a> {
     pub(super) fn record_missing_link(
         &self,
         at_saved_path: Option<&NetnsSnapshot>,
-        mut endpoint: Endpoint,
-    ) -> Endpoint {
+        mut endpoint: EndpointState,
+    ) -> EndpointState {
         // Another project's plugin may create no link at all, as for a DPDK device. So report a missing link only if
         // ADD's result has a MAC or IP address, and one of these conditions holds:
         // - The network has a plugin that always creates a link (`needs_link`).

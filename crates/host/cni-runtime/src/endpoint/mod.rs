@@ -60,7 +60,7 @@ pub enum LinkState {
 
 /// The current state of a saved attachment in the kernel: its network namespace and its link.
 #[derive(Debug, Clone)]
-pub struct Endpoint {
+pub struct EndpointState {
     /// Whether the container's network namespace exists.
     pub netns_state: NetnsState,
     /// The path to pass to the plugins as `CNI_NETNS`. Empty if the path that ADD got may now lead to another
@@ -118,10 +118,10 @@ impl Locator {
 
     /// Like [`Locator::try_locate`], but if the search fails, returns an endpoint that is in use and has a
     /// [foreign](LinkState::Foreign) link, so that the caller leaves the container alone.
-    pub fn locate(&self, attachment: &Attachment) -> Endpoint {
+    pub fn locate(&self, attachment: &Attachment) -> EndpointState {
         self.try_locate(attachment).unwrap_or_else(|_| {
             let has_netns = named_netns::is_namespace(Path::new(&attachment.netns));
-            Endpoint::unexamined(attachment, if has_netns { NetnsState::Exists } else { NetnsState::Unknown })
+            EndpointState::unexamined(attachment, if has_netns { NetnsState::Exists } else { NetnsState::Unknown })
         })
     }
 
@@ -129,7 +129,7 @@ impl Locator {
     ///
     /// # Errors
     /// If a namespace or its links cannot be read. It is then unknown whether the container exists, and whose it is.
-    pub fn try_locate(&self, attachment: &Attachment) -> Result<Endpoint, Error> {
+    pub fn try_locate(&self, attachment: &Attachment) -> Result<EndpointState, Error> {
         let at_saved_path = Sandbox::open(&attachment.netns);
         let netns_state = match &at_saved_path {
             Err(SandboxError::Unreadable(error)) if is_failed_read(error) => {
@@ -139,7 +139,7 @@ impl Locator {
             Err(SandboxError::Missing | SandboxError::NotANetns) => NetnsState::Deleted,
             _ => NetnsState::Exists,
         };
-        let unexamined = Endpoint::unexamined(attachment, netns_state);
+        let unexamined = EndpointState::unexamined(attachment, netns_state);
 
         // Do not search for the link if the container is still starting, if ADD has not saved a result yet, or if this
         // user may not open the namespace.
@@ -158,15 +158,15 @@ impl Locator {
         &self,
         attachment: &Attachment,
         at_saved_path: Option<Sandbox>,
-        endpoint: Endpoint,
-    ) -> Result<Endpoint, KernelError> {
+        endpoint: EndpointState,
+    ) -> Result<EndpointState, KernelError> {
         let kernel = &mut Linux::open(at_saved_path)?;
         if let Some(veth) = find_veth(kernel, attachment)? {
             return self.examine_veth(kernel, attachment, veth, endpoint);
         }
         let expected_link = ExpectedLink::from_attachment(attachment);
         if expected_link.needs_no_link {
-            return Ok(Endpoint { link_state: LinkState::NotNeeded, ..endpoint });
+            return Ok(EndpointState { link_state: LinkState::NotNeeded, ..endpoint });
         }
 
         let at_saved_path =
@@ -211,8 +211,8 @@ impl Locator {
         kernel: &mut Linux,
         attachment: &Attachment,
         veth: Link,
-        mut endpoint: Endpoint,
-    ) -> Result<Endpoint, KernelError> {
+        mut endpoint: EndpointState,
+    ) -> Result<EndpointState, KernelError> {
         // For a veth, `parent_netns` is the nsid of the namespace that contains the peer.
         let nsid = veth.parent_netns;
         endpoint.link_state = state_of_veth(&veth, attachment);
@@ -237,7 +237,7 @@ impl Locator {
                 endpoint.link_state = LinkState::Moved;
             }
         }
-        Ok(Endpoint { link: Some((Netns::Host, veth)), ..endpoint })
+        Ok(EndpointState { link: Some((Netns::Host, veth)), ..endpoint })
     }
 
     /// Whether the network namespace with the nsid `id` is alive, rather than being deleted by the kernel.
@@ -268,7 +268,10 @@ impl Locator {
     }
 
     /// Calls `find` for the namespaces of all processes, and returns the first endpoint that it finds.
-    fn search(&self, find: impl Fn(&NetnsSnapshot) -> Option<Endpoint>) -> Result<Option<Endpoint>, KernelError> {
+    fn search(
+        &self,
+        find: impl Fn(&NetnsSnapshot) -> Option<EndpointState>,
+    ) -> Result<Option<EndpointState>, KernelError> {
         let Some(listed) = self.namespaces()?.iter().find(|namespace| find(namespace).is_some()) else {
             return Ok(None);
         };
@@ -282,7 +285,7 @@ impl Locator {
     }
 }
 
-impl Endpoint {
+impl EndpointState {
     /// Returns the endpoint of an attachment whose link was not searched for.
     fn unexamined(attachment: &Attachment, netns_state: NetnsState) -> Self {
         Self {

@@ -5,7 +5,7 @@ use ipnet::IpNet;
 use linux::{Linux, netns_paths_of_processes};
 use model::{Kernel, KernelError, Link, Netns};
 
-use super::{Endpoint, LinkState, NetnsState};
+use super::{EndpointState, LinkState, NetnsState};
 
 /// A snapshot of the links and addresses in a network namespace other than the host's.
 #[derive(Debug)]
@@ -37,13 +37,13 @@ impl NetnsSnapshot {
         Ok(Self { path: path.to_owned(), id: kernel.sandbox_id()?, links, addresses })
     }
 
-    /// Builds the [`Endpoint`] for the container that this network namespace belongs to. `link` is the container's
+    /// Builds the [`EndpointState`] for the container that this network namespace belongs to. `link` is the container's
     /// interface, or `None` if the interface was not found.
     ///
     /// The endpoint is marked as in use even without an interface: the namespace exists, so the container may still be
     /// running. This keeps `cnm prune` from releasing the container's IP addresses.
-    pub(super) fn endpoint(&self, link_state: LinkState, link: Option<&Link>) -> Endpoint {
-        Endpoint {
+    pub(super) fn endpoint_state(&self, link_state: LinkState, link: Option<&Link>) -> EndpointState {
+        EndpointState {
             netns_state: NetnsState::Exists,
             netns: self.path.clone(),
             netns_id: self.id,

@@ -86,13 +86,13 @@ fn change_object(cluster: &mut Cluster, pods: &mut [Pod], generator: &mut Genera
 }
 
 #[derive(Clone, Copy)]
-enum Endpoint<'a> {
+enum Peer<'a> {
     Pod(&'a Pod),
     Node(usize),
     Outside,
 }
 
-impl<'a> Endpoint<'a> {
+impl<'a> Peer<'a> {
     fn namespace(self, cluster: &'a Cluster) -> &'a Namespace {
         match self {
             Self::Pod(pod) => &pod.sandbox,
@@ -123,17 +123,17 @@ impl<'a> Endpoint<'a> {
     }
 }
 
-/// Probes a random port for each pair of endpoints, each address family and each protocol.
+/// Probes a random port for each pair of peers, each address family and each protocol.
 fn compare(cluster: &Cluster, pods: &[Pod], random: &mut Random) {
-    let mut endpoints = vec![Endpoint::Node(0), Endpoint::Node(1), Endpoint::Outside];
-    endpoints.extend(pods.iter().map(Endpoint::Pod));
+    let mut peers = vec![Peer::Node(0), Peer::Node(1), Peer::Outside];
+    peers.extend(pods.iter().map(Peer::Pod));
 
     let mut probes = Vec::new();
-    for (client, server) in endpoints.iter().flat_map(|client| endpoints.iter().map(|server| (*client, *server))) {
+    for (client, server) in peers.iter().flat_map(|client| peers.iter().map(|server| (*client, *server))) {
         if client.addresses() == server.addresses() {
             continue;
         }
-        let is_own_node = matches!((client, server), (Endpoint::Node(node), Endpoint::Pod(pod)) if pod.node == node);
+        let is_own_node = matches!((client, server), (Peer::Node(node), Peer::Pod(pod)) if pod.node == node);
         for (family, address) in server.addresses().into_iter().enumerate() {
             for protocol in PROTOCOLS {
                 let port = random.choose(&PORTS);
@@ -146,5 +146,5 @@ fn compare(cluster: &Cluster, pods: &[Pod], random: &mut Random) {
         }
     }
     eprintln!("{} of {} probes are allowed", probes.iter().filter(|probe| probe.is_allowed).count(), probes.len());
-    assert_probes(&Vec::from_iter(endpoints.iter().map(|endpoint| endpoint.namespace(cluster))), &probes);
+    assert_probes(&Vec::from_iter(peers.iter().map(|peer| peer.namespace(cluster))), &probes);
 }
