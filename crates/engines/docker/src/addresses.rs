@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use vxlan_overlay::Overlay;
 
 use crate::advice::suggest_create_command;
-use crate::clean_up::{disconnect, disconnect_ended, find_attachment, is_docker_endpoint};
+use crate::clean_up::{disconnect, disconnect_ended, find_saved_result, is_docker_endpoint};
 use crate::messages::{AddressRequest, DRIVER, NetworkSettings, PoolRequest};
 use crate::network::{complete_from_api, find_by_subnet};
 use crate::{api, requester};
@@ -136,7 +136,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
 /// If another Docker container has the address.
 fn disconnect_stale_endpoint(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
     let Some(endpoint_id) = host_local::find_container(&network.name, address)? else { return Ok(()) };
-    let Some(endpoint) = find_attachment(runtime, &endpoint_id)? else { return Ok(()) };
+    let Some(endpoint) = find_saved_result(runtime, &endpoint_id)? else { return Ok(()) };
     if !is_docker_endpoint(network, &endpoint) {
         return Ok(());
     }

@@ -10,7 +10,7 @@
 //! 4. After the container has started, `container::update_after_join` restores the interface's other settings, such as
 //!    its routes. The kernel resets these settings whenever an interface moves to another namespace.
 //!
-//! Docker calls a container's connection to a network an *endpoint*. cnm saves each endpoint as an `Attachment`, whose
+//! Docker calls a container's connection to a network an *endpoint*. cnm saves each endpoint as a `SavedResult`, whose
 //! `container_id` is the endpoint's id.
 
 use std::io;
@@ -18,7 +18,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cni_protocol::{Code, Error};
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::Runtime;
 use linux::named_netns;
@@ -39,10 +39,10 @@ const ENDPOINT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the first interface name among `cnm0`, `cnm10`, `cnm20`, … that no attachment in `netns` uses. The driver
 /// chooses only the prefix (`cnm`, `cnm1`, `cnm2`), and Docker appends the 0.
-pub(crate) fn free_ifname(attachments: &[Attachment], netns: &str) -> String {
+pub(crate) fn free_ifname(saved_results: &[SavedResult], netns: &str) -> String {
     let mut name = format!("cnm{IFNAME_SUFFIX}");
     let mut index = 0;
-    while attachments.iter().any(|other| other.netns == netns && other.ifname == name) {
+    while saved_results.iter().any(|other| other.netns == netns && other.ifname == name) {
         index += 1;
         name = format!("cnm{index}{IFNAME_SUFFIX}");
     }
@@ -52,7 +52,7 @@ pub(crate) fn free_ifname(attachments: &[Attachment], netns: &str) -> String {
 /// Runs ADD on a temporary namespace, and moves the new interface to the host, where Docker picks it up. Returns the
 /// response to `Join`.
 ///
-/// `attachment.netns` is the path at which Docker will create the container's namespace. On success, the attachment is
+/// `saved.netns` is the path at which Docker will create the container's namespace. On success, the attachment is
 /// saved with that path.
 ///
 /// # Errors
@@ -61,9 +61,9 @@ pub(crate) fn connect(
     runtime: &Runtime,
     connector: &Connector<'_>,
     network: &NetworkConfig,
-    attachment: &Attachment,
+    saved: &SavedResult,
 ) -> Result<Value, Error> {
-    let Attachment { container_id, ifname, .. } = attachment;
+    let SavedResult { container_id, ifname, .. } = saved;
     let prefix = ifname.strip_suffix(IFNAME_SUFFIX).ok_or_else(|| {
         Error::config(format!("the container's interface cannot have the name {ifname}")).with_details(
             "Docker before version 27 numbers the interfaces itself, so the name must end with 0, like eth0",
@@ -71,7 +71,7 @@ pub(crate) fn connect(
     })?;
 
     let name = temporary_name(container_id);
-    let temporary = Attachment { netns: named_netns::path(&name).to_string_lossy().into_owned(), ..attachment.clone() };
+    let temporary = SavedResult { netns: named_netns::path(&name).to_string_lossy().into_owned(), ..saved.clone() };
     // Save the attachment before creating the namespace. If this process is killed, the module `clean_up` can then find
     // the namespace and remove it.
     runtime.cache.write(&temporary)?;
@@ -82,7 +82,7 @@ pub(crate) fn connect(
     let connected = connector.connect(network, &temporary, |result| {
         let response = move_to_host(&temporary, prefix)?;
         remove_temporary_netns(container_id)?;
-        runtime.cache.write(&Attachment { result: Some(result), ..temporary.clone() }.with_netns(&attachment.netns))?;
+        runtime.cache.write(&SavedResult { result: Some(result), ..temporary.clone() }.with_netns(&saved.netns))?;
         Ok(response)
     });
     // Remove the temporary namespace even if connecting has failed.
@@ -98,11 +98,11 @@ pub(crate) fn connect(
 ///
 /// Docker starts the container without waiting for this function. That works because moving the sockets is much faster
 /// than starting a container.
-pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
-    let Attachment { network, container_id, ifname, netns, .. } = attachment;
+pub(crate) fn move_dns_sockets(runtime: &Runtime, saved: &SavedResult) -> Result<(), Error> {
+    let SavedResult { network, container_id, ifname, netns, .. } = saved;
     let start = Instant::now();
-    // Stop waiting if the saved attachment disappears: Docker deletes the endpoint of a container that cannot start.
-    while start.elapsed() < START_TIMEOUT && runtime.cache.contains(attachment) {
+    // Stop waiting if the saved result disappears: Docker deletes the endpoint of a container that cannot start.
+    while start.elapsed() < START_TIMEOUT && runtime.cache.contains(saved) {
         let is_created = named_netns::wait_for_namespace(Path::new(netns), ENDPOINT_INTERVAL).map_err(|error| {
             Error::new(Code::InvalidNetns, format!("cannot wait for the network namespace {netns}: {error}"))
         })?;
@@ -114,8 +114,8 @@ pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Re
 }
 
 /// Whether an attachment is still in its temporary namespace, which means that `Join` is running or was killed.
-pub(crate) fn is_unfinished(attachment: &Attachment) -> bool {
-    Path::new(&attachment.netns) == named_netns::path(&temporary_name(&attachment.container_id))
+pub(crate) fn is_unfinished(saved: &SavedResult) -> bool {
+    Path::new(&saved.netns) == named_netns::path(&temporary_name(&saved.container_id))
 }
 
 /// Removes the temporary namespace of an endpoint, if it exists.

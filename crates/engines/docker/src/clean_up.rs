@@ -2,14 +2,14 @@
 //! while the driver is unreachable. An *endpoint* is a container's connection to a network.
 //!
 //! Docker sets up an endpoint with two requests, and the driver saves a file for each request:
-//! - For `CreateEndpoint`, it saves the request itself (`saved::endpoint_path`).
+//! - For `CreateEndpoint`, it saves the request itself (`docker_store::endpoint_path`).
 //! - For `Join`, it runs the CNI plugins and saves the CNI attachment. The attachment's `container_id` is Docker's
 //!   endpoint id.
 
 use std::path::Path;
 
 use cni_protocol::Error;
-use cni_runtime::cache::{Attachment, STARTING_UNTIL, attached_to};
+use cni_runtime::cache::{STARTING_UNTIL, SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_chain::detach;
@@ -19,7 +19,7 @@ use linux::named_netns;
 use model::LockMode;
 use networks::engines::multi_engine;
 use networks::remove::prune::{PruneOptions, prune};
-use networks::store::docker as saved;
+use networks::store::docker as docker_store;
 
 use crate::api::{self, NetworkInfo};
 use crate::before_27;
@@ -37,26 +37,26 @@ pub(crate) fn clean_up(runtime: &Runtime) {
 fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
     // `descriptions` returns the configurations of all networks: Docker's, podman's and cnm's own.
     let networks = multi_engine::descriptions(runtime)?;
-    let attachments = runtime.attachments()?;
+    let saved_results = runtime.saved_results()?;
     for network in networks.iter().filter(|network| network.metadata.origin == Origin::Docker) {
         // First disconnect the stopped containers, and then let `prune` remove the network's other stale state. `prune`
         // alone could miss a stopped container: the kernel destroys a deleted namespace with a delay, and until then
         // `prune` treats the container as running.
-        let has_ended = |attachment: &&Attachment| {
+        let has_ended = |saved: &&SavedResult| {
             // Disconnect an endpoint in two cases:
             // - The container's network namespace is deleted.
             // - The driver was killed during Docker's `Join` request. With Docker before version 27, this leaves the
             //   endpoint in a temporary namespace, which `is_unfinished` detects.
-            !named_netns::is_namespace(Path::new(&attachment.netns)) || before_27::is_unfinished(attachment)
+            !named_netns::is_namespace(Path::new(&saved.netns)) || before_27::is_unfinished(saved)
         };
-        let mut ended = attached_to(&attachments, &network.name).filter(has_ended);
-        let disconnected = ended.try_for_each(|attachment| disconnect(runtime, network, attachment));
+        let mut ended = attached_to(&saved_results, &network.name).filter(has_ended);
+        let disconnected = ended.try_for_each(|saved| disconnect(runtime, network, saved));
         if let Err(error) = disconnected.and_then(|()| prune(runtime, &network.name, &PruneOptions::default())) {
             eprintln!("cannot disconnect deleted containers from network {}: {error}", network.name);
         }
         // The driver has saved a file for each `CreateEndpoint` request. Delete that file if the endpoint is not
         // connected, that is, if it has no attachment.
-        saved::delete_endpoints(&network.metadata.id, |id| matches!(find_attachment(runtime, id), Ok(None)))?;
+        docker_store::delete_endpoints(&network.metadata.id, |id| matches!(find_saved_result(runtime, id), Ok(None)))?;
     }
     Ok(())
 }
@@ -64,81 +64,80 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
 /// Disconnects a network's endpoints whose namespaces are deleted. Unlike [`clean_up`], this is safe while Docker
 /// starts containers.
 pub(crate) fn disconnect_ended(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
-    for attachment in runtime.attachments_to(&network.name)? {
+    for saved in runtime.saved_results_of(&network.name)? {
         // Skip containers that are still starting, which the driver marks with the key `STARTING_UNTIL`. Docker before
         // version 27 creates the namespace only after `Join`, so such a container may not have one yet.
-        if is_docker_endpoint(network, &attachment)
-            && !attachment.capabilities.contains_key(STARTING_UNTIL)
-            && !named_netns::is_namespace(Path::new(&attachment.netns))
+        if is_docker_endpoint(network, &saved)
+            && !saved.capabilities.contains_key(STARTING_UNTIL)
+            && !named_netns::is_namespace(Path::new(&saved.netns))
         {
-            disconnect(runtime, network, &attachment)?;
+            disconnect(runtime, network, &saved)?;
         }
     }
     Ok(())
 }
 
-/// Disconnects the network's endpoints that cnm has in `attachments`, but that Docker does not list in `info`. `info`
+/// Disconnects the network's endpoints that cnm has in `saved_results`, but that Docker does not list in `info`. `info`
 /// is the response of Docker's API for this network.
 ///
-/// The caller must read `attachments` before it requests `info`. In the opposite order, a container that starts between
-/// the two steps would be missing from `info`, and would be disconnected.
+/// The caller must read `saved_results` before it requests `info`. In the opposite order, a container that starts
+/// between the two steps would be missing from `info`, and would be disconnected.
 pub(crate) fn disconnect_forgotten(
     runtime: &Runtime,
     network: &NetworkConfig,
-    attachments: &[Attachment],
+    saved_results: &[SavedResult],
     info: &NetworkInfo,
 ) -> Result<(), Error> {
     // Do not trust an empty list: Docker also lists no containers if it cannot read its database.
     if info.containers.is_empty() {
         return Ok(());
     }
-    let is_unlisted = |attachment: &&Attachment| {
-        info.container_name(&attachment.container_id).is_none() && is_docker_endpoint(network, attachment)
-    };
-    attached_to(attachments, &network.name)
+    let is_unlisted =
+        |saved: &&SavedResult| info.container_name(&saved.container_id).is_none() && is_docker_endpoint(network, saved);
+    attached_to(saved_results, &network.name)
         .filter(is_unlisted)
-        .try_for_each(|attachment| disconnect(runtime, network, attachment))
+        .try_for_each(|saved| disconnect(runtime, network, saved))
 }
 
-/// Returns the saved attachment of the endpoint with this id.
+/// Returns the saved result of the endpoint with this id.
 ///
 /// # Errors
-/// If the endpoint has a saved attachment that cannot be read.
-pub(crate) fn find_attachment(runtime: &Runtime, endpoint: &str) -> Result<Option<Attachment>, Error> {
+/// If the endpoint has a saved result that cannot be read.
+pub(crate) fn find_saved_result(runtime: &Runtime, endpoint: &str) -> Result<Option<SavedResult>, Error> {
     find_in_cache(runtime, endpoint, |_| true)
 }
 
-/// Returns the first of a container's saved attachments that `is_wanted` accepts. Fails if the wanted attachment may be
+/// Returns the first of a container's saved results that `is_wanted` accepts. Fails if the wanted attachment may be
 /// in a file that cannot be read. A damaged file is no error, because no later attempt would succeed.
 fn find_in_cache(
     runtime: &Runtime,
     container_id: &str,
-    is_wanted: impl Fn(&Attachment) -> bool,
-) -> Result<Option<Attachment>, Error> {
+    is_wanted: impl Fn(&SavedResult) -> bool,
+) -> Result<Option<SavedResult>, Error> {
     let content = runtime.cache.read_container(container_id)?;
     let completeness = content.check_complete();
-    match content.attachments.into_iter().find(is_wanted) {
-        Some(attachment) => Ok(Some(attachment)),
+    match content.saved_results.into_iter().find(is_wanted) {
+        Some(saved) => Ok(Some(saved)),
         None => completeness.map(|()| None),
     }
 }
 
 /// Whether an attachment was created by Docker rather than by `cnm connect`.
-pub(crate) fn is_docker_endpoint(network: &NetworkConfig, attachment: &Attachment) -> bool {
-    saved::endpoint_path(&network.metadata.id, &attachment.container_id).exists()
+pub(crate) fn is_docker_endpoint(network: &NetworkConfig, saved: &SavedResult) -> bool {
+    docker_store::endpoint_path(&network.metadata.id, &saved.container_id).exists()
 }
 
 /// Disconnects an endpoint for which Docker will not call the driver any more.
-pub(crate) fn disconnect(runtime: &Runtime, network: &NetworkConfig, attachment: &Attachment) -> Result<(), Error> {
-    let _locks = (lock_network(&network.name, LockMode::Exclusive)?, lock(&attachment.netns)?);
+pub(crate) fn disconnect(runtime: &Runtime, network: &NetworkConfig, saved: &SavedResult) -> Result<(), Error> {
+    let _locks = (lock_network(&network.name, LockMode::Exclusive)?, lock(&saved.netns)?);
     // Another process may have disconnected the endpoint during the wait for the locks.
-    let is_same = |current: &Attachment| current.network == attachment.network && current.ifname == attachment.ifname;
-    if let Some(current) = find_in_cache(runtime, &attachment.container_id, is_same)? {
+    let is_same = |current: &SavedResult| current.network == saved.network && current.ifname == saved.ifname;
+    if let Some(current) = find_in_cache(runtime, &saved.container_id, is_same)? {
         detach(runtime, &current)?;
     }
     // Delete the temporary namespace that `Join` uses with Docker before version 27.
-    before_27::remove_temporary_netns(&attachment.container_id)?;
-    saved::delete(&saved::endpoint_path(&network.metadata.id, &attachment.container_id))
+    before_27::remove_temporary_netns(&saved.container_id)?;
+    docker_store::delete(&docker_store::endpoint_path(&network.metadata.id, &saved.container_id))
 }
 
 /// Whether Docker's API confirms that the network does not exist. False if Docker does not respond.

@@ -5,7 +5,7 @@
 //! after it has responded to `Join` (`update_after_join`). If that update is missed, commands like `cnm repair` do it
 //! later (`catch_up`).
 //!
-//! The details are stored in the *attachment*, cnm's saved copy of the arguments and the result of ADD. The
+//! The details are stored in the saved result, cnm's copy of the arguments and the result of ADD. The
 //! attachment's `container_id` is Docker's endpoint id. Until the details are stored, the attachment's `capabilities`
 //! contain the key `STARTING_UNTIL`, which marks the container as still starting.
 
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cni_protocol::Error;
-use cni_runtime::cache::{Attachment, STARTING_UNTIL, attached_to};
+use cni_runtime::cache::{STARTING_UNTIL, SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::{ENGINE_ID, POD_NAME};
 use cni_runtime::endpoint::Locator;
@@ -32,7 +32,7 @@ use networks::store::docker::DOCKERS_PORTS;
 use serde_json::json;
 
 use crate::api::{self, ContainerInfo, NetworkInfo, PortBinding};
-use crate::clean_up::{disconnect_forgotten, find_attachment, is_docker_endpoint};
+use crate::clean_up::{disconnect_forgotten, find_saved_result, is_docker_endpoint};
 use crate::messages::EndpointRequest;
 use crate::{before_27, endpoint, hand_over};
 
@@ -42,13 +42,13 @@ use crate::{before_27, endpoint, hand_over};
 /// # Errors
 /// If Docker does not answer, or a name or port cannot be added.
 pub(crate) fn update_after_join(runtime: &Runtime, request: &EndpointRequest) -> Result<(), Error> {
-    let Some(attachment) = find_attachment(runtime, &request.id)? else { return Ok(()) };
+    let Some(saved) = find_saved_result(runtime, &request.id)? else { return Ok(()) };
     // Make cnm's DNS resolver listen in the container's network namespace. Only Docker before version 27 needs this: it
     // creates that namespace after `Join`, so the resolver has opened its sockets in a temporary namespace.
-    let moved = before_27::move_dns_sockets(runtime, &attachment);
-    hand_over::wait_for_interface(runtime, &attachment);
+    let moved = before_27::move_dns_sockets(runtime, &saved);
+    hand_over::wait_for_interface(runtime, &saved);
 
-    let is_selected = |attachment: &Attachment| attachment.container_id == request.id;
+    let is_selected = |saved: &SavedResult| saved.container_id == request.id;
     update_attachments(runtime, &endpoint::read_network(runtime, request)?, is_selected, api::LONG_TIMEOUT).and(moved)
 }
 
@@ -61,13 +61,13 @@ pub enum Containers {
     All,
 }
 
-/// Updates the saved attachments with the containers' names and ports from Docker's API. Commands like `cnm status` and
+/// Updates the saved results with the containers' names and ports from Docker's API. Commands like `cnm status` and
 /// `cnm repair` call this first.
 ///
 /// Errors are only printed, because dockerd may be stopped while its containers run.
 pub fn catch_up(runtime: &Runtime, containers: Containers) {
     let is_selected =
-        |attachment: &Attachment| containers == Containers::All || attachment.capabilities.contains_key(STARTING_UNTIL);
+        |saved: &SavedResult| containers == Containers::All || saved.capabilities.contains_key(STARTING_UNTIL);
     // `descriptions` returns the configurations of all networks, whether Docker, podman or `cnm` has created them.
     let networks = multi_engine::descriptions(runtime).unwrap_or_default();
     for network in networks.iter().filter(|network| network.metadata.origin == Origin::Docker) {
@@ -85,37 +85,34 @@ pub fn catch_up(runtime: &Runtime, containers: Containers) {
 fn update_attachments(
     runtime: &Runtime,
     network: &NetworkConfig,
-    is_selected: impl Fn(&Attachment) -> bool,
+    is_selected: impl Fn(&SavedResult) -> bool,
     timeout: Duration,
 ) -> Result<(), Error> {
-    let attachments = runtime.attachments()?;
+    let saved_results = runtime.saved_results()?;
     // Skip the attachments that `cnm connect` has created. Docker's API has no information about them.
-    let selected = attached_to(&attachments, &network.name)
-        .filter(|attachment| is_selected(attachment) && is_docker_endpoint(network, attachment));
-    let selected: Vec<&Attachment> = selected.collect();
+    let selected = attached_to(&saved_results, &network.name)
+        .filter(|saved| is_selected(saved) && is_docker_endpoint(network, saved));
+    let selected: Vec<&SavedResult> = selected.collect();
     if selected.is_empty() {
         return Ok(());
     }
 
     let Some(info) = api::network(&network.metadata.id, timeout)? else { return Ok(()) };
     // Disconnect stale endpoints first, because they may hold the ports that a new container publishes.
-    let disconnected = disconnect_forgotten(runtime, network, &attachments, &info);
-    selected
-        .into_iter()
-        .try_for_each(|attachment| update_attachment(runtime, attachment, &info, timeout))
-        .and(disconnected)
+    let disconnected = disconnect_forgotten(runtime, network, &saved_results, &info);
+    selected.into_iter().try_for_each(|saved| update_attachment(runtime, saved, &info, timeout)).and(disconnected)
 }
 
 /// Fetches the names and ports of an attachment's container from Docker's API, and passes them to the plugins.
 fn update_attachment(
     runtime: &Runtime,
-    listed_attachment: &Attachment,
+    listed: &SavedResult,
     network: &NetworkInfo,
     timeout: Duration,
 ) -> Result<(), Error> {
-    let Some(name) = network.container_name(&listed_attachment.container_id) else { return Ok(()) };
+    let Some(name) = network.container_name(&listed.container_id) else { return Ok(()) };
     let Some(container) = api::container(name, timeout)? else { return Ok(()) };
-    match apply_container_info(runtime, listed_attachment, &container) {
+    match apply_container_info(runtime, listed, &container) {
         // Ignore the error if the container has already exited, because its interface may be gone.
         Err(_) if !api::container(name, timeout)?.is_some_and(|container| container.state.running) => Ok(()),
         applied => applied,
@@ -124,58 +121,53 @@ fn update_attachment(
 
 /// Updates an attachment with the container's names and ports, and lets the plugins apply any change.
 ///
-/// `listed_attachment` was read without a lock and may be outdated, so this function reads the attachment again.
-fn apply_container_info(
-    runtime: &Runtime,
-    listed_attachment: &Attachment,
-    container: &ContainerInfo,
-) -> Result<(), Error> {
+/// `listed` was read without a lock and may be outdated, so this function reads the attachment again.
+fn apply_container_info(runtime: &Runtime, listed: &SavedResult, container: &ContainerInfo) -> Result<(), Error> {
     // Keep Docker's request `DeleteEndpoint` from disconnecting the container during this update. Its handler takes the
     // same two locks. Lock the network as well as the network namespace, because the namespace cannot be locked if it
     // has already been deleted.
-    let _locks = (lock_network(&listed_attachment.network, LockMode::Shared)?, lock(&listed_attachment.netns)?);
+    let _locks = (lock_network(&listed.network, LockMode::Shared)?, lock(&listed.netns)?);
     // The container may have been disconnected while this process waited for the locks.
-    let Some(mut saved_attachment) = find_attachment(runtime, &listed_attachment.container_id)? else { return Ok(()) };
-    let handed_over = hand_over::finish(runtime, &mut saved_attachment);
-    let mut attachment = saved_attachment.clone();
-    copy_container_info(&mut attachment, container);
+    let Some(mut before) = find_saved_result(runtime, &listed.container_id)? else { return Ok(()) };
+    let handed_over = hand_over::finish(runtime, &mut before);
+    let mut saved = before.clone();
+    copy_container_info(&mut saved, container);
 
     // Save the container's id and name in `host-local`, so that the container gets its addresses back after a
     // restart.
     let mut identity = Identity::new(&container.id, container.name.trim_start_matches('/'));
     identity.has_restart_policy = container.has_restart_policy();
-    let remembered = host_local::set_holder(&attachment.network, attachment.ips(), &identity);
-    if attachment == saved_attachment {
+    let remembered = host_local::set_holder(&saved.network, saved.ips(), &identity);
+    if saved == before {
         return handed_over.and(remembered);
     }
 
     // A repair calls the plugins with the updated attachment, so they add the missing names and ports.
-    let repaired = repair(runtime, &Locator::default(), &attachment, RepairMode::Everything)
+    let repaired = repair(runtime, &Locator::default(), &saved, RepairMode::Everything)
         .and_then(|report| if report.errors.is_empty() { Ok(()) } else { Err(join_errors(&report.errors)) });
-    let repaired = repaired.and(add_link_local_addresses(&attachment, container));
+    let repaired = repaired.and(add_link_local_addresses(&saved, container));
     // Save the attachment only after the plugins have run, because saving removes the key `STARTING_UNTIL` from the
     // file. That key shows `cnm check` that this update is unfinished. `cnm check` waits for an unfinished update, or
     // repeats the update if this process has been killed.
-    runtime.cache.write(&attachment).and(handed_over).and(repaired).and(remembered)
+    runtime.cache.write(&saved).and(handed_over).and(repaired).and(remembered)
 }
 
 /// Adds the addresses from `docker run --link-local-ip` to the container's interface. Docker adds them, too, but an
 /// interface loses its IPv6 addresses if the driver must bring it down to rename it.
-fn add_link_local_addresses(attachment: &Attachment, container: &ContainerInfo) -> Result<(), Error> {
-    let endpoints =
-        container.network_settings.networks.values().filter(|endpoint| endpoint.id == attachment.container_id);
+fn add_link_local_addresses(saved: &SavedResult, container: &ContainerInfo) -> Result<(), Error> {
+    let endpoints = container.network_settings.networks.values().filter(|endpoint| endpoint.id == saved.container_id);
     let changes = endpoints.flat_map(|endpoint| &endpoint.requested.link_local).map(|address| {
         // The link-local subnets are 169.254.0.0/16 and fe80::/64.
         let net = IpNet::new_assert(*address, if address.is_ipv4() { 16 } else { 64 });
         let address = if address.is_ipv6() { Address::without_dad(net) } else { Address::with_dad(net) };
-        Change::AddAddress(LinkName::Name(attachment.ifname.clone()), address)
+        Change::AddAddress(LinkName::Name(saved.ifname.clone()), address)
     });
     let changes: Vec<Change> = changes.collect();
     if changes.is_empty() {
         return Ok(());
     }
 
-    let results = Sandbox::at(&attachment.netns).open()?.apply(Netns::Sandbox, &changes);
+    let results = Sandbox::at(&saved.netns).open()?.apply(Netns::Sandbox, &changes);
     // Ignore EEXIST: Docker or an earlier update may have added the address.
     let error = results.into_iter().filter_map(Result::err).find(|error| error.errno != EEXIST);
     error.map_or(Ok(()), |error| Err(error.into()))
@@ -183,22 +175,22 @@ fn add_link_local_addresses(attachment: &Attachment, container: &ContainerInfo) 
 
 /// Copies a container's id, names and ports from Docker's API response into the attachment's `CNI_ARGS` and
 /// capabilities.
-pub(crate) fn copy_container_info(attachment: &mut Attachment, container: &ContainerInfo) {
+pub(crate) fn copy_container_info(saved: &mut SavedResult, container: &ContainerInfo) {
     let name = container.name.trim_start_matches('/');
-    attachment.args = [("IgnoreUnknown", "1"), (POD_NAME, name), (ENGINE_ID, &container.id)]
+    saved.args = [("IgnoreUnknown", "1"), (POD_NAME, name), (ENGINE_ID, &container.id)]
         .map(|(key, value)| (key.into(), value.into()))
         .into();
 
     let settings = &container.network_settings;
-    let endpoints = settings.networks.values().filter(|endpoint| endpoint.id == attachment.container_id);
+    let endpoints = settings.networks.values().filter(|endpoint| endpoint.id == saved.container_id);
     let names: Vec<&String> =
         endpoints.flat_map(|endpoint| endpoint.dns_names.iter().chain(&endpoint.aliases)).collect();
     let (cluster_ports, local_ports): (Vec<_>, Vec<_>) =
         to_port_mappings(&settings.ports).into_iter().partition(works_on_all_hosts);
 
-    let capabilities = &mut attachment.capabilities;
+    let capabilities = &mut saved.capabilities;
     capabilities.remove(STARTING_UNTIL);
-    capabilities.insert("aliases".into(), json!({&attachment.network: names}));
+    capabilities.insert("aliases".into(), json!({&saved.network: names}));
     capabilities.insert(PORT_MAPPINGS.into(), json!(cluster_ports));
     // `local_ports` are the ports that cnm's routing mesh (`ingress`) cannot publish, such as UDP ports. Docker
     // publishes them itself, on this host only. They are saved only for `cnm graph` to show; no plugin receives them.

@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use cni_protocol::{Code, Error};
-use cni_runtime::cache::{Attachment, Object, STARTING_UNTIL, unix_time};
+use cni_runtime::cache::{Object, STARTING_UNTIL, SavedResult, unix_time};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_chain::detach;
 use cni_runtime::runtime::{Runtime, lock_network};
@@ -23,13 +23,13 @@ use linux::named_netns;
 use model::{LockMode, Mac};
 use networks::connect::attach::Connector;
 use networks::connect::endpoint_options::{IFNAME, SYSCTLS, with_sysctls};
-use networks::store::docker::{self as saved, DockerNetwork, GATEWAY_ONLY, IPV4_ONLY, START_TIMEOUT};
+use networks::store::docker::{self as docker_store, DockerNetwork, GATEWAY_ONLY, IPV4_ONLY, START_TIMEOUT};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::addresses::{release_placeholder, reserve_placeholder};
 use crate::before_27;
-use crate::clean_up::find_attachment;
+use crate::clean_up::find_saved_result;
 use crate::hand_over::{self, HANDED_OVER};
 use crate::messages::{DRIVER, EndpointRequest, Interface};
 
@@ -55,7 +55,7 @@ pub(crate) fn create(request: &EndpointRequest) -> Result<Value, Error> {
         ifname: request.options.get(IFNAME).and_then(Value::as_str).map(str::to_owned),
         sysctls: request.options.get(SYSCTLS).and_then(Value::as_str).map(str::to_owned),
     };
-    saved::write(&endpoint_file(request), &json!(endpoint))?;
+    docker_store::write(&endpoint_file(request), &json!(endpoint))?;
 
     // Return the MAC address only if the driver chose it: Docker rejects a response that repeats Docker's own value.
     Ok(derived_mac.map_or_else(|| json!({}), |mac| json!({"Interface": {"MacAddress": mac}})))
@@ -71,10 +71,14 @@ pub(crate) fn create(request: &EndpointRequest) -> Result<Value, Error> {
 pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
     let network = read_network(runtime, request)?;
     let netns = &request.sandbox_key;
-    let SavedEndpoint { addresses, mac, ifname, sysctls } = saved::read(&endpoint_file(request))?.ok_or_else(|| {
-        Error::new(Code::UnknownContainer, format!("{DRIVER} has no saved addresses for the endpoint {}", request.id))
+    let SavedEndpoint { addresses, mac, ifname, sysctls } =
+        docker_store::read(&endpoint_file(request))?.ok_or_else(|| {
+            Error::new(
+                Code::UnknownContainer,
+                format!("{DRIVER} has no saved addresses for the endpoint {}", request.id),
+            )
             .with_details("start or connect the container again, so that Docker creates a new endpoint")
-    })?;
+        })?;
 
     // Let the plugin `tuning` set the endpoint's sysctls. Docker sets them only since version 27, and a repair must be
     // able to restore them.
@@ -88,7 +92,7 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
     // exclusively, so that no other container takes them in between.
     let mut connector = Connector::lock(runtime, &network.name, LockMode::Exclusive, netns)?;
     // `docker rm --link` makes all endpoints of a container leave and join again, without deleting them.
-    let earlier = connector.attachments.iter().find(|attachment| attachment.container_id == request.id).cloned();
+    let earlier = connector.saved_results.iter().find(|saved| saved.container_id == request.id).cloned();
     if let Some(earlier) = earlier {
         connector.remove_stale(&earlier)?;
     }
@@ -97,11 +101,11 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
     let has_sandbox = named_netns::is_namespace(Path::new(netns));
     let ifname = match ifname {
         Some(ifname) => ifname,
-        None if has_sandbox => hand_over::free_ifname(&connector.attachments, netns)?,
-        None => before_27::free_ifname(&connector.attachments, netns),
+        None if has_sandbox => hand_over::free_ifname(&connector.saved_results, netns)?,
+        None => before_27::free_ifname(&connector.saved_results, netns),
     };
     cni_protocol::validate_ifname(&ifname)?;
-    let attachment = Attachment {
+    let saved = SavedResult {
         network: network.name.clone(),
         container_id: request.id.clone(),
         ifname,
@@ -123,14 +127,14 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
             // Before version 27, Docker chooses the right name, and the routes are restored with the DNS names.
             (HANDED_OVER.into(), json!(!has_sandbox)),
         ]),
-        ..Attachment::default()
+        ..SavedResult::default()
     };
 
     addresses.iter().try_for_each(|address| release_placeholder(runtime, &network, *address))?;
     let connected = if has_sandbox {
-        hand_over::connect(&connector, &network, &attachment)
+        hand_over::connect(&connector, &network, &saved)
     } else {
-        before_27::connect(runtime, &connector, &network, &attachment)
+        before_27::connect(runtime, &connector, &network, &saved)
     };
     if connected.is_err() {
         reserve_again(runtime, &network, addresses);
@@ -143,11 +147,11 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
 /// Docker 28 sends this call after it has moved the interface, and waits for the response before it starts the
 /// container's process. Earlier versions may omit the call, so `container::update_after_join` does the same work.
 pub(crate) fn finish_join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
-    if let Some(listed) = find_attachment(runtime, &request.id)?.filter(hand_over::is_pending) {
+    if let Some(listed) = find_saved_result(runtime, &request.id)?.filter(hand_over::is_pending) {
         let _locks = (lock_network(&listed.network, LockMode::Shared)?, lock(&listed.netns)?);
         // Another process may have changed the attachment during the wait for the locks.
-        if let Some(mut attachment) = find_attachment(runtime, &request.id)? {
-            hand_over::finish(runtime, &mut attachment)?;
+        if let Some(mut saved) = find_saved_result(runtime, &request.id)? {
+            hand_over::finish(runtime, &mut saved)?;
         }
     }
     Ok(json!({}))
@@ -162,23 +166,23 @@ pub(crate) fn delete(runtime: &Runtime, request: &EndpointRequest) -> Result<Val
     // `Join` has saved the CNI configuration and the arguments of ADD.
     let network = read_network(runtime, request).inspect_err(|error| eprintln!("{error}")).ok();
     let _network_lock = network.as_ref().map(|network| lock_network(&network.name, LockMode::Exclusive)).transpose()?;
-    if let Some(attachment) = find_attachment(runtime, endpoint_id)? {
-        let _sandbox_lock = lock(&attachment.netns)?;
-        detach(runtime, &attachment)?;
-        if let Err(error) = hand_over::delete_source_rules(&attachment) {
+    if let Some(saved) = find_saved_result(runtime, endpoint_id)? {
+        let _sandbox_lock = lock(&saved.netns)?;
+        detach(runtime, &saved)?;
+        if let Err(error) = hand_over::delete_source_rules(&saved) {
             eprintln!("warning: a routing rule may remain in the container: {error}");
         }
         if let Some(network) = &network {
-            reserve_again(runtime, network, attachment.ips());
+            reserve_again(runtime, network, saved.ips());
         }
     }
     before_27::remove_temporary_netns(endpoint_id)?;
-    saved::delete(&endpoint_file(request)).map(|()| json!({}))
+    docker_store::delete(&endpoint_file(request)).map(|()| json!({}))
 }
 
 /// Returns the path of the file in which a request's endpoint is saved.
 fn endpoint_file(request: &EndpointRequest) -> PathBuf {
-    saved::endpoint_path(&request.network_id, &request.id)
+    docker_store::endpoint_path(&request.network_id, &request.id)
 }
 
 /// Keeps a container's addresses reserved after DEL or a failed ADD has freed them. They are reserved under a made-up
@@ -202,7 +206,8 @@ fn reserve_again(runtime: &Runtime, network: &NetworkConfig, addresses: impl Int
 /// the network's first container.
 pub(crate) fn read_network(runtime: &Runtime, request: &EndpointRequest) -> Result<NetworkConfig, Error> {
     let id = &request.network_id;
-    let network = saved::read::<DockerNetwork>(&saved::path(id))?.filter(|network| network.name.is_some());
+    let network =
+        docker_store::read::<DockerNetwork>(&docker_store::path(id))?.filter(|network| network.name.is_some());
     let missing = || {
         Error::new(Code::InvalidConfig, format!("the driver {DRIVER} has no saved settings for the network {id}"))
             .with_details("remove the network with `docker network rm`, and create it again")

@@ -13,7 +13,7 @@ use std::slice;
 use std::time::Duration;
 
 use cni_protocol::{Code, Error};
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::plugin_chain::join_errors;
@@ -27,7 +27,7 @@ use networks::connect::attach::{Connector, order_gateways};
 use serde_json::{Value, json};
 use system::wait::wait_until;
 
-/// The key in `Attachment::capabilities` that says whether the hand-over is finished. No plugin receives it.
+/// The key in `SavedResult::capabilities` that says whether the hand-over is finished. No plugin receives it.
 pub(crate) const HANDED_OVER: &str = "dockerHandedOver";
 /// The prefix of the driver's interface names. It is not `eth`, because Docker assigns `eth0`, `eth1`, … itself.
 const IFNAME_PREFIX: &str = "cnm";
@@ -39,13 +39,13 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(10);
 const MOVE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the first of `cnm0`, `cnm1`, … that is free in the network namespace `netns`.
-pub(crate) fn free_ifname(attachments: &[Attachment], netns: &str) -> Result<String, Error> {
+pub(crate) fn free_ifname(saved_results: &[SavedResult], netns: &str) -> Result<String, Error> {
     let mut number = 0;
     loop {
         let name = format!("{IFNAME_PREFIX}{number}");
         // An interface may still have the name that Docker has chosen.
         let is_promised =
-            attachments.iter().any(|other| other.netns == netns && other.ifname == name && is_pending(other));
+            saved_results.iter().any(|other| other.netns == netns && other.ifname == name && is_pending(other));
         if !is_promised && !Sandbox::at(netns).has_interface(&name)? {
             return Ok(name);
         }
@@ -58,15 +58,11 @@ pub(crate) fn free_ifname(attachments: &[Attachment], netns: &str) -> Result<Str
 ///
 /// # Errors
 /// If any step fails. The completed steps are then undone.
-pub(crate) fn connect(
-    connector: &Connector<'_>,
-    network: &NetworkConfig,
-    attachment: &Attachment,
-) -> Result<Value, Error> {
-    let others = connector.attachments.iter().filter(|other| other.netns == attachment.netns);
+pub(crate) fn connect(connector: &Connector<'_>, network: &NetworkConfig, saved: &SavedResult) -> Result<Value, Error> {
+    let others = connector.saved_results.iter().filter(|other| other.netns == saved.netns);
     let other_names: Vec<&str> = others.map(|other| other.ifname.as_str()).collect();
-    let prefix = choose_prefix(&attachment.ifname, &other_names);
-    connector.connect(network, attachment, |_| move_to_host(attachment, prefix))
+    let prefix = choose_prefix(&saved.ifname, &other_names);
+    connector.connect(network, saved, |_| move_to_host(saved, prefix))
 }
 
 /// Returns the prefix from which Docker makes the interface's name by appending a number, normally 0. `other_names` are
@@ -89,60 +85,60 @@ pub(crate) fn temporary_name(endpoint: &str) -> String {
 
 /// Moves the interface of an attachment to the host. Returns the response to `Join`, which makes Docker move the
 /// interface into the container, and give it a name that starts with `prefix`.
-pub(crate) fn move_to_host(attachment: &Attachment, prefix: &str) -> Result<Value, Error> {
-    let mut kernel = Sandbox::at(&attachment.netns).open()?;
-    let link = kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))?;
+pub(crate) fn move_to_host(saved: &SavedResult, prefix: &str) -> Result<Value, Error> {
+    let mut kernel = Sandbox::at(&saved.netns).open()?;
+    let link = kernel.link(Netns::Sandbox, &LinkName::Name(saved.ifname.clone()))?;
     let link = link.ok_or_else(|| {
-        Error::internal(format!("the CNI plugins have not created the interface {}", attachment.ifname))
+        Error::internal(format!("the CNI plugins have not created the interface {}", saved.ifname))
             .with_details("this is a bug in cnm, please report it")
     })?;
 
-    let name = temporary_name(&attachment.container_id);
+    let name = temporary_name(&saved.container_id);
     kernel.move_link(Netns::Sandbox, link.index, &name)?;
     Ok(json!({"InterfaceName": {"SrcName": name, "DstPrefix": prefix}}))
 }
 
 /// Whether an attachment's interface waits for [`finish`].
-pub(crate) fn is_pending(attachment: &Attachment) -> bool {
-    attachment.capabilities.get(HANDED_OVER).and_then(Value::as_bool) == Some(false)
+pub(crate) fn is_pending(saved: &SavedResult) -> bool {
+    saved.capabilities.get(HANDED_OVER).and_then(Value::as_bool) == Some(false)
 }
 
 /// Waits until Docker has moved a pending interface into the container, or has deleted the endpoint.
-pub(crate) fn wait_for_interface(runtime: &Runtime, attachment: &Attachment) {
-    if is_pending(attachment) {
+pub(crate) fn wait_for_interface(runtime: &Runtime, saved: &SavedResult) {
+    if is_pending(saved) {
         // Poll, because no single event reports both outcomes. An error ends the wait, and `finish` reports it.
         wait_until(MOVE_TIMEOUT, MOVE_INTERVAL, || {
-            !runtime.cache.contains(attachment) || !matches!(find_interface(attachment), Ok(None))
+            !runtime.cache.contains(saved) || !matches!(find_interface(saved), Ok(None))
         });
     }
 }
 
 /// Gives a pending interface its name, routes and sysctls back, and saves the attachment. Does nothing while Docker has
 /// not moved the interface. The caller must hold the locks of the network and of the network namespace.
-pub(crate) fn finish(runtime: &Runtime, attachment: &mut Attachment) -> Result<(), Error> {
-    if !is_pending(attachment) {
+pub(crate) fn finish(runtime: &Runtime, saved: &mut SavedResult) -> Result<(), Error> {
+    if !is_pending(saved) {
         return Ok(());
     }
-    let Some(link) = find_interface(attachment)? else { return Ok(()) };
-    if link.name != attachment.ifname {
-        rename(attachment, &link)?;
+    let Some(link) = find_interface(saved)? else { return Ok(()) };
+    if link.name != saved.ifname {
+        rename(saved, &link)?;
     }
 
-    let report = repair(runtime, &Locator::default(), attachment, RepairMode::Differences)?;
+    let report = repair(runtime, &Locator::default(), saved, RepairMode::Differences)?;
     if !report.errors.is_empty() {
         return Err(join_errors(&report.errors));
     }
-    order_gateways(attachment, &runtime.attachments()?)?;
+    order_gateways(saved, &runtime.saved_results()?)?;
 
-    attachment.capabilities.insert(HANDED_OVER.into(), json!(true));
-    runtime.cache.write(attachment)
+    saved.capabilities.insert(HANDED_OVER.into(), json!(true));
+    runtime.cache.write(saved)
 }
 
 /// Finds the container's end of an attachment's veth pair, if it is in the container and up. Bringing the interface up
 /// is Docker's last change.
-fn find_interface(attachment: &Attachment) -> Result<Option<Link>, Error> {
-    let mut kernel = Sandbox::at(&attachment.netns).open()?;
-    let Some(veth) = kernel.link(Netns::Host, &LinkName::Name(attachment.owner().host_link()))? else {
+fn find_interface(saved: &SavedResult) -> Result<Option<Link>, Error> {
+    let mut kernel = Sandbox::at(&saved.netns).open()?;
+    let Some(veth) = kernel.link(Netns::Host, &LinkName::Name(saved.owner().host_link()))? else {
         return Ok(None);
     };
     let link = kernel.link(Netns::Sandbox, &LinkName::Index(veth.parent))?;
@@ -151,8 +147,8 @@ fn find_interface(attachment: &Attachment) -> Result<Option<Link>, Error> {
 
 /// Gives the container's interface `link` the name in its attachment. The name that Docker has chosen stays as an
 /// altname, by which `docker stats` and `docker network disconnect` find the interface.
-fn rename(attachment: &Attachment, link: &Link) -> Result<(), Error> {
-    let Attachment { netns, ifname, .. } = attachment;
+fn rename(saved: &SavedResult, link: &Link) -> Result<(), Error> {
+    let SavedResult { netns, ifname, .. } = saved;
     let mut kernel = Sandbox::at(netns).open()?;
     let mut apply =
         |changes: &[Change]| -> Result<(), KernelError> { kernel.apply(Netns::Sandbox, changes).into_iter().collect() };
@@ -175,13 +171,13 @@ fn rename(attachment: &Attachment, link: &Link) -> Result<(), Error> {
 
 /// Deletes the routing rules for a disconnected container's addresses. DEL finds these rules by the addresses of the
 /// interface, but Docker has already moved the interface out of the container.
-pub(crate) fn delete_source_rules(attachment: &Attachment) -> Result<(), Error> {
-    if !named_netns::is_namespace(Path::new(&attachment.netns)) {
+pub(crate) fn delete_source_rules(saved: &SavedResult) -> Result<(), Error> {
+    if !named_netns::is_namespace(Path::new(&saved.netns)) {
         return Ok(());
     }
-    let mut kernel = Sandbox::at(&attachment.netns).open()?;
+    let mut kernel = Sandbox::at(&saved.netns).open()?;
     let mut rules = kernel.source_rules()?;
-    rules.retain(|rule| attachment.ips().any(|address| address == rule.source));
+    rules.retain(|rule| saved.ips().any(|address| address == rule.source));
     let changes: Vec<Change> = rules.into_iter().map(Change::DeleteSourceRule).collect();
     Ok(kernel.apply(Netns::Sandbox, &changes).into_iter().collect::<Result<(), _>>()?)
 }

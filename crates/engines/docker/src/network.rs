@@ -25,7 +25,7 @@ use networks::create::checks::{check_bridge, check_bursts, check_configuration, 
 use networks::engines::multi_engine;
 use networks::new_network::NewNetwork;
 use networks::remove::{IfInUse, remove_network};
-use networks::store::docker::{self as saved, DockerNetwork};
+use networks::store::docker::{self as docker_store, DockerNetwork};
 use networks::{ingress, store};
 use serde_json::{Value, json};
 use system::wait::try_wait_until;
@@ -97,7 +97,7 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
 
 /// Whether an existing Docker network with this driver uses one of `subnets`.
 fn is_any_used_by_docker(subnets: &[IpNet]) -> Result<bool, Error> {
-    for (_, network) in saved::read_all() {
+    for (_, network) in docker_store::read_all() {
         match network {
             Ok(network) if network.subnets.iter().any(|subnet| subnets.contains(subnet)) => return Ok(true),
             Err(error) if error.code == Code::Io => return Err(error),
@@ -125,7 +125,7 @@ fn find_overlay_with<'a>(networks: &'a [NetworkConfig], subnets: &[IpNet]) -> Op
 /// If Docker does not report the name, the network conflicts with another one, or its links cannot be created. The
 /// driver then tries again when the first container starts, and at that point the user sees the error.
 pub(crate) fn announce(runtime: &Runtime, request: &NetworkRequest) -> Result<(), Error> {
-    let Some(network) = saved::read::<DockerNetwork>(&saved::path(&request.id))? else { return Ok(()) };
+    let Some(network) = docker_store::read::<DockerNetwork>(&docker_store::path(&request.id))? else { return Ok(()) };
     // Poll, because Docker does not notify the driver when it has finished creating the network.
     try_wait_until(CREATION_TIME, CREATION_INTERVAL, || {
         Ok::<_, Error>(!network.file().exists() || api::network(&network.id, api::TIMEOUT)?.is_some())
@@ -147,9 +147,9 @@ pub(crate) fn announce(runtime: &Runtime, request: &NetworkRequest) -> Result<()
 /// If the same overlay is also a network of `cnm` or podman on this host, the overlay remains, and the namespaces stay
 /// connected.
 pub(crate) fn delete(runtime: &Runtime, request: &NetworkRequest) -> Result<Value, Error> {
-    let file = saved::path(&request.id);
+    let file = docker_store::path(&request.id);
     let _lock = runtime.lock_configurations()?;
-    match saved::read::<DockerNetwork>(&file) {
+    match docker_store::read::<DockerNetwork>(&file) {
         Ok(Some(network)) => remove(runtime, &network)?,
         Ok(None) => {}
         // The file may be intact, and a later clean-up needs it.
@@ -158,23 +158,23 @@ pub(crate) fn delete(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
         }
         Err(error) => {
             eprintln!("{error}; deleting this file; run `cnm prune` to remove the network's stale state");
-            if let Some(network) = recover_from_attachments(runtime, &request.id)? {
+            if let Some(network) = recover_from_saved_results(runtime, &request.id)? {
                 remove_forgotten(runtime, &network)?;
             }
-            saved::delete_endpoints(&request.id, |_| true)?;
-            saved::delete(&file)?;
+            docker_store::delete_endpoints(&request.id, |_| true)?;
+            docker_store::delete(&file)?;
         }
     }
     Ok(json!({}))
 }
 
-/// Recovers the configuration of the network `id`, whose file is damaged. Each saved attachment contains a copy of its
+/// Recovers the configuration of the network `id`, whose file is damaged. Each saved result contains a copy of its
 /// network's configuration.
-fn recover_from_attachments(runtime: &Runtime, id: &str) -> Result<Option<NetworkConfig>, Error> {
-    let attachments = runtime.attachments()?;
-    let mut networks = attachments.iter().filter_map(|attachment| network_of(runtime, attachment).ok());
+fn recover_from_saved_results(runtime: &Runtime, id: &str) -> Result<Option<NetworkConfig>, Error> {
+    let saved_results = runtime.saved_results()?;
+    let mut networks = saved_results.iter().filter_map(|saved| network_of(runtime, saved).ok());
     let network = networks.find(|network| network.metadata.id == id);
-    Ok(network.map(|network| NetworkConfig { file: saved::path(id), ..network }))
+    Ok(network.map(|network| NetworkConfig { file: docker_store::path(id), ..network }))
 }
 
 /// Removes a Docker network from this host, and deletes the file with its saved settings.
@@ -184,18 +184,18 @@ fn remove(runtime: &Runtime, network: &DockerNetwork) -> Result<(), Error> {
     if network.name.is_some() {
         remove_forgotten(runtime, &network.to_cni(&runtime.config_dir)?)?;
     }
-    saved::delete(&network.file())
+    docker_store::delete(&network.file())
 }
 
 /// Removes a network that Docker has deleted, and the stale state of its endpoints.
 pub fn remove_forgotten(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
-    let attachments = runtime.attachments()?;
+    let saved_results = runtime.saved_results()?;
     // If the same overlay is also a network of `cnm` or podman on this host, disconnect only Docker's containers.
     let is_shared = multi_engine::other_engine(runtime, network)?.is_some();
-    attached_to(&attachments, &network.name)
-        .filter(|attachment| !is_shared || is_docker_endpoint(network, attachment))
-        .try_for_each(|attachment| disconnect(runtime, network, attachment))?;
-    saved::delete_endpoints(&network.metadata.id, |_| true)?;
+    attached_to(&saved_results, &network.name)
+        .filter(|saved| !is_shared || is_docker_endpoint(network, saved))
+        .try_for_each(|saved| disconnect(runtime, network, saved))?;
+    docker_store::delete_endpoints(&network.metadata.id, |_| true)?;
     remove_network(runtime, network, IfInUse::Refuse).map(drop)
 }
 
@@ -207,7 +207,7 @@ fn forget_deleted_networks(runtime: &Runtime) {
         let created = fs::metadata(file).and_then(|file| file.modified());
         created.is_ok_and(|time| !SystemTime::now().duration_since(time).is_ok_and(|age| age < CREATION_TIME))
     };
-    for (file, network) in saved::read_all() {
+    for (file, network) in docker_store::read_all() {
         if let Ok(network) = network
             && (network.name.is_some() || is_old(&file))
             && matches!(api::network(&network.id, api::TIMEOUT), Ok(None))
@@ -225,7 +225,7 @@ fn forget_deleted_networks(runtime: &Runtime) {
 /// describe the wanted network, so `None` could be wrong.
 pub(crate) fn find_by_subnet(subnet: IpNet) -> Result<Option<DockerNetwork>, Error> {
     let mut damaged = None;
-    for (file, network) in saved::read_all() {
+    for (file, network) in docker_store::read_all() {
         match network {
             Ok(network) if network.subnets.contains(&subnet) => return Ok(Some(network)),
             Ok(_) => {}
@@ -258,7 +258,7 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
     }
     let info = api::network(&network.id, api::TIMEOUT)?;
     let _lock = runtime.lock_configurations()?;
-    if let Some(saved) = saved::read::<DockerNetwork>(&network.file())?.filter(|saved| saved.name.is_some()) {
+    if let Some(saved) = docker_store::read::<DockerNetwork>(&network.file())?.filter(|saved| saved.name.is_some()) {
         // Another driver process has saved the network's name while this process waited for the lock.
         return saved.to_cni(&runtime.config_dir);
     }
@@ -322,8 +322,10 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
 /// `docker network create`. They also lack it if a cnm version before 0.4.0 created the network, and no container has
 /// used the network since.
 pub fn learn_names(runtime: &Runtime, is_wanted: impl Fn(&str) -> bool) {
-    let unnamed =
-        saved::read_all().into_iter().filter_map(|(_, network)| network.ok()).filter(|network| network.name.is_none());
+    let unnamed = docker_store::read_all()
+        .into_iter()
+        .filter_map(|(_, network)| network.ok())
+        .filter(|network| network.name.is_none());
     for network in unnamed {
         if api::network(&network.id, api::TIMEOUT).is_ok_and(|info| info.is_some_and(|info| is_wanted(&info.name))) {
             let _ = complete_from_api(runtime, network);

@@ -4,7 +4,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::{container, hand_over, http, requester};
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::Runtime;
 use host_local::Identity;
@@ -57,10 +57,10 @@ fn a_container_has_the_names_and_ports_that_docker_reports() {
             },
         },
     });
-    let mut attachment = Attachment { network: "shop".into(), container_id: "2".into(), ..Attachment::default() };
-    container::copy_container_info(&mut attachment, &super::parse(&container).unwrap());
-    assert_eq!(cni_runtime::container::name(&attachment), Some("web"));
-    assert_eq!(cni_runtime::container::engine_id(&attachment), Some("77f2a2"));
+    let mut saved = SavedResult { network: "shop".into(), container_id: "2".into(), ..SavedResult::default() };
+    container::copy_container_info(&mut saved, &super::parse(&container).unwrap());
+    assert_eq!(cni_runtime::container::name(&saved), Some("web"));
+    assert_eq!(cni_runtime::container::engine_id(&saved), Some("77f2a2"));
     let expected = json!({
         "aliases": {"shop": ["web", "www", "77f2a2"]},
         "portMappings": [
@@ -72,7 +72,7 @@ fn a_container_has_the_names_and_ports_that_docker_reports() {
             {"containerPort": 90, "hostIP": "127.0.0.1", "hostPort": 9000, "protocol": "tcp"},
         ],
     });
-    assert_eq!(json!(attachment.capabilities), expected);
+    assert_eq!(json!(saved.capabilities), expected);
 }
 
 #[test]

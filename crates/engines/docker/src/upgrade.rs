@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use cni_protocol::{Code, Error};
-use cni_runtime::cache::{Attachment, attached_to};
+use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::Origin;
 use cni_runtime::runtime::Runtime;
@@ -24,7 +24,7 @@ const FIRST_AFFECTED_VERSION: u32 = 28;
 /// An endpoint that an earlier release has connected.
 struct OldEndpoint<'a> {
     network: &'a NetworkConfig,
-    attachment: &'a Attachment,
+    saved: &'a SavedResult,
 }
 
 /// Returns a warning, with its remedy, for each running container that can crash dockerd.
@@ -39,13 +39,13 @@ pub fn find_live_restore_risks(runtime: &Runtime) -> Result<Vec<Error>, Error> {
         return Ok(Vec::new());
     }
 
-    let attachments = runtime.attachments()?;
+    let saved_results = runtime.saved_results()?;
     let mut endpoints_by_netns: BTreeMap<&str, Vec<OldEndpoint<'_>>> = BTreeMap::new();
     for network in &networks {
-        for attachment in attached_to(&attachments, &network.name) {
-            if !attachment.capabilities.contains_key(HANDED_OVER) && is_docker_endpoint(network, attachment) {
-                let endpoints = endpoints_by_netns.entry(attachment.netns.as_str()).or_default();
-                endpoints.push(OldEndpoint { network, attachment });
+        for saved in attached_to(&saved_results, &network.name) {
+            if !saved.capabilities.contains_key(HANDED_OVER) && is_docker_endpoint(network, saved) {
+                let endpoints = endpoints_by_netns.entry(saved.netns.as_str()).or_default();
+                endpoints.push(OldEndpoint { network, saved });
             }
         }
     }
@@ -70,15 +70,15 @@ pub fn find_live_restore_risks(runtime: &Runtime) -> Result<Vec<Error>, Error> {
 
 /// Returns the warning for the container that has these `endpoints`, or `None` if it cannot crash dockerd.
 fn examine_container(daemon: &api::DaemonInfo, endpoints: &[OldEndpoint<'_>]) -> Result<Option<Error>, Error> {
-    let OldEndpoint { network, attachment } = &endpoints[0];
+    let OldEndpoint { network, saved } = &endpoints[0];
     let Some(info) = api::network(&network.metadata.id, api::TIMEOUT)? else { return Ok(None) };
-    let Some(name) = info.container_name(&attachment.container_id) else { return Ok(None) };
+    let Some(name) = info.container_name(&saved.container_id) else { return Ok(None) };
     let Some(container) = api::container(name, api::TIMEOUT)? else { return Ok(None) };
 
     // Docker knows none of a container's unnamed interfaces before a live restore, and one of them afterwards. It knows
     // all interfaces of a container that it has started before version 27.
     let interfaces = api::interfaces(&container.id)?;
-    let known_count = endpoints.iter().filter(|endpoint| interfaces.contains(&endpoint.attachment.ifname)).count();
+    let known_count = endpoints.iter().filter(|endpoint| interfaces.contains(&endpoint.saved.ifname)).count();
     if known_count == endpoints.len() || (known_count == 0 && !daemon.live_restore_enabled) {
         return Ok(None);
     }

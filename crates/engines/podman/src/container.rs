@@ -5,7 +5,7 @@
 //! `setup` then calls the CNI plugins with ADD and saves the attachment, and `teardown` calls them with DEL.
 
 use cni_protocol::{AddResult, Code, Error};
-use cni_runtime::cache::{Attachment, Object};
+use cni_runtime::cache::{Object, SavedResult};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::POD_NAME;
 use cni_runtime::plugin_chain::{detach, parse_result};
@@ -33,29 +33,29 @@ const HOST_INTERFACE_NAME: &str = "host_interface_name";
 pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<Value, Error> {
     refuse_rootless_overlay(driver)?;
     let host_ifname = host_interface_name(request)?;
-    let attachment = build_attachment(driver, netns, request)?;
-    let Attachment { network: name, ifname, .. } = &attachment;
-    let network = NetworkConfig::from_saved(&attachment.config, &runtime.config_dir)?;
+    let saved = build_saved_result(driver, netns, request)?;
+    let SavedResult { network: name, ifname, .. } = &saved;
+    let network = NetworkConfig::from_saved(&saved.config, &runtime.config_dir)?;
 
-    let mut connector = Connector::lock_for(runtime, &attachment)?;
+    let mut connector = Connector::lock_for(runtime, &saved)?;
     let sandbox = Sandbox::from_argument(netns)?;
     if sandbox.has_interface(ifname)? {
-        let other_attachment =
-            connector.attachments.iter().find(|other| other.ifname == *ifname && sandbox.is_at(&other.netns));
-        return Err(interface_exists_error(request, other_attachment.filter(|other| other.network != *name)));
+        let other_result =
+            connector.saved_results.iter().find(|other| other.ifname == *ifname && sandbox.is_at(&other.netns));
+        return Err(interface_exists_error(request, other_result.filter(|other| other.network != *name)));
     }
-    // The interface does not exist, so a saved attachment for it is stale, for example after a crash of the host.
-    if let Some(stale) = runtime.cache.read_again(&attachment) {
+    // The interface does not exist, so a saved result for it is stale, for example after a crash of the host.
+    if let Some(stale) = runtime.cache.read_again(&saved) {
         connector.remove_stale(&stale)?;
     }
 
     // `connect` calls the plugins with ADD, and passes their result to the closure, which builds the response for
     // netavark.
-    let connected = connector.connect(&network, &attachment, |result| {
+    let connected = connector.connect(&network, &saved, |result| {
         let mut result = parse_result(&result, network.known_version()?)?;
         append_host_search_domains(driver, &mut result.dns.search);
         if let Some(name) = host_ifname {
-            add_host_altname(&attachment, &result, name)?;
+            add_host_altname(&saved, &result, name)?;
         }
         status_block(&result, ifname)
     });
@@ -63,7 +63,7 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         // Release the connector's locks, because `delete_unused_links` locks the network again.
         drop(connector);
         // Ignore an error of this clean-up: the original error is more useful.
-        let _ = delete_unused_links(runtime, &attachment);
+        let _ = delete_unused_links(runtime, &saved);
     }
     connected
 }
@@ -82,14 +82,14 @@ fn append_host_search_domains(driver: Driver, search: &mut Vec<String>) {
 }
 
 /// Returns the error for an interface name that the container already uses. If the existing interface belongs to
-/// another network, `other_attachment` is the container's attachment to that network.
-fn interface_exists_error(request: &Request, other_attachment: Option<&Attachment>) -> Error {
+/// another network, `other_result` is the container's attachment to that network.
+fn interface_exists_error(request: &Request, other_result: Option<&SavedResult>) -> Error {
     let container = &request.container_name;
     let ifname = &request.network_options.interface_name;
-    let advice = match other_attachment {
+    let advice = match other_result {
         // After a failed `podman network connect`, podman still lists the container as connected. So the user must run
         // `podman network disconnect` before the other commands.
-        Some(Attachment { network, .. }) => format!(
+        Some(SavedResult { network, .. }) => format!(
             "`cnm connect` has created {ifname}, so podman does not know that this interface name is taken; free \
              the name with these commands, then try again: \
              podman network disconnect {} {container} && \
@@ -121,8 +121,8 @@ fn host_interface_name(request: &Request) -> Result<Option<&str>, Error> {
 
 /// Adds `name` as an altname to the host's end of the veth pair. The primary name must stay, because the plugins find
 /// the link by that name.
-fn add_host_altname(attachment: &Attachment, result: &AddResult, name: &str) -> Result<(), Error> {
-    let Attachment { network, container_id, ifname, .. } = attachment;
+fn add_host_altname(saved: &SavedResult, result: &AddResult, name: &str) -> Result<(), Error> {
+    let SavedResult { network, container_id, ifname, .. } = saved;
     let host_link = Owner::new(network, container_id, ifname).host_link();
     if result.interfaces.iter().all(|link| link.name != host_link) {
         return Err(Error::config(format!(
@@ -138,7 +138,7 @@ fn add_host_altname(attachment: &Attachment, result: &AddResult, name: &str) -> 
 /// # Errors
 /// If a plugin fails. The call can then be repeated.
 pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<(), Error> {
-    let requested = build_attachment(driver, netns, request)?;
+    let requested = build_saved_result(driver, netns, request)?;
     let lock = lock(netns)?;
     // Prefer the attachment that `setup` has saved, because it has the configuration and the result of ADD.
     detach(runtime, runtime.cache.read_again(&requested).as_ref().unwrap_or(&requested))?;
@@ -151,7 +151,7 @@ pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: 
 ///
 /// An overlay with the option `ingress` normally keeps its links, because this host needs them to publish the ports of
 /// other hosts' containers.
-fn delete_unused_links(runtime: &Runtime, Attachment { network, config, .. }: &Attachment) -> Result<(), Error> {
+fn delete_unused_links(runtime: &Runtime, SavedResult { network, config, .. }: &SavedResult) -> Result<(), Error> {
     // Keep the links of an `ingress` overlay only if `cnm repair` can delete them after `podman network rm`. To notice
     // that podman has removed a network, `cnm repair` needs cnm's saved copy of that network's configuration.
     let keeps_links = has_copy(network) && has_ingress(&NetworkConfig::from_saved(config, &runtime.config_dir)?);
@@ -163,13 +163,13 @@ fn delete_unused_links(runtime: &Runtime, Attachment { network, config, .. }: &A
     lifecycle::delete_unused_links(&mut Linux::open(None)?, network).map(drop)
 }
 
-/// Converts netavark's `setup` or `teardown` request to an `Attachment`: the arguments and the network configuration
+/// Converts netavark's `setup` or `teardown` request to a `SavedResult`: the arguments and the network configuration
 /// for the CNI plugins.
-fn build_attachment(driver: Driver, netns: &str, request: &Request) -> Result<Attachment, Error> {
+fn build_saved_result(driver: Driver, netns: &str, request: &Request) -> Result<SavedResult, Error> {
     let Request { container_id, container_name, network, network_options: options, .. } = request;
     cni_protocol::validate_container_id(container_id)?;
     cni_protocol::validate_ifname(&options.interface_name)?;
-    Ok(Attachment {
+    Ok(SavedResult {
         network: network.name.clone(),
         container_id: container_id.clone(),
         ifname: options.interface_name.clone(),

@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use cni_runtime::endpoint::{Locator, NetnsState};
@@ -51,7 +51,7 @@ pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, length:
 /// Returns a network's JSON as in `docker network inspect`, plus its endpoints and CNI configuration.
 ///
 /// `endpoints` is `None` if the user is not root and cannot read the endpoints.
-pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&Attachment]>) -> Value {
+pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&SavedResult]>) -> Value {
     let metadata = &network.metadata;
     json!({
         "Name": network.name,
@@ -152,7 +152,7 @@ fn ipam_config(network: &NetworkConfig, first_range: &AddressRange<'_>, last_ran
 }
 
 /// Returns a network's containers, keyed by id. A container with several interfaces is listed with its first interface.
-fn containers(endpoints: &[&Attachment]) -> Value {
+fn containers(endpoints: &[&SavedResult]) -> Value {
     let mut containers = Map::new();
     for endpoint in endpoints {
         let address = |family: Family| {
@@ -173,32 +173,32 @@ fn containers(endpoints: &[&Attachment]) -> Value {
 
 /// Returns the value for `EndpointID`. With Docker and Kubernetes, it is the attachment's `CNI_CONTAINERID`. With other
 /// runtimes, it is a hash of the network name, container id and interface name.
-fn endpoint_id(attachment: &Attachment) -> String {
-    let Attachment { network, container_id, ifname, .. } = attachment;
+fn endpoint_id(saved: &SavedResult) -> String {
+    let SavedResult { network, container_id, ifname, .. } = saved;
     // cnm's driver for Docker passes Docker's endpoint id as `CNI_CONTAINERID`, so return that id unchanged. To
     // recognise a Docker container, look for its container id in `CNI_ARGS` (`engine_id`). Kubernetes runtimes set the
     // same argument, so their pods are treated alike.
-    if container::engine_id(attachment).is_some() {
+    if container::engine_id(saved).is_some() {
         return container_id.clone();
     }
     hash(&format!("{network} {container_id} {ifname}"))
 }
 
 /// Returns a JSON array with the [`endpoint_json`] of each attachment.
-pub(crate) fn endpoints_json<'a>(attachments: impl IntoIterator<Item = &'a Attachment>) -> Value {
+pub(crate) fn endpoints_json<'a>(saved_results: impl IntoIterator<Item = &'a SavedResult>) -> Value {
     let locator = Locator::default();
-    attachments.into_iter().map(|attachment| endpoint_json(&locator, attachment)).collect()
+    saved_results.into_iter().map(|saved| endpoint_json(&locator, saved)).collect()
 }
 
 /// Returns the description of an attachment for `--json`.
-pub(crate) fn endpoint_json(locator: &Locator, attachment: &Attachment) -> Value {
+pub(crate) fn endpoint_json(locator: &Locator, saved: &SavedResult) -> Value {
     json!({
-        "network": attachment.network,
-        "containerID": attachment.container_id,
-        "ifname": attachment.ifname,
-        "sandbox": attachment.netns,
-        "addresses": attachment.addresses(),
-        "alive": match locator.netns_state(attachment) {
+        "network": saved.network,
+        "containerID": saved.container_id,
+        "ifname": saved.ifname,
+        "sandbox": saved.netns,
+        "addresses": saved.addresses(),
+        "alive": match locator.netns_state(saved) {
             NetnsState::Exists => Some(true),
             NetnsState::Deleted => Some(false),
             NetnsState::Unknown => None,

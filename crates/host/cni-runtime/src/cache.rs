@@ -6,7 +6,7 @@
 //!
 //! Multus and cri-dockerd save their results in other subdirectories of `/var/lib/cni`. [`Cache`] reads those, too.
 
-mod attachment;
+mod saved_result;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,9 +17,9 @@ use std::time::{Duration, SystemTime};
 use cni_protocol::{Code, Error};
 use system::file::{self, Access, Durability, is_failed_read};
 
-pub use attachment::{Attachment, Object, SavedInterface, attached_to};
+pub use saved_result::{Object, SavedInterface, SavedResult, attached_to};
 
-/// The key in `Attachment::capabilities` that cnm's Docker driver sets while Docker is still starting the container.
+/// The key in `SavedResult::capabilities` that cnm's Docker driver sets while Docker is still starting the container.
 /// Its value is a deadline in Unix time. Until then, a missing network namespace does not mean that the container was
 /// deleted. The key is not passed to plugins.
 pub const STARTING_UNTIL: &str = "dockerStartingUntil";
@@ -43,13 +43,13 @@ pub struct Cache {
 #[derive(Debug, Default)]
 pub struct CacheContent {
     /// The valid attachments, sorted by the paths of their files.
-    pub attachments: Vec<Attachment>,
+    pub saved_results: Vec<SavedResult>,
     /// The duplicate attachments of pods that Multus has connected.
     ///
     /// The runtime calls Multus, and Multus delegates the work to the plugins of another network. Both the runtime and
     /// Multus save a result, so the pod's first interface is saved twice. This list has the runtime's copies, and
-    /// `attachments` has Multus's copies.
-    pub delegated: Vec<Attachment>,
+    /// `saved_results` has Multus's copies.
+    pub delegated: Vec<SavedResult>,
     /// Files that cannot be used, and the reasons.
     pub invalid_files: Vec<(PathBuf, String)>,
     /// The error of one of the `invalid_files` that may hold a valid attachment, because only its reading has failed.
@@ -57,31 +57,31 @@ pub struct CacheContent {
 }
 
 impl CacheContent {
-    /// Fails if a running container may be missing from `attachments`, because its file could not be read.
+    /// Fails if a running container may be missing from `saved_results`, because its file could not be read.
     pub fn check_complete(&self) -> Result<(), Error> {
         self.read_error.clone().map_or(Ok(()), Err)
     }
 
-    /// Moves the duplicates that Multus causes from `attachments` to `delegated`.
+    /// Moves the duplicates that Multus causes from `saved_results` to `delegated`.
     ///
     /// A pod's first interface is saved twice: by the runtime, which has called Multus, and by Multus, which has called
     /// the real plugins. The runtime's copy counts as the duplicate. It is recognised by the plugin `multus` in its
     /// saved configuration.
     fn separate_delegated(mut self) -> Self {
-        let interface = |attachment: &Attachment| format!("{}:{}", attachment.container_id, attachment.ifname);
+        let interface = |saved: &SavedResult| format!("{}:{}", saved.container_id, saved.ifname);
         let mut seen = BTreeSet::new();
         let mut saved_twice = BTreeSet::new();
-        for attachment in &self.attachments {
-            if !seen.insert(interface(attachment)) {
-                saved_twice.insert(interface(attachment));
+        for saved in &self.saved_results {
+            if !seen.insert(interface(saved)) {
+                saved_twice.insert(interface(saved));
             }
         }
 
-        for attachment in std::mem::take(&mut self.attachments) {
-            if saved_twice.contains(&interface(&attachment)) && attachment.is_from_multus() {
-                self.delegated.push(attachment);
+        for saved in std::mem::take(&mut self.saved_results) {
+            if saved_twice.contains(&interface(&saved)) && saved.is_from_multus() {
+                self.delegated.push(saved);
             } else {
-                self.attachments.push(attachment);
+                self.saved_results.push(saved);
             }
         }
         self
@@ -117,24 +117,24 @@ impl Cache {
         let prefix = format!("{network}-");
         let mut content = self.read_files(|name| name.starts_with(&prefix))?;
         // The file name alone is ambiguous: the prefix `web-` also matches the files of a network `web-2`.
-        content.attachments.retain(|attachment| attachment.network == network);
+        content.saved_results.retain(|saved| saved.network == network);
         Ok(content.separate_delegated())
     }
 
     /// Reads the attachments of one container.
     pub fn read_container(&self, id: &str) -> Result<CacheContent, Error> {
         let mut content = self.read_files(|name| name.contains(id))?;
-        content.attachments.retain(|attachment| attachment.container_id == id);
+        content.saved_results.retain(|saved| saved.container_id == id);
         Ok(content.separate_delegated())
     }
 
-    /// Whether a network has a saved attachment. Stops reading files at the first match. True if a failed read leaves
+    /// Whether a network has a saved result. Stops reading files at the first match. True if a failed read leaves
     /// the answer open.
     #[must_use]
     pub fn has_attachment_to(&self, network: &str) -> bool {
         let prefix = format!("{network}-");
         let is_attached = |file: PathBuf| match fs::read(file) {
-            Ok(bytes) => Attachment::from_bytes(&bytes).is_ok_and(|attachment| attachment.network == network),
+            Ok(bytes) => SavedResult::from_bytes(&bytes).is_ok_and(|saved| saved.network == network),
             Err(error) => is_failed_read(&error),
         };
         self.result_directories().iter().any(|directory| match file::file_names(directory) {
@@ -170,8 +170,8 @@ impl Cache {
                     }
                     content.invalid_files.push((file, error.to_string()));
                 }
-                Ok(bytes) => match Attachment::from_bytes(&bytes) {
-                    Ok(attachment) => content.attachments.push(attachment),
+                Ok(bytes) => match SavedResult::from_bytes(&bytes) {
+                    Ok(saved) => content.saved_results.push(saved),
                     Err(reason) => {
                         let advice = "the file is not a valid CNI result; delete it once its container has stopped";
                         content.invalid_files.push((file, format!("{reason}; {advice}")));
@@ -183,19 +183,19 @@ impl Cache {
     }
 
     /// Saves an attachment. If that fails, an existing file is unchanged.
-    pub fn write(&self, attachment: &Attachment) -> Result<(), Error> {
-        self.write_to(&self.default_result_directory().join(file_name(attachment)), attachment)
+    pub fn write(&self, saved: &SavedResult) -> Result<(), Error> {
+        self.write_to(&self.default_result_directory().join(file_name(saved)), saved)
     }
 
     /// Overwrites an attachment's file in the first result directory that has it, which may be Multus's or
     /// cri-dockerd's. Does nothing if the attachment is not saved any more.
-    pub fn update(&self, attachment: &Attachment) -> Result<(), Error> {
-        let path = self.find_file(attachment, |path| fs::metadata(path).map(|_| Some(path.to_owned())))?;
-        path.map_or(Ok(()), |path| self.write_to(&path, attachment))
+    pub fn update(&self, saved: &SavedResult) -> Result<(), Error> {
+        let path = self.find_file(saved, |path| fs::metadata(path).map(|_| Some(path.to_owned())))?;
+        path.map_or(Ok(()), |path| self.write_to(&path, saved))
     }
 
-    fn write_to(&self, path: &Path, attachment: &Attachment) -> Result<(), Error> {
-        let bytes = attachment.to_bytes().map_err(|error| {
+    fn write_to(&self, path: &Path, saved: &SavedResult) -> Result<(), Error> {
+        let bytes = saved.to_bytes().map_err(|error| {
             Error::internal(format!("cannot encode the CNI result as JSON: {error}"))
                 .with_details("this is a bug in cnm; please report it")
         })?;
@@ -210,11 +210,11 @@ impl Cache {
     /// Calls `read` for an attachment's path in each result directory, and returns the first value.
     fn find_file<T>(
         &self,
-        attachment: &Attachment,
+        saved: &SavedResult,
         read: impl Fn(&Path) -> io::Result<Option<T>>,
     ) -> Result<Option<T>, Error> {
         for directory in self.result_directories() {
-            let path = directory.join(file_name(attachment));
+            let path = directory.join(file_name(saved));
             match read(&path) {
                 Ok(Some(value)) => return Ok(Some(value)),
                 Err(error) if is_failed_read(&error) => return Err(Error::io("read", &path, error)),
@@ -225,28 +225,28 @@ impl Cache {
     }
 
     /// Reads an attachment again. `None` if it is not saved any more.
-    pub fn try_read_again(&self, attachment: &Attachment) -> Result<Option<Attachment>, Error> {
-        self.find_file(attachment, |path| Ok(Attachment::from_bytes(&fs::read(path)?).ok()))
+    pub fn try_read_again(&self, saved: &SavedResult) -> Result<Option<SavedResult>, Error> {
+        self.find_file(saved, |path| Ok(SavedResult::from_bytes(&fs::read(path)?).ok()))
     }
 
     /// Like [`Cache::try_read_again`], but also returns `None` if the file cannot be read.
-    pub fn read_again(&self, attachment: &Attachment) -> Option<Attachment> {
-        self.try_read_again(attachment).ok().flatten()
+    pub fn read_again(&self, saved: &SavedResult) -> Option<SavedResult> {
+        self.try_read_again(saved).ok().flatten()
     }
 
     /// Whether an attachment is still saved. True if a failed read leaves the answer open.
-    pub fn contains(&self, attachment: &Attachment) -> bool {
-        !matches!(self.try_saved_at(attachment), Ok(None))
+    pub fn contains(&self, saved: &SavedResult) -> bool {
+        !matches!(self.try_saved_at(saved), Ok(None))
     }
 
     /// Returns the modification time of an attachment's file, or `None` if it is not saved.
-    pub fn try_saved_at(&self, attachment: &Attachment) -> Result<Option<SystemTime>, Error> {
-        self.find_file(attachment, |path| fs::metadata(path)?.modified().map(Some))
+    pub fn try_saved_at(&self, saved: &SavedResult) -> Result<Option<SystemTime>, Error> {
+        self.find_file(saved, |path| fs::metadata(path)?.modified().map(Some))
     }
 
     /// Like [`Cache::try_saved_at`], but also returns `None` if the time cannot be read.
-    pub fn saved_at(&self, attachment: &Attachment) -> Option<SystemTime> {
-        self.try_saved_at(attachment).ok().flatten()
+    pub fn saved_at(&self, saved: &SavedResult) -> Option<SystemTime> {
+        self.try_saved_at(saved).ok().flatten()
     }
 
     /// Returns the modification time of each result directory, so that callers can detect added and removed
@@ -270,9 +270,9 @@ impl Cache {
     }
 
     /// Deletes the file of an attachment, if it exists.
-    pub fn remove(&self, attachment: &Attachment) -> Result<(), Error> {
+    pub fn remove(&self, saved: &SavedResult) -> Result<(), Error> {
         for directory in self.result_directories() {
-            let path = directory.join(file_name(attachment));
+            let path = directory.join(file_name(saved));
             file::remove(&path).map_err(|error| io_error(&format!("cannot delete {}", path.display()), &error))?;
         }
         Ok(())
@@ -281,8 +281,8 @@ impl Cache {
 
 /// Returns the name of an attachment's file. The three parts need no escaping, because valid network names, container
 /// ids and interface names contain no slash.
-fn file_name(attachment: &Attachment) -> String {
-    format!("{}-{}-{}", attachment.network, attachment.container_id, attachment.ifname)
+fn file_name(saved: &SavedResult) -> String {
+    format!("{}-{}-{}", saved.network, saved.container_id, saved.ifname)
 }
 
 fn io_error(what: &str, error: &io::Error) -> Error {

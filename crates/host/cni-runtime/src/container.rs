@@ -1,14 +1,13 @@
 //! Finds a container by the name or id that a user types, and names containers in messages.
 //!
 //! The names and ids come from the CNI results that podman, nerdctl and other runtimes save in `/var/lib/cni/results`.
-//! Each result describes an [`Attachment`]: one container's connection to one network.
 
 use std::collections::BTreeSet;
 
 use cni_protocol::{Code, Error};
 use model::configuration::NAME_KEYS;
 
-use crate::cache::Attachment;
+use crate::cache::SavedResult;
 use crate::endpoint::{Locator, NetnsState};
 use crate::id::{is_prefix_of, short_id};
 use crate::sandbox::short_name;
@@ -22,55 +21,55 @@ pub const POD_NAME: &str = "K8S_POD_NAME";
 pub const ENGINE_ID: &str = "K8S_POD_INFRA_CONTAINER_ID";
 
 /// Returns the value of a key in an attachment's `CNI_ARGS`.
-fn cni_arg<'a>(attachment: &'a Attachment, wanted: &str) -> Option<&'a str> {
-    attachment.args.iter().find(|(key, _)| key == wanted).map(|(_, value)| value.as_str())
+fn cni_arg<'a>(saved: &'a SavedResult, wanted: &str) -> Option<&'a str> {
+    saved.args.iter().find(|(key, _)| key == wanted).map(|(_, value)| value.as_str())
 }
 
 /// The name of an attachment's container, if the runtime has passed it to the plugins.
-pub fn name(attachment: &Attachment) -> Option<&str> {
-    NAME_KEYS.iter().find_map(|key| cni_arg(attachment, key))
+pub fn name(saved: &SavedResult) -> Option<&str> {
+    NAME_KEYS.iter().find_map(|key| cni_arg(saved, key))
 }
 
 /// Returns the name of an attachment's container. For Nomad, appends the short allocation id (`web-ae8eb08d`), because
 /// several allocations share one name.
-fn unique_name(attachment: &Attachment) -> Option<String> {
-    let name = name(attachment)?;
-    Some(cni_arg(attachment, "NOMAD_ALLOC_ID").map_or_else(|| name.to_owned(), |id| format!("{name}-{}", short_id(id))))
+fn unique_name(saved: &SavedResult) -> Option<String> {
+    let name = name(saved)?;
+    Some(cni_arg(saved, "NOMAD_ALLOC_ID").map_or_else(|| name.to_owned(), |id| format!("{name}-{}", short_id(id))))
 }
 
 /// Returns the id by which Docker or a Kubernetes runtime knows an attachment's container, if `CNI_ARGS` has that id.
 /// With Docker, it differs from `CNI_CONTAINERID`, which holds Docker's endpoint id.
-pub fn engine_id(attachment: &Attachment) -> Option<&str> {
-    cni_arg(attachment, ENGINE_ID)
+pub fn engine_id(saved: &SavedResult) -> Option<&str> {
+    cni_arg(saved, ENGINE_ID)
 }
 
 /// Returns the name of an attachment's container. If the container has no name, returns the name or path of its sandbox
 /// (network namespace).
-pub fn name_or_sandbox(attachment: &Attachment) -> String {
-    unique_name(attachment).unwrap_or_else(|| short_name(&attachment.netns).to_owned())
+pub fn name_or_sandbox(saved: &SavedResult) -> String {
+    unique_name(saved).unwrap_or_else(|| short_name(&saved.netns).to_owned())
 }
 
 /// Describes an attachment for a message by its container and interface, like `web (eth0)`.
 ///
 /// If the container has no name, the name of its network namespace in `/run/netns` is used, or else the container's id.
-pub fn describe(attachment: &Attachment) -> String {
-    let sandbox = short_name(&attachment.netns);
+pub fn describe(saved: &SavedResult) -> String {
+    let sandbox = short_name(&saved.netns);
     let is_named_netns = !sandbox.contains('/');
-    let fallback_name = if is_named_netns { sandbox } else { &attachment.container_id };
-    format!("{} ({})", unique_name(attachment).as_deref().unwrap_or(fallback_name), attachment.ifname)
+    let fallback_name = if is_named_netns { sandbox } else { &saved.container_id };
+    format!("{} ({})", unique_name(saved).as_deref().unwrap_or(fallback_name), saved.ifname)
 }
 
 /// The MAC address of an attachment's interface, if its result has it.
-pub fn mac(attachment: &Attachment) -> Option<&str> {
-    Some(attachment.sandbox_interface()?.mac_text).filter(|mac| !mac.is_empty())
+pub fn mac(saved: &SavedResult) -> Option<&str> {
+    Some(saved.sandbox_interface()?.mac_text).filter(|mac| !mac.is_empty())
 }
 
 /// Returns the ids that a user may type for an attachment's container.
-fn ids(attachment: &Attachment) -> impl Iterator<Item = &str> {
-    let id = attachment.container_id.as_str();
+fn ids(saved: &SavedResult) -> impl Iterator<Item = &str> {
+    let id = saved.container_id.as_str();
     // With ctr and nerdctl, `CNI_CONTAINERID` begins with the containerd namespace, as in `default-1f3870be…`. Accept
     // the id without that prefix, too.
-    [id].into_iter().chain(id.split_once('-').map(|(_, hash)| hash)).chain(engine_id(attachment))
+    [id].into_iter().chain(id.split_once('-').map(|(_, hash)| hash)).chain(engine_id(saved))
 }
 
 /// Finds the container whose name or id is `argument`, and returns one of its attachments. If nothing matches exactly,
@@ -79,27 +78,26 @@ fn ids(attachment: &Attachment) -> impl Iterator<Item = &str> {
 ///
 /// # Errors
 /// If several containers match.
-pub fn find<'a>(attachments: &'a [Attachment], argument: &str) -> Result<Option<&'a Attachment>, Error> {
-    let mut matching: Vec<&Attachment> = attachments
+pub fn find<'a>(saved_results: &'a [SavedResult], argument: &str) -> Result<Option<&'a SavedResult>, Error> {
+    let mut matching: Vec<&SavedResult> = saved_results
         .iter()
-        .filter(|attachment| {
-            [name(attachment), unique_name(attachment).as_deref()].contains(&Some(argument))
-                || ids(attachment).any(|id| id == argument)
+        .filter(|saved| {
+            [name(saved), unique_name(saved).as_deref()].contains(&Some(argument))
+                || ids(saved).any(|id| id == argument)
         })
         .collect();
     let matched_by = if matching.is_empty() { "an id that begins with" } else { "the name" };
     if matching.is_empty() {
-        matching.extend(attachments.iter().filter(|attachment| ids(attachment).any(|id| is_prefix_of(argument, id))));
+        matching.extend(saved_results.iter().filter(|saved| ids(saved).any(|id| is_prefix_of(argument, id))));
     }
 
     let locator = Locator::default();
-    let (existing, deleted_or_unknown): (Vec<&Attachment>, Vec<&Attachment>) =
-        matching.into_iter().partition(|attachment| locator.netns_state(attachment) == NetnsState::Exists);
+    let (existing, deleted_or_unknown): (Vec<&SavedResult>, Vec<&SavedResult>) =
+        matching.into_iter().partition(|saved| locator.netns_state(saved) == NetnsState::Exists);
     let candidates = if existing.is_empty() { deleted_or_unknown } else { existing };
 
     // A container has one attachment for each of its networks, so count the different ids and not the attachments.
-    let ids: BTreeSet<&str> =
-        candidates.iter().map(|attachment| engine_id(attachment).unwrap_or(&attachment.container_id)).collect();
+    let ids: BTreeSet<&str> = candidates.iter().map(|saved| engine_id(saved).unwrap_or(&saved.container_id)).collect();
     if ids.len() > 1 {
         let ids: Vec<&str> = ids.into_iter().collect();
         return Err(Error::new(Code::InvalidNetns, format!("several containers have {matched_by} {argument}"))
@@ -112,41 +110,41 @@ pub fn find<'a>(attachments: &'a [Attachment], argument: &str) -> Result<Option<
 mod tests {
     use super::*;
 
-    fn attachment(id: &str, name: &str, netns: &str) -> Attachment {
+    fn saved_result(id: &str, name: &str, netns: &str) -> SavedResult {
         let args = vec![("K8S_POD_NAME".into(), name.into())];
-        Attachment { container_id: id.into(), netns: netns.into(), args, ..Attachment::default() }
+        SavedResult { container_id: id.into(), netns: netns.into(), args, ..SavedResult::default() }
     }
 
     #[test]
     fn allocations_of_nomad_are_found_by_the_id_that_it_shows() {
-        let attachments = ["ae8eb08d", "0b7c11f2"].map(|start| {
+        let saved_results = ["ae8eb08d", "0b7c11f2"].map(|start| {
             let id = format!("{start}-e163-32a6-5efe-304938172ff4");
             let args = vec![("NOMAD_GROUP_NAME".into(), "web".into()), ("NOMAD_ALLOC_ID".into(), id.clone())];
-            Attachment { args, ifname: "eth0".into(), ..attachment(&id, "", "/gone") }
+            SavedResult { args, ifname: "eth0".into(), ..saved_result(&id, "", "/gone") }
         });
         for argument in ["ae8eb08d", "ae8e", "ae8eb08d-e1", "web-ae8eb08d"] {
-            assert_eq!(find(&attachments, argument).unwrap(), Some(&attachments[0]), "{argument}");
+            assert_eq!(find(&saved_results, argument).unwrap(), Some(&saved_results[0]), "{argument}");
         }
-        assert_eq!(describe(&attachments[1]), "web-0b7c11f2 (eth0)");
-        assert!(find(&attachments, "web").unwrap_err().msg.contains("several containers"));
+        assert_eq!(describe(&saved_results[1]), "web-0b7c11f2 (eth0)");
+        assert!(find(&saved_results, "web").unwrap_err().msg.contains("several containers"));
     }
 
     #[test]
     fn containers_are_found_by_name_and_id() {
-        let podman = attachment("0123456789abcdef", "web", "/proc/self/ns/net");
-        let nerdctl = attachment("default-fedcba9876543210", "db", "/gone");
-        let ctr = attachment("default-my-shop", "", "/gone");
-        let attachments = [podman.clone(), nerdctl.clone(), attachment("77", "web", "/gone"), ctr.clone()];
-        let found = |argument: &str| find(&attachments, argument).unwrap().cloned();
+        let podman = saved_result("0123456789abcdef", "web", "/proc/self/ns/net");
+        let nerdctl = saved_result("default-fedcba9876543210", "db", "/gone");
+        let ctr = saved_result("default-my-shop", "", "/gone");
+        let saved_results = [podman.clone(), nerdctl.clone(), saved_result("77", "web", "/gone"), ctr.clone()];
+        let found = |argument: &str| find(&saved_results, argument).unwrap().cloned();
         assert_eq!(found("web"), Some(podman.clone()), "the other one is deleted");
         assert_eq!(found("0123"), Some(podman.clone()));
         assert_eq!(found("fedcba987654"), Some(nerdctl.clone()));
         assert_eq!(found("db"), Some(nerdctl));
         assert_eq!(found("my-shop"), Some(ctr));
         assert_eq!([found("012"), found("shop"), found("defa")], [None, None, None]);
-        let named = attachment("99", "0123", "/gone");
+        let named = saved_result("99", "0123", "/gone");
         assert_eq!(find(&[podman, named.clone()], "0123").unwrap(), Some(&named), "a name is before a prefix");
-        let both = [attachment("1", "web", "/gone"), attachment("2", "web", "/gone")];
+        let both = [saved_result("1", "web", "/gone"), saved_result("2", "web", "/gone")];
         assert_eq!(
             find(&both, "web").unwrap_err().to_string(),
             "several containers have the name web; use one of their ids: 1, 2"

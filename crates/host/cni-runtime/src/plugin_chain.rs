@@ -15,7 +15,7 @@ use linux::{Sandbox, SandboxError, named_netns};
 use plugin_process::delegate;
 use serde_json::{Value, json};
 
-use crate::cache::{Attachment, Object, STARTING_UNTIL};
+use crate::cache::{Object, STARTING_UNTIL, SavedResult};
 use crate::configuration::{NetworkConfig, Plugin, read_directory};
 use crate::metadata::Origin;
 use crate::plugin_kind::PluginKind;
@@ -36,28 +36,28 @@ pub struct PluginChain<'a> {
     runtime: &'a Runtime,
     network: &'a NetworkConfig,
     version: Version,
-    attachment: &'a Attachment,
+    saved: &'a SavedResult,
     variables: ContainerVariables,
 }
 
 impl<'a> PluginChain<'a> {
-    /// Prepares the calls of the plugins of `network` for `attachment`.
+    /// Prepares the calls of the plugins of `network` for `saved`.
     ///
     /// # Errors
     /// [`Code::IncompatibleVersion`] if the CNI version of the network is unknown.
-    pub fn new(runtime: &'a Runtime, network: &'a NetworkConfig, attachment: &'a Attachment) -> Result<Self, Error> {
+    pub fn new(runtime: &'a Runtime, network: &'a NetworkConfig, saved: &'a SavedResult) -> Result<Self, Error> {
         // Plugins fail if `CNI_NETNS` names a file that is not a network namespace, as after an unmount. Pass an empty
         // `CNI_NETNS` then, which DEL accepts.
-        let is_other_file = !named_netns::is_namespace(Path::new(&attachment.netns))
-            && matches!(Sandbox::open(&attachment.netns), Err(SandboxError::NotANetns));
-        let args: Vec<String> = attachment.args.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        let is_other_file = !named_netns::is_namespace(Path::new(&saved.netns))
+            && matches!(Sandbox::open(&saved.netns), Err(SandboxError::NotANetns));
+        let args: Vec<String> = saved.args.iter().map(|(key, value)| format!("{key}={value}")).collect();
         let variables = ContainerVariables {
-            container_id: attachment.container_id.clone(),
-            netns: if is_other_file { String::new() } else { attachment.netns.clone() },
-            ifname: attachment.ifname.clone(),
+            container_id: saved.container_id.clone(),
+            netns: if is_other_file { String::new() } else { saved.netns.clone() },
+            ifname: saved.ifname.clone(),
             args: args.join(";"),
         };
-        Ok(Self { runtime, network, version: network.known_version()?, attachment, variables })
+        Ok(Self { runtime, network, version: network.known_version()?, saved, variables })
     }
 
     fn call(&self, command: &str, plugin: &Plugin, prev_result: Option<&Object>) -> Result<Vec<u8>, Error> {
@@ -72,7 +72,7 @@ impl<'a> PluginChain<'a> {
 
     /// Calls `binary` instead of the installed `plugin`, with the saved result as `prevResult`.
     pub fn call_binary(&self, command: Command, plugin: &Plugin, binary: &Path) -> Result<(), Error> {
-        let request = self.request(plugin, self.saved_result().as_ref()).to_string();
+        let request = self.request(plugin, self.add_result().as_ref()).to_string();
         let variables = self.runtime.variables(command.as_str(), &self.variables);
         let output = delegate::execute(binary, &variables, request.as_bytes());
         output.map(drop).map_err(|error| error.context(binary.display()))
@@ -88,10 +88,10 @@ impl<'a> PluginChain<'a> {
         // Ask for a full CHECK of a Nomad container. By default, cnm's plugins check only the essentials of such a
         // container, because Nomad kills it if CHECK fails. That caution is not needed here: the caller is cnm, not
         // Nomad.
-        if self.attachment.args.iter().any(|(key, _)| key == "NOMAD_ALLOC_ID") {
+        if self.saved.args.iter().any(|(key, _)| key == "NOMAD_ALLOC_ID") {
             request[ALL_PROBLEMS] = true.into();
         }
-        let mut runtime_config = self.attachment.capabilities.clone();
+        let mut runtime_config = self.saved.capabilities.clone();
         runtime_config.retain(|name, _| plugin.capabilities.contains(name));
         if !runtime_config.is_empty() {
             request["runtimeConfig"] = Value::Object(runtime_config);
@@ -118,7 +118,7 @@ impl<'a> PluginChain<'a> {
         //
         // Skip this for a container that Docker is starting, which cnm's Docker driver marks with `STARTING_UNTIL`. The
         // driver has already chosen that container's addresses, and has saved that they belong to it.
-        if !self.attachment.capabilities.contains_key(STARTING_UNTIL) {
+        if !self.saved.capabilities.contains_key(STARTING_UNTIL) {
             self.enable_stable_addresses(&mut request);
         }
         request
@@ -197,7 +197,7 @@ impl<'a> PluginChain<'a> {
             return Ok(false);
         }
 
-        let result = self.saved_result();
+        let result = self.add_result();
         for plugin in &self.network.plugins {
             self.call(Command::Check.as_str(), plugin, result.as_ref())?;
         }
@@ -205,8 +205,8 @@ impl<'a> PluginChain<'a> {
     }
 
     /// Returns the saved result in the network's CNI version, or `None` if it is missing or cannot be converted.
-    pub(crate) fn saved_result(&self) -> Option<Object> {
-        let result = self.attachment.result.as_ref()?;
+    pub(crate) fn add_result(&self) -> Option<Object> {
+        let result = self.saved.result.as_ref()?;
         if result.get("cniVersion").and_then(Value::as_str) == Some(self.version.as_str()) {
             return Some(result.clone());
         }
@@ -239,7 +239,7 @@ impl<'a> PluginChain<'a> {
 pub fn attach(
     runtime: &Runtime,
     network: &NetworkConfig,
-    attachment: &Attachment,
+    saved: &SavedResult,
     ifname_state: IfnameState,
 ) -> Result<Object, Error> {
     // If the network has keys that only cnm supports, prefer cnm's plugins in `CNI_PATH`. Fail if such a key would
@@ -247,15 +247,15 @@ pub fn attach(
     let runtime = &runtime.for_network(network);
     runtime.refuse_ignored_keys(network)?;
 
-    let chain = PluginChain::new(runtime, network, attachment)?;
+    let chain = PluginChain::new(runtime, network, saved)?;
     // Save the attachment before ADD, so that a later DEL can clean up if this process is killed. Do not save it yet if
     // the container already has an interface with this name, because that DEL would delete the existing interface.
     if ifname_state == IfnameState::Free {
-        runtime.cache.write(attachment)?;
+        runtime.cache.write(saved)?;
     }
 
     let added = chain.add(ifname_state).and_then(|result| {
-        match runtime.cache.write(&Attachment { result: Some(result.clone()), ..attachment.clone() }) {
+        match runtime.cache.write(&SavedResult { result: Some(result.clone()), ..saved.clone() }) {
             Ok(()) => Ok(result),
             Err(error) => Err(with_del_errors(error, &chain.del(&network.plugins, Some(&result)))),
         }
@@ -263,33 +263,33 @@ pub fn attach(
 
     if added.is_err() && ifname_state == IfnameState::Free {
         // Ignore an error of this clean-up: the original error is more useful.
-        let _ = runtime.cache.remove(attachment);
+        let _ = runtime.cache.remove(saved);
     }
     added
 }
 
-/// Calls DEL for a saved attachment and deletes its file. Uses the configuration with which it was attached.
+/// Calls DEL for a saved result and deletes its file. Uses the configuration with which it was attached.
 ///
 /// # Errors
 /// If a plugin fails. The attachment's file is then kept, so that DEL can be repeated.
-pub fn detach(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
-    let network = network_of(runtime, attachment)?;
+pub fn detach(runtime: &Runtime, saved: &SavedResult) -> Result<(), Error> {
+    let network = network_of(runtime, saved)?;
     // `CNI_PATH` may contain both cnm's plugins and another project's. Order its directories so that DEL runs the same
     // plugins that connected the container.
-    let runtime = &runtime.for_detaching(&network, attachment);
-    let chain = PluginChain::new(runtime, &network, attachment)?;
-    let errors = chain.del(&network.plugins, chain.saved_result().as_ref());
+    let runtime = &runtime.for_detaching(&network, saved);
+    let chain = PluginChain::new(runtime, &network, saved)?;
+    let errors = chain.del(&network.plugins, chain.add_result().as_ref());
     if errors.is_empty() {
-        return runtime.cache.remove(attachment);
+        return runtime.cache.remove(saved);
     }
-    let Attachment { ifname, netns, network, .. } = attachment;
+    let SavedResult { ifname, netns, network, .. } = saved;
     let context = format!("{ifname} of {} is not completely disconnected from {network}", short_name(netns));
     Err(join_errors(&errors).context(context))
 }
 
 /// Returns the network configuration that was saved with an attachment, or else the network's current configuration.
-pub fn network_of(runtime: &Runtime, attachment: &Attachment) -> Result<NetworkConfig, Error> {
-    let Attachment { network: name, config, .. } = attachment;
+pub fn network_of(runtime: &Runtime, saved: &SavedResult) -> Result<NetworkConfig, Error> {
+    let SavedResult { network: name, config, .. } = saved;
     match NetworkConfig::from_saved(config, &runtime.config_dir) {
         Ok(network) if network.name == *name => return Ok(network),
         Err(error) if error.code == Code::Io => return Err(error),
@@ -363,7 +363,7 @@ mod tests {
         let list = br#"{"cniVersion": "1.0.0", "name": "web", "plugins": [{"type": "loopback"}, {"type": "bridge"}]}"#;
         let network = NetworkConfig::from_saved(list, directory.path()).unwrap();
 
-        PluginChain::new(&runtime, &network, &Attachment::default()).unwrap().add(IfnameState::Taken).unwrap_err();
+        PluginChain::new(&runtime, &network, &SavedResult::default()).unwrap().add(IfnameState::Taken).unwrap_err();
 
         assert_eq!(fs::read_to_string(directory.path().join("bridge.log")).unwrap(), "ADD\n");
     }

@@ -14,7 +14,7 @@ use cni_protocol::Error;
 use plugin_process::delegate;
 use system::file::is_failed_read;
 
-use crate::cache::Attachment;
+use crate::cache::SavedResult;
 use crate::configuration::NetworkConfig;
 use crate::endpoint::{LinkState, Locator};
 use crate::own_keys::{self, OwnKey};
@@ -62,17 +62,17 @@ impl Runtime {
         Cow::Owned(runtime)
     }
 
-    /// Returns a `Runtime` whose `CNI_PATH` finds the right plugins for the DEL of `attachment`.
+    /// Returns a `Runtime` whose `CNI_PATH` finds the right plugins for the DEL of `saved`.
     ///
     /// DEL should run the same plugins as ADD did, so that each plugin deletes the rules that it has created. If
     /// another project's plugin has connected the container, `CNI_PATH` therefore keeps its original order. Otherwise
     /// the result is the same as from [`Runtime::for_network`], which may move cnm's plugin directory forward.
-    pub(crate) fn for_detaching(&self, network: &NetworkConfig, attachment: &Attachment) -> Cow<'_, Self> {
+    pub(crate) fn for_detaching(&self, network: &NetworkConfig, saved: &SavedResult) -> Cow<'_, Self> {
         let runtime = self.for_network(network);
         let main_plugin = network.main_plugin();
         let changes_main_plugin =
             runtime.path != self.path && runtime.find(main_plugin).ok() != self.find(main_plugin).ok();
-        if changes_main_plugin && has_foreign_link(&Locator::default(), attachment) {
+        if changes_main_plugin && has_foreign_link(&Locator::default(), saved) {
             return Cow::Borrowed(self);
         }
         runtime
@@ -188,7 +188,7 @@ impl Runtime {
 }
 
 /// Whether the attachment has a link that another project's plugin has created. False if the link does not exist.
-pub fn has_foreign_link(locator: &Locator, attachment: &Attachment) -> bool {
-    let endpoint = locator.locate(attachment);
+pub fn has_foreign_link(locator: &Locator, saved: &SavedResult) -> bool {
+    let endpoint = locator.locate(saved);
     endpoint.link_state == LinkState::Foreign && endpoint.link.is_some()
 }

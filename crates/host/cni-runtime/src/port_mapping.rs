@@ -7,7 +7,7 @@ use cni_protocol::json::same_key;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::cache::Attachment;
+use crate::cache::SavedResult;
 use crate::configuration::NetworkConfig;
 
 /// The name of the capability by which a runtime passes published ports to the plugin `portmap`.
@@ -59,7 +59,7 @@ fn find_field<'a>(object: &'a Value, key: &str) -> Option<&'a Value> {
     Some(value)
 }
 
-impl Attachment {
+impl SavedResult {
     /// Returns the ports that the runtime has requested, including those that are not published.
     pub fn port_mappings(&self) -> Vec<PortMapping> {
         self.capabilities.get(PORT_MAPPINGS).map(PortMapping::parse_list).unwrap_or_default()
@@ -153,12 +153,12 @@ mod tests {
         let list = json!({"name": "web", "plugins": [portmap]}).to_string();
         let network = NetworkConfig::from_saved(list.as_bytes(), "/nonexistent".as_ref()).unwrap();
         let result = json!({"ips": [{"address": ip}]}).as_object().cloned();
-        let mut attachment = Attachment { result, ..Attachment::default() };
+        let mut saved = SavedResult { result, ..SavedResult::default() };
         for (host_ip, container_port) in host_ips.iter().zip(1..) {
             let host_ip = Some((*host_ip).to_owned());
-            attachment.add_port_mapping(&PortMapping { container_port, host_ip, ..web_port() });
+            saved.add_port_mapping(&PortMapping { container_port, host_ip, ..web_port() });
         }
-        attachment.published_ports(&network).iter().map(|mapping| mapping.container_port).collect()
+        saved.published_ports(&network).iter().map(|mapping| mapping.container_port).collect()
     }
 
     #[test]
@@ -175,13 +175,13 @@ mod tests {
     #[test]
     fn an_invalid_entry_is_skipped_but_still_reaches_portmap() {
         let invalid = json!({"hostPort": 70_000, "containerPort": 80});
-        let mut attachment = Attachment::default();
-        attachment.capabilities.insert(PORT_MAPPINGS.into(), json!([invalid]));
+        let mut saved = SavedResult::default();
+        saved.capabilities.insert(PORT_MAPPINGS.into(), json!([invalid]));
 
-        attachment.add_port_mapping(&web_port());
+        saved.add_port_mapping(&web_port());
 
-        assert_eq!(attachment.port_mappings(), [web_port()]);
+        assert_eq!(saved.port_mappings(), [web_port()]);
         let added = json!({"hostPort": 8080, "containerPort": 80, "protocol": "tcp"});
-        assert_eq!(attachment.capabilities[PORT_MAPPINGS], json!([invalid, added]));
+        assert_eq!(saved.capabilities[PORT_MAPPINGS], json!([invalid, added]));
     }
 }

@@ -162,17 +162,17 @@ fn applied_value_path(network: &NetworkConfig) -> PathBuf {
 fn read_saved(network: &str, directory: &Path, cache: &Cache) -> Result<Vec<SavedConfig>, Error> {
     let content = cache.read_network(network)?;
     content.check_complete()?;
-    let mut attachments = Vec::new();
-    for attachment in content.attachments {
-        attachments.push((cache.try_saved_at(&attachment)?, attachment));
+    let mut saved_results = Vec::new();
+    for saved in content.saved_results {
+        saved_results.push((cache.try_saved_at(&saved)?, saved));
     }
-    attachments.sort_by_key(|(saved_at, _)| *saved_at);
-    attachments.reverse();
-    attachments.dedup_by(|(_, one), (_, other)| one.config == other.config);
+    saved_results.sort_by_key(|(saved_at, _)| *saved_at);
+    saved_results.reverse();
+    saved_results.dedup_by(|(_, one), (_, other)| one.config == other.config);
 
     let mut configs = Vec::new();
-    for (saved_at, attachment) in attachments {
-        match NetworkConfig::from_saved(&attachment.config, directory) {
+    for (saved_at, saved) in saved_results {
+        match NetworkConfig::from_saved(&saved.config, directory) {
             Ok(network) => configs.push(SavedConfig { network, saved_at }),
             Err(error) if error.code == Code::Io => return Err(error),
             Err(_) => {}

@@ -20,7 +20,7 @@ use model::{ACCEPT_PUBLISHED_PORTS, Netns};
 use serde_json::Value;
 use system::lock::lock_endpoint;
 
-use crate::cache::Attachment;
+use crate::cache::SavedResult;
 use crate::configuration::{NetworkConfig, Plugin};
 use crate::endpoint::{EndpointState, LinkState, Locator, NetnsState, is_path_of_process};
 use crate::plugin_chain::{PluginChain, network_of};
@@ -67,16 +67,16 @@ pub struct RepairReport {
 pub fn repair(
     runtime: &Runtime,
     locator: &Locator,
-    attachment: &Attachment,
+    saved: &SavedResult,
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
-    // Read the saved attachment before the checks. `is_unchanged` reads it again to detect a concurrent DEL or ADD.
-    let attachment_before = runtime.cache.try_read_again(attachment)?;
-    let endpoint = locator.try_locate(attachment)?;
+    // Read the saved result before the checks. `is_unchanged` reads it again to detect a concurrent DEL or ADD.
+    let saved_before = runtime.cache.try_read_again(saved)?;
+    let endpoint = locator.try_locate(saved)?;
     let mode = match (endpoint.netns_state, endpoint.link_state) {
         (NetnsState::Deleted, _) => return Err(Error::new(Code::InvalidNetns, "its network namespace was deleted")),
         (_, LinkState::Missing) => {
-            return Err(Error::new(Code::UnknownContainer, format!("its interface {} is missing", attachment.ifname)));
+            return Err(Error::new(Code::UnknownContainer, format!("its interface {} is missing", saved.ifname)));
         }
         (_, LinkState::Leaving) => return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() }),
         // The container's end of the veth pair has left the namespace that ADD got in `CNI_NETNS`, and cnm cannot enter
@@ -86,7 +86,7 @@ pub fn repair(
         _ => mode,
     };
 
-    let mut network = network_of(runtime, attachment)?;
+    let mut network = network_of(runtime, saved)?;
     // If the network uses features that only cnm's plugins have, prefer cnm's plugin directory in `CNI_PATH`.
     let runtime = &runtime.for_network(&network);
     let mut not_checked = prepare_check(runtime, &mut network)?;
@@ -100,7 +100,7 @@ pub fn repair(
     // If the container has renamed its interface, the plugins must not touch that interface. For a veth pair that cnm
     // has created, they can still check and repair the host's side. For any other renamed interface, skip the
     // container.
-    let is_renamed = endpoint.interface_name()?.is_some_and(|name| name != attachment.ifname);
+    let is_renamed = endpoint.interface_name()?.is_some_and(|name| name != saved.ifname);
     let is_host_only = is_renamed || mode == RepairMode::HostOnly;
     // `endpoint.link` is in the host's namespace only for a veth pair. `Marked` means that cnm manages the link.
     let is_cnm_veth = endpoint.link_state == LinkState::Marked && matches!(endpoint.link, Some((Netns::Host, _)));
@@ -114,14 +114,13 @@ pub fn repair(
     let certainty = use_current_accept_setting(runtime, &mut network, mode);
     put_firewall_before_portmap(&mut network);
 
-    let located = attachment.with_netns(&endpoint.netns);
+    let located = saved.with_netns(&endpoint.netns);
     let chain = PluginChain::new(runtime, &network, &located)?;
     let is_unchanged = || -> Result<bool, Error> {
-        Ok(locator.try_locate(attachment)?.link_state == endpoint.link_state
-            && runtime.cache.try_read_again(attachment)? == attachment_before)
+        Ok(locator.try_locate(saved)?.link_state == endpoint.link_state
+            && runtime.cache.try_read_again(saved)? == saved_before)
     };
-    let repair =
-        ChainRepair { runtime, chain, attachment, endpoint: &endpoint, mode, is_host_only, is_renamed, certainty };
+    let repair = ChainRepair { runtime, chain, saved, endpoint: &endpoint, mode, is_host_only, is_renamed, certainty };
     repair.run(&network.plugins, is_unchanged)
 }
 
@@ -152,7 +151,7 @@ fn use_current_accept_setting(
 struct ChainRepair<'a> {
     runtime: &'a Runtime,
     chain: PluginChain<'a>,
-    attachment: &'a Attachment,
+    saved: &'a SavedResult,
     endpoint: &'a EndpointState,
     mode: RepairMode,
     /// Whether the plugins must leave the container's network namespace alone.
@@ -169,8 +168,8 @@ impl ChainRepair<'_> {
     /// Checks and repairs the `plugins` in order. `is_unchanged` returns false if a concurrent DEL or ADD has changed
     /// the attachment.
     fn run(&self, plugins: &[Plugin], is_unchanged: impl Fn() -> Result<bool, Error>) -> Result<RepairReport, Error> {
-        let Self { chain, attachment, endpoint, mode, .. } = self;
-        let result = chain.saved_result();
+        let Self { chain, saved, endpoint, mode, .. } = self;
+        let result = chain.add_result();
         // If the namespace may belong to another container, report the CHECK errors but repair nothing. That doubt
         // arises if both of these hold:
         // - The container has no interface by which cnm could recognise its namespace, as with the main plugin `none`.
@@ -202,7 +201,7 @@ impl ChainRepair<'_> {
                 }
             };
             if !self.may_call(plugin, is_cnm_plugin) {
-                report.not_checked = Some(reason_for_foreign(attachment).into());
+                report.not_checked = Some(reason_for_foreign(saved).into());
                 continue;
             }
 
@@ -231,7 +230,7 @@ impl ChainRepair<'_> {
                     // Take the endpoint's lock before the first REPAIR. A concurrent DEL then waits for the repair, and
                     // afterwards removes what the repair has restored. But a DEL may have finished before the lock was
                     // taken. `is_unchanged` detects that, and the repair then stops.
-                    lock = Some(lock_endpoint(&attachment.owner())?);
+                    lock = Some(lock_endpoint(&saved.owner())?);
                     if !is_unchanged()? {
                         return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
                     }
@@ -338,8 +337,8 @@ fn has_foreign_ipam(plugin: &Plugin) -> bool {
 }
 
 /// Returns the message that explains why CHECK was skipped for an attachment that cnm does not recognise as its own.
-fn reason_for_foreign(attachment: &Attachment) -> &'static str {
-    if attachment.result.is_none() {
+fn reason_for_foreign(saved: &SavedResult) -> &'static str {
+    if saved.result.is_none() {
         "its CNI ADD is still running, or was interrupted"
     } else {
         "another project's plugin has connected the container"

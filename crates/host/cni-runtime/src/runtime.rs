@@ -22,7 +22,7 @@ use system::lock::{self, lock_file};
 use system::process::is_root;
 
 use crate::batch::Batch;
-use crate::cache::{Attachment, Cache};
+use crate::cache::{Cache, SavedResult};
 use crate::configuration::{NetworkConfig, Plugin};
 use crate::published_ports::Certainty;
 use crate::warning::{Warning, WarningHandler};
@@ -245,38 +245,38 @@ impl Runtime {
         Ok(file)
     }
 
-    /// Reads all saved attachments, and warns of each invalid file.
-    pub fn attachments(&self) -> Result<Vec<Attachment>, Error> {
+    /// Reads all saved results, and warns of each invalid file.
+    pub fn saved_results(&self) -> Result<Vec<SavedResult>, Error> {
         let content = self.cache.read()?;
         self.warn_of_invalid_files(&content.invalid_files);
-        Ok(content.attachments)
+        Ok(content.saved_results)
     }
 
-    /// Like [`Runtime::attachments`], but fails if a running container may be missing from the list. For callers that
+    /// Like [`Runtime::saved_results`], but fails if a running container may be missing from the list. For callers that
     /// delete what no container uses.
-    pub fn complete_attachments(&self) -> Result<Vec<Attachment>, Error> {
+    pub fn complete_saved_results(&self) -> Result<Vec<SavedResult>, Error> {
         let content = self.cache.read()?;
         content.check_complete()?;
         self.warn_of_invalid_files(&content.invalid_files);
-        Ok(content.attachments)
+        Ok(content.saved_results)
     }
 
-    /// Reads the saved attachments of one network, without reading the other networks' files.
-    pub fn attachments_to(&self, network: &str) -> Result<Vec<Attachment>, Error> {
+    /// Reads the saved results of one network, without reading the other networks' files.
+    pub fn saved_results_of(&self, network: &str) -> Result<Vec<SavedResult>, Error> {
         let content = self.cache.read_network(network)?;
         self.warn_of_invalid_files(&content.invalid_files);
-        Ok(content.attachments)
+        Ok(content.saved_results)
     }
 
-    /// Reads all saved attachments. If the user is not root and cannot read them, warns and returns `None` instead of
+    /// Reads all saved results. If the user is not root and cannot read them, warns and returns `None` instead of
     /// an error.
-    pub fn readable_attachments(&self) -> Result<Option<Vec<Attachment>>, Error> {
-        match self.attachments() {
+    pub fn readable_saved_results(&self) -> Result<Option<Vec<SavedResult>>, Error> {
+        match self.saved_results() {
             Err(error) if error.code == Code::Io && !is_root() => {
                 self.warn(format!("containers are not shown: {error}"));
                 Ok(None)
             }
-            attachments => attachments.map(Some),
+            saved_results => saved_results.map(Some),
         }
     }
 }

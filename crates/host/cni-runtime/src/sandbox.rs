@@ -38,7 +38,7 @@ impl Sandbox {
         Ok(Self { name: argument.to_owned(), path })
     }
 
-    /// Returns the sandbox at `path`, such as the path in a saved attachment.
+    /// Returns the sandbox at `path`, such as the path in a saved result.
     pub fn at(path: &str) -> Self {
         Self { name: short_name(path).to_owned(), path: path.to_owned() }
     }

@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
 use cni_protocol::Error;
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::plugin_chain::network_of;
@@ -19,7 +19,7 @@ pub struct HeldPort<'a> {
     /// The port's forwarding in the firewall.
     pub port: Redirection,
     /// The attachment that publishes the port.
-    pub publisher: &'a Attachment,
+    pub publisher: &'a SavedResult,
 }
 
 impl HeldPort<'_> {
@@ -43,8 +43,8 @@ impl HeldPort<'_> {
 ///
 /// Skips networks whose `portmap` has `ingress`, `conditionsV4` or `conditionsV6`, because several containers can
 /// publish the same host port there.
-pub fn list<'a>(runtime: &Runtime, attachments: &'a [Attachment]) -> Result<Vec<HeldPort<'a>>, Error> {
-    list_by_netns_state(runtime, attachments, NetnsState::Exists)
+pub fn list<'a>(runtime: &Runtime, saved_results: &'a [SavedResult]) -> Result<Vec<HeldPort<'a>>, Error> {
+    list_by_netns_state(runtime, saved_results, NetnsState::Exists)
 }
 
 /// Lists the published ports of the containers whose network namespace is in the given `state`.
@@ -53,17 +53,17 @@ pub fn list<'a>(runtime: &Runtime, attachments: &'a [Attachment]) -> Result<Vec<
 /// publish the same host port there.
 pub fn list_by_netns_state<'a>(
     runtime: &Runtime,
-    attachments: &'a [Attachment],
+    saved_results: &'a [SavedResult],
     state: NetnsState,
 ) -> Result<Vec<HeldPort<'a>>, Error> {
     let locator = Locator::default();
-    let publishers = attachments.iter().filter(|attachment| {
-        !attachment.port_mappings().is_empty()
-            && network_of(runtime, attachment).is_ok_and(|network| !shares_ports(&network))
-            && locator.netns_state(attachment) == state
+    let publishers = saved_results.iter().filter(|saved| {
+        !saved.port_mappings().is_empty()
+            && network_of(runtime, saved).is_ok_and(|network| !shares_ports(&network))
+            && locator.netns_state(saved) == state
     });
-    let publishers: HashMap<IpAddr, &Attachment> =
-        publishers.flat_map(|attachment| attachment.ips().map(move |ip| (ip, attachment))).collect();
+    let publishers: HashMap<IpAddr, &SavedResult> =
+        publishers.flat_map(|saved| saved.ips().map(move |ip| (ip, saved))).collect();
     if publishers.is_empty() {
         return Ok(Vec::new());
     }
@@ -78,12 +78,12 @@ pub fn list_by_netns_state<'a>(
 /// Finds the attachments that may be waiting for a host port to become free, because an older attachment publishes the
 /// same port number. Only one container can get a port's connections.
 ///
-/// Returns indexes into `attachments`, ordered from the oldest attachment to the newest.
-pub(crate) fn later_publishers(runtime: &Runtime, attachments: &[Attachment]) -> Result<Vec<usize>, Error> {
+/// Returns indexes into `saved_results`, ordered from the oldest attachment to the newest.
+pub(crate) fn later_publishers(runtime: &Runtime, saved_results: &[SavedResult]) -> Result<Vec<usize>, Error> {
     let mut publishers = Vec::new();
-    for (index, attachment) in attachments.iter().enumerate() {
-        if !attachment.port_mappings().is_empty() {
-            publishers.push((runtime.cache.try_saved_at(attachment)?, index));
+    for (index, saved) in saved_results.iter().enumerate() {
+        if !saved.port_mappings().is_empty() {
+            publishers.push((runtime.cache.try_saved_at(saved)?, index));
         }
     }
     publishers.sort_unstable();
@@ -91,7 +91,8 @@ pub(crate) fn later_publishers(runtime: &Runtime, attachments: &[Attachment]) ->
     let mut indexes = Vec::from_iter(publishers.into_iter().map(|(_, index)| index));
     let mut taken_ports = HashSet::new();
     indexes.retain(|&index| {
-        let ports: HashSet<u16> = attachments[index].port_mappings().iter().map(|mapping| mapping.host_port).collect();
+        let ports: HashSet<u16> =
+            saved_results[index].port_mappings().iter().map(|mapping| mapping.host_port).collect();
         let is_taken = !taken_ports.is_disjoint(&ports);
         taken_ports.extend(ports);
         is_taken

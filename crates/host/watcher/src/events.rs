@@ -14,7 +14,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use linux::{HostChange, HostMonitor, Linux};
 use model::{Kernel, Link, LinkKind, LinkName, Netns, Owner, OwnerTag, leaving_group};
 use netfilter::{FirewallChange, FirewallDamage, FirewallMonitor, SandboxChange, SandboxMonitor};
@@ -196,10 +196,10 @@ fn is_cnm_program(name: &str) -> bool {
 ///
 /// - The result of the attachment's ADD lists the link.
 /// - The link is shared by the attachment's whole network, like a bridge (see [`is_link_of_network`]).
-pub(super) fn needs_link(attachment: &Attachment, link: &Link) -> bool {
+pub(super) fn needs_link(saved: &SavedResult, link: &Link) -> bool {
     // An `OwnerTag` in the alias shows that a link belongs to one container, so such a link is not shared.
-    attachment.interfaces().any(|interface| interface.name == link.name && !interface.is_in_sandbox)
-        || (OwnerTag::read(&link.alias).is_none() && is_link_of_network(&attachment.network, &attachment.config, link))
+    saved.interfaces().any(|interface| interface.name == link.name && !interface.is_in_sandbox)
+        || (OwnerTag::read(&link.alias).is_none() && is_link_of_network(&saved.network, &saved.config, link))
 }
 
 /// Whether `link` belongs to a network. It does if its alias shows that cnm has created it for that network, or if its

@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::SystemTime;
 
 use cni_protocol::{Code, Error};
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
@@ -79,13 +79,13 @@ impl Round<'_> {
         let (mut selected, mut unchecked) = self.select_attachments(known_attachments);
         let samples =
             if self.summary.scope == CheckScope::Sample { self.choose_samples(&unchecked) } else { HashSet::new() };
-        selected.extend(unchecked.extract_if(.., |attachment| samples.contains(&attachment.owner())));
+        selected.extend(unchecked.extract_if(.., |saved| samples.contains(&saved.owner())));
         let (mut repaired, damaged_networks) = self.repair(&selected);
 
         // A round that takes samples has so far skipped most containers. Check the skipped containers of each network
         // in which damage was found, because they may have the same damage.
         let has_sampled = !samples.is_empty();
-        unchecked.retain(|attachment| has_sampled && damaged_networks.contains(&attachment.network));
+        unchecked.retain(|saved| has_sampled && damaged_networks.contains(&saved.network));
         let (also_repaired, _) = self.repair(&unchecked);
         repaired.extend(also_repaired);
         repaired
@@ -122,19 +122,19 @@ impl Round<'_> {
         failure.into_inner().map_or(Ok(()), Err)
     }
 
-    /// Returns the saved attachments that can be read. If some cannot, schedules a retry.
-    fn read_attachments(&mut self) -> Vec<Attachment> {
-        let mut attachments = Vec::new();
+    /// Returns the saved results that can be read. If some cannot, schedules a retry.
+    fn read_saved_results(&mut self) -> Vec<SavedResult> {
+        let mut saved_results = Vec::new();
         let result = self.runtime.cache.read().and_then(|content| {
             let completeness = content.check_complete();
             if completeness.is_ok() {
                 self.runtime.warn_of_invalid_files(&content.invalid_files);
             }
-            attachments = content.attachments;
+            saved_results = content.saved_results;
             completeness
         });
         self.failures.record(RepairTarget::SavedResults, "list all containers", result);
-        attachments
+        saved_results
     }
 
     fn is_watched(&self, network: &str) -> bool {
@@ -145,24 +145,23 @@ impl Round<'_> {
     /// be broken or are due for a retry, and the second list has the rest.
     ///
     /// Also updates `known_attachments`, and forgets the failures of attachments that are gone.
-    fn select_attachments(&mut self, known_attachments: &mut KnownAttachments) -> (Vec<Attachment>, Vec<Attachment>) {
+    fn select_attachments(&mut self, known_attachments: &mut KnownAttachments) -> (Vec<SavedResult>, Vec<SavedResult>) {
         let mut selected = Vec::new();
         let mut unchecked = Vec::new();
         let mut existing_targets = HashSet::new();
         // A container that an earlier round could not list may have any damage.
         let checks_all = self.summary.scope == CheckScope::All || self.failures.contains(&RepairTarget::SavedResults);
-        let mut attachments = self.read_attachments();
-        attachments.retain(|attachment| self.is_watched(&attachment.network));
+        let mut saved_results = self.read_saved_results();
+        saved_results.retain(|saved| self.is_watched(&saved.network));
         let locator = Locator::default();
         let previous_attachments = std::mem::take(known_attachments);
         let EventSummary { links, sandboxes, has_new_results, .. } = &self.summary;
-        for attachment in attachments {
-            let target = RepairTarget::Endpoint(attachment.owner());
-            let endpoint = match locator.try_locate(&attachment) {
+        for saved in saved_results {
+            let target = RepairTarget::Endpoint(saved.owner());
+            let endpoint = match locator.try_locate(&saved) {
                 Ok(endpoint) => endpoint,
                 Err(error) => {
-                    let message =
-                        format!("cannot check {}, trying again: {}", describe(&attachment), one_line(&[error]));
+                    let message = format!("cannot check {}, trying again: {}", describe(&saved), one_line(&[error]));
                     self.failures.add(target.clone(), message, self.summary.describe_causes());
                     existing_targets.insert(target);
                     continue;
@@ -176,15 +175,15 @@ impl Round<'_> {
                 continue;
             }
 
-            let saved_result = (attachment.owner(), self.runtime.cache.saved_at(&attachment));
+            let version = (saved.owner(), self.runtime.cache.saved_at(&saved));
             let is_selected = checks_all
                 || self.failures.is_due(&target)
-                || (*has_new_results && !previous_attachments.contains(&saved_result))
+                || (*has_new_results && !previous_attachments.contains(&version))
                 || endpoint.netns_id.is_some_and(|id| sandboxes.contains(&id))
-                || links.iter().any(|link| needs_link(&attachment, link));
-            known_attachments.insert(saved_result);
+                || links.iter().any(|link| needs_link(&saved, link));
+            known_attachments.insert(version);
             existing_targets.insert(target);
-            if is_selected { selected.push(attachment) } else { unchecked.push(attachment) }
+            if is_selected { selected.push(saved) } else { unchecked.push(saved) }
         }
         self.failures
             .retain(|target| !matches!(target, RepairTarget::Endpoint(_)) || existing_targets.contains(target));
@@ -197,36 +196,36 @@ impl Round<'_> {
     ///
     /// Attachments without a failed repair are preferred. Among them, attachments with published ports are preferred,
     /// because they need the most firewall rules.
-    fn choose_samples(&self, attachments: &[Attachment]) -> HashSet<Owner> {
-        let mut candidates = Vec::from_iter(attachments);
-        candidates.sort_by_cached_key(|attachment| {
-            let has_ports = !attachment.port_mappings().is_empty();
-            let has_no_failed_repair = !self.failures.contains(&RepairTarget::Endpoint(attachment.owner()));
-            (has_no_failed_repair, has_ports, attachment.capabilities.len())
+    fn choose_samples(&self, saved_results: &[SavedResult]) -> HashSet<Owner> {
+        let mut candidates = Vec::from_iter(saved_results);
+        candidates.sort_by_cached_key(|saved| {
+            let has_ports = !saved.port_mappings().is_empty();
+            let has_no_failed_repair = !self.failures.contains(&RepairTarget::Endpoint(saved.owner()));
+            (has_no_failed_repair, has_ports, saved.capabilities.len())
         });
         // Keep the best attachment for each pair of network and configuration. `candidates` is sorted from worst to
         // best, and a later entry overwrites an earlier entry with the same key.
         let samples: HashMap<_, _> =
-            candidates.into_iter().map(|attachment| ((&attachment.network, &attachment.config), attachment)).collect();
-        samples.into_values().map(Attachment::owner).collect()
+            candidates.into_iter().map(|saved| ((&saved.network, &saved.config), saved)).collect();
+        samples.into_values().map(SavedResult::owner).collect()
     }
 
     /// Checks and repairs the attachments, and records the failures.
     ///
     /// Returns the repaired attachments, and the names of the networks that may have new damage. A network is left out
-    /// if each of its `attachments` is intact, or has only failed a repair that had failed before.
-    fn repair(&mut self, attachments: &[Attachment]) -> (Vec<RepairedAttachment>, BTreeSet<String>) {
+    /// if each of its `saved_results` is intact, or has only failed a repair that had failed before.
+    fn repair(&mut self, saved_results: &[SavedResult]) -> (Vec<RepairedAttachment>, BTreeSet<String>) {
         // Pass `&[]` instead of the list of all attachments on the host. That list is needed only to order the default
         // routes inside a container, and `HostOnly` checks only the host's network namespace.
-        let outcomes = repair_attachments(&self.runtime, attachments, &[], RepairMode::HostOnly);
+        let outcomes = repair_attachments(&self.runtime, saved_results, &[], RepairMode::HostOnly);
         let mut repaired = Vec::new();
         let mut damaged_networks = BTreeSet::new();
-        for (attachment, outcome) in attachments.iter().zip(outcomes) {
-            let target = RepairTarget::Endpoint(attachment.owner());
-            let network = &attachment.network;
-            let name = describe(attachment);
+        for (saved, outcome) in saved_results.iter().zip(outcomes) {
+            let target = RepairTarget::Endpoint(saved.owner());
+            let network = &saved.network;
+            let name = describe(saved);
             let has_failed_before = self.failures.contains(&target);
-            let is_expected = |error: &Error| self.is_expected(error) || is_interface_away(attachment, error);
+            let is_expected = |error: &Error| self.is_expected(error) || is_interface_away(saved, error);
             match outcome {
                 // Schedule a retry, and log the failure only if the retry fails, too. `Failures::add` does not log an
                 // empty message.
@@ -242,7 +241,7 @@ impl Round<'_> {
                 }
                 Outcome::Repaired(differences) => {
                     self.failures.remove(&target);
-                    if let Some(difference) = differences.into_iter().find(|one| !is_interface_away(attachment, one)) {
+                    if let Some(difference) = differences.into_iter().find(|one| !is_interface_away(saved, one)) {
                         repaired.push(RepairedAttachment { network: network.clone(), difference });
                     }
                 }
@@ -363,7 +362,7 @@ impl Round<'_> {
     /// Logs one line that summarises the repairs of this round.
     fn log_repairs(&self, repaired: &[RepairedAttachment]) {
         let Some(first_repair) = repaired.first() else { return };
-        let networks: BTreeSet<&str> = repaired.iter().map(|attachment| attachment.network.as_str()).collect();
+        let networks: BTreeSet<&str> = repaired.iter().map(|saved| saved.network.as_str()).collect();
         let mut names = system::message::short_list(&networks, MAX_NAMES_IN_LOG);
         if networks.len() > MAX_NAMES_IN_LOG {
             names += " networks";
@@ -379,11 +378,11 @@ impl Round<'_> {
 
 /// Whether a plugin's error says that the container's interface is not in its sandbox. That is normal for a moment
 /// while Docker connects or disconnects a container, because the interface passes through the host.
-fn is_interface_away(attachment: &Attachment, error: &Error) -> bool {
-    error.msg.contains(&format!("interface {} in the sandbox is missing", attachment.ifname))
+fn is_interface_away(saved: &SavedResult, error: &Error) -> bool {
+    error.msg.contains(&format!("interface {} in the sandbox is missing", saved.ifname))
 }
 
 /// Describes an attachment for the log, like `web (eth0) in network shop`.
-fn describe(attachment: &Attachment) -> String {
-    format!("{} in network {}", container::describe(attachment), attachment.network)
+fn describe(saved: &SavedResult) -> String {
+    format!("{} in network {}", container::describe(saved), saved.network)
 }

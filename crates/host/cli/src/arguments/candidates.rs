@@ -18,8 +18,8 @@ pub(super) fn networks() -> Vec<CompletionCandidate> {
 
 /// The names of all named network namespaces (`ip netns`), and of the containers that are connected to a network.
 pub(super) fn sandboxes() -> Vec<CompletionCandidate> {
-    let attachments = Runtime::from_environment().cache.read().unwrap_or_default().attachments;
-    let mut names: BTreeSet<String> = attachments.iter().filter_map(container::name).map(str::to_owned).collect();
+    let saved_results = Runtime::from_environment().cache.read().unwrap_or_default().saved_results;
+    let mut names: BTreeSet<String> = saved_results.iter().filter_map(container::name).map(str::to_owned).collect();
     names.extend(named_netns::list().unwrap_or_default());
     names.into_iter().map(CompletionCandidate::new).collect()
 }

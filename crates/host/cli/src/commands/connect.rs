@@ -2,7 +2,7 @@
 //! network namespace). `networks::connect` calls the plugins; this file passes the arguments and formats the output.
 
 use cni_protocol::{AddResult, Error};
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::plugin_chain::parse_result;
 use cni_runtime::port_mapping::PortMapping;
@@ -30,20 +30,20 @@ pub(crate) fn connect(runtime: &Runtime, arguments: ConnectArguments, style: Sty
         publish: arguments.publish,
     };
     let selector = Selector::from(arguments.attachment);
-    let (network, attachment) = connect::connect(runtime, selector.clone(), options)
+    let (network, saved) = connect::connect(runtime, selector.clone(), options)
         .map_err(|error| mistakes::explain(runtime, &selector, "connect", error))?;
 
-    let published = attachment.published_ports(&network);
+    let published = saved.published_ports(&network);
     let mut ports = if has_ports { ports_text(style, &published) } else { String::new() };
     // If ufw blocks a published port, print the `ufw route allow` command that opens the port.
     if !published.is_empty() {
         // Ignore a failure to read the firewall rules: the sandbox is already connected, and `cnm status` reports such
         // a failure.
-        ports += &ufw_advice_for(std::slice::from_ref(&attachment)).unwrap_or_default();
+        ports += &ufw_advice_for(std::slice::from_ref(&saved)).unwrap_or_default();
     }
-    let result = attachment.result.unwrap_or_default();
-    let heading = format!("{} of {sandbox} is connected to {} ({})", attachment.ifname, network.name, driver(&network));
-    let text = result_text(style, &heading, &attachment.netns, &parse_result(&result, network.known_version()?)?);
+    let result = saved.result.unwrap_or_default();
+    let heading = format!("{} of {sandbox} is connected to {} ({})", saved.ifname, network.name, driver(&network));
+    let text = result_text(style, &heading, &saved.netns, &parse_result(&result, network.known_version()?)?);
     Ok(Output::new(text + &ports, Value::Object(result)))
 }
 
@@ -66,19 +66,19 @@ fn run_disconnect(
     options: DisconnectOptions,
     style: Style,
 ) -> Result<Output, Error> {
-    let Disconnected { attachment, is_saved } = connect::disconnect(runtime, selector, options)
+    let Disconnected { saved, is_saved } = connect::disconnect(runtime, selector, options)
         .map_err(|error| mistakes::explain(runtime, selector, "disconnect", error))?;
 
-    let Attachment { network, ifname, .. } = &attachment;
+    let SavedResult { network, ifname, .. } = &saved;
     let sandbox = &selector.sandbox;
-    // `is_saved` is false if cnm has found no saved attachment, which means that the sandbox was not connected. DEL
+    // `is_saved` is false if cnm has found no saved result, which means that the sandbox was not connected. DEL
     // runs in that case too, to remove stale state.
     let text = if is_saved {
         style.green(&format!("{ifname} of {sandbox} is disconnected from {network}"))
     } else {
         format!("{ifname} of {sandbox} was not connected to {network}; the plugins have removed any stale state")
     };
-    let mut json = endpoint_json(&Locator::default(), &attachment);
+    let mut json = endpoint_json(&Locator::default(), &saved);
     json["known"] = is_saved.into();
     Ok(Output::new(format!("{text}\n"), json))
 }
@@ -86,9 +86,9 @@ fn run_disconnect(
 /// Runs `cnm check NETWORK SANDBOX`: verifies with the plugins' CHECK that the sandbox's connection is intact.
 pub(crate) fn check(runtime: &Runtime, arguments: AttachmentArguments, style: Style) -> Result<Output, Error> {
     let selector = arguments.into();
-    let Checked { attachment, is_checked } =
+    let Checked { saved, is_checked } =
         connect::check(runtime, &selector).map_err(|error| mistakes::explain(runtime, &selector, "check", error))?;
-    let Attachment { network, ifname, netns, .. } = attachment;
+    let SavedResult { network, ifname, netns, .. } = saved;
 
     let text = if is_checked {
         style.green(&format!("{ifname} of {} is connected to {network}, and passes all checks", selector.sandbox))

@@ -5,7 +5,7 @@
 
 use agent_protocol::Request;
 use cni_protocol::{Code, Error};
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::container;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::runtime::Runtime;
@@ -30,7 +30,7 @@ struct Response {
 /// # Errors
 /// If the container has no ingress port, or the agent does not answer.
 pub(crate) fn drain(runtime: &Runtime, argument: &str, style: Style) -> Result<Output, Error> {
-    let links = host_links(&runtime.attachments()?, argument)?;
+    let links = host_links(&runtime.saved_results()?, argument)?;
     let Response { drained } = agent::require(&Request::Drain { links })?;
     if drained.is_empty() {
         return Err(Error::config(format!("{argument} publishes no port in a network with the option `ingress`"))
@@ -46,12 +46,12 @@ pub(crate) fn drain(runtime: &Runtime, argument: &str, style: Style) -> Result<O
 }
 
 /// Returns the names of the host-side veths of a container or sandbox, in all its networks.
-fn host_links(attachments: &[Attachment], argument: &str) -> Result<Vec<String>, Error> {
+fn host_links(saved_results: &[SavedResult], argument: &str) -> Result<Vec<String>, Error> {
     let mut sandbox = Sandbox::from_argument(argument)?;
     let mut id = None;
     // If `argument` does not name a connected sandbox, take it as the name or id of a container.
-    if !attachments.iter().any(|attachment| sandbox.is_at(&attachment.netns)) {
-        let container = container::find(attachments, argument)?.ok_or_else(|| {
+    if !saved_results.iter().any(|saved| sandbox.is_at(&saved.netns)) {
+        let container = container::find(saved_results, argument)?.ok_or_else(|| {
             Error::new(Code::UnknownContainer, format!("{argument} is not connected to a network on this host"))
                 .with_details("run the command on the container's host; `cnm overlay` shows which one that is")
         })?;
@@ -60,13 +60,10 @@ fn host_links(attachments: &[Attachment], argument: &str) -> Result<Vec<String>,
     }
 
     // Select the attachments by namespace path or container id.
-    let connected = attachments
-        .iter()
-        .filter(|attachment| sandbox.is_at(&attachment.netns) || id == Some(&attachment.container_id));
+    let connected = saved_results.iter().filter(|saved| sandbox.is_at(&saved.netns) || id == Some(&saved.container_id));
     // The veths need not be looked up: `Owner::host_link` computes a veth's name from the attachment's network,
     // container id and interface name.
-    let owners = connected.map(|attachment| {
-        Owner::new(attachment.network.as_str(), attachment.container_id.as_str(), attachment.ifname.as_str())
-    });
+    let owners =
+        connected.map(|saved| Owner::new(saved.network.as_str(), saved.container_id.as_str(), saved.ifname.as_str()));
     Ok(owners.map(|owner| owner.host_link()).collect())
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use agent_protocol::status::Status;
 use cni_protocol::Error;
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use cni_runtime::endpoint::{Locator, NetnsState};
@@ -37,16 +37,16 @@ use crate::output::{Length, Output, Style};
 /// If a network on the command line does not exist, or files cannot be read.
 pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style) -> Result<Output, Error> {
     let mut configurations = store::networks(runtime)?;
-    let attachments = runtime.readable_attachments()?.unwrap_or_default();
+    let saved_results = runtime.readable_saved_results()?.unwrap_or_default();
     // Also include the networks that containers use, but that have no configuration file.
-    store::results::add_networks(runtime, &mut configurations, &attachments);
+    store::results::add_networks(runtime, &mut configurations, &saved_results);
     let mut kernel = if is_root() { Some(Linux::open(None)?) } else { None };
 
-    let names = select_networks(runtime, arguments, &configurations, &attachments, kernel.as_mut())?;
+    let names = select_networks(runtime, arguments, &configurations, &saved_results, kernel.as_mut())?;
     let status = query_agent(runtime, arguments, &configurations);
     let ports = list_ingress_ports(&status);
     let locator = Locator::default();
-    let mut containers = describe_containers(runtime, &locator, &attachments, &names);
+    let mut containers = describe_containers(runtime, &locator, &saved_results, &names);
 
     let mut networks = Vec::new();
     for name in progress::count("network", names) {
@@ -75,17 +75,17 @@ fn select_networks(
     runtime: &Runtime,
     arguments: &GraphArguments,
     configurations: &[NetworkConfig],
-    attachments: &[Attachment],
+    saved_results: &[SavedResult],
     kernel: Option<&mut Linux>,
 ) -> Result<BTreeSet<String>, Error> {
     if !arguments.networks.is_empty() {
-        return arguments.networks.iter().map(|name| store::used_network_name(runtime, name, attachments)).collect();
+        return arguments.networks.iter().map(|name| store::used_network_name(runtime, name, saved_results)).collect();
     }
 
     let user_defined = configurations.iter().filter(|network| !network.is_built_in());
     let mut names: BTreeSet<String> = user_defined.map(|network| network.name.clone()).collect();
-    let visible_attachments = attachments.iter().filter(|attachment| !attachment.is_loopback());
-    names.extend(visible_attachments.map(|attachment| attachment.network.clone()));
+    let visible_results = saved_results.iter().filter(|saved| !saved.is_loopback());
+    names.extend(visible_results.map(|saved| saved.network.clone()));
     if let Some(kernel) = kernel {
         names.extend(lifecycle::networks_with_links(kernel)?);
     }
@@ -120,17 +120,17 @@ fn query_agent(runtime: &Runtime, arguments: &GraphArguments, configurations: &[
 fn describe_containers<'a>(
     runtime: &Runtime,
     locator: &Locator,
-    attachments: &'a [Attachment],
+    saved_results: &'a [SavedResult],
     network_names: &BTreeSet<String>,
-) -> BTreeMap<&'a str, Vec<(&'a Attachment, Container)>> {
-    let attachments: Vec<&Attachment> =
-        attachments.iter().filter(|attachment| network_names.contains(&attachment.network)).collect();
+) -> BTreeMap<&'a str, Vec<(&'a SavedResult, Container)>> {
+    let saved_results: Vec<&SavedResult> =
+        saved_results.iter().filter(|saved| network_names.contains(&saved.network)).collect();
     let containers =
-        parallel::visit(runtime, &attachments, |runtime, attachment| describe_container(runtime, locator, attachment));
+        parallel::visit(runtime, &saved_results, |runtime, saved| describe_container(runtime, locator, saved));
 
     let mut by_network: BTreeMap<&str, Vec<_>> = BTreeMap::new();
-    for (attachment, container) in attachments.into_iter().zip(containers) {
-        by_network.entry(&attachment.network).or_default().push((attachment, container));
+    for (saved, container) in saved_results.into_iter().zip(containers) {
+        by_network.entry(&saved.network).or_default().push((saved, container));
     }
     by_network
 }
@@ -160,10 +160,10 @@ fn describe_network(
 }
 
 /// Adds containers to a network's graph, and suggests `cnm repair` if a container that still exists has a problem.
-fn add_containers(network: &mut GraphNetwork, locator: &Locator, containers: Vec<(&Attachment, Container)>) {
+fn add_containers(network: &mut GraphNetwork, locator: &Locator, containers: Vec<(&SavedResult, Container)>) {
     let mut needs_repair = false;
-    for (attachment, container) in containers {
-        needs_repair |= !container.problems.is_empty() && locator.netns_state(attachment) != NetnsState::Deleted;
+    for (saved, container) in containers {
+        needs_repair |= !container.problems.is_empty() && locator.netns_state(saved) != NetnsState::Deleted;
         network.containers.push(container);
     }
     if needs_repair {
@@ -192,27 +192,27 @@ fn problems_without_file(runtime: &Runtime, kernel: Option<&mut Linux>, name: &s
     Ok(problems)
 }
 
-fn describe_container(runtime: &Runtime, locator: &Locator, attachment: &Attachment) -> Container {
+fn describe_container(runtime: &Runtime, locator: &Locator, saved: &SavedResult) -> Container {
     let without_prefix_length = |address: &str| address.split('/').next().unwrap_or_default().to_owned();
     Container {
-        name: container::name_or_sandbox(attachment),
-        ifname: attachment.ifname.clone(),
-        addresses: attachment.addresses().into_iter().map(without_prefix_length).collect(),
-        ports: published_ports(runtime, attachment),
-        problems: find_container_problems(runtime, locator, attachment),
+        name: container::name_or_sandbox(saved),
+        ifname: saved.ifname.clone(),
+        addresses: saved.addresses().into_iter().map(without_prefix_length).collect(),
+        ports: published_ports(runtime, saved),
+        problems: find_container_problems(runtime, locator, saved),
     }
 }
 
 /// Returns an attachment's published ports, like `8080→80/tcp`. They include the ports that Docker publishes itself,
 /// without the plugin `portmap`.
-fn published_ports(runtime: &Runtime, attachment: &Attachment) -> Vec<String> {
-    let mut mappings = match network_of(runtime, attachment) {
-        Ok(network) if network.metadata.origin != Origin::Docker => attachment.published_ports(&network),
+fn published_ports(runtime: &Runtime, saved: &SavedResult) -> Vec<String> {
+    let mut mappings = match network_of(runtime, saved) {
+        Ok(network) if network.metadata.origin != Origin::Docker => saved.published_ports(&network),
         // Docker publishes each port, even if the network has no `portmap`. Without the network's configuration, only
         // the requested ports are known.
-        _ => attachment.port_mappings(),
+        _ => saved.port_mappings(),
     };
-    if let Some(dockers_ports) = attachment.capabilities.get(DOCKERS_PORTS) {
+    if let Some(dockers_ports) = saved.capabilities.get(DOCKERS_PORTS) {
         mappings.extend(PortMapping::parse_list(dockers_ports));
     }
     mappings.iter().map(describe_mapping).collect()
@@ -228,15 +228,15 @@ fn describe_mapping(PortMapping { host_port, container_port, protocol, host_ip }
 }
 
 /// Returns a container's problems: a deleted network namespace, or the differences that CHECK finds.
-fn find_container_problems(runtime: &Runtime, locator: &Locator, attachment: &Attachment) -> Vec<String> {
-    if locator.netns_state(attachment) == NetnsState::Deleted {
-        let command = format!("cnm prune {}", attachment.network);
+fn find_container_problems(runtime: &Runtime, locator: &Locator, saved: &SavedResult) -> Vec<String> {
+    if locator.netns_state(saved) == NetnsState::Deleted {
+        let command = format!("cnm prune {}", saved.network);
         return vec![format!("its network namespace was deleted: remove what is left with `{command}`")];
     }
     if !is_root() {
         return Vec::new();
     }
-    match repair(runtime, locator, attachment, RepairMode::DryRun) {
+    match repair(runtime, locator, saved, RepairMode::DryRun) {
         Ok(report) => report.differences.iter().map(ToString::to_string).collect(),
         Err(error) => vec![error.to_string()],
     }

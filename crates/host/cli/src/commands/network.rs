@@ -9,7 +9,7 @@
 //! An *endpoint* is one container's connection to a network. CNI calls it an attachment.
 
 use cni_protocol::{Code, Error};
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::{NetworkConfig, find_exact_network, find_network};
 use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::id::short_id;
@@ -97,7 +97,7 @@ fn remove_unlisted(
     }
 
     let mut networks = networks.to_vec();
-    store::results::add_networks(runtime, &mut networks, &runtime.attachments()?);
+    store::results::add_networks(runtime, &mut networks, &runtime.saved_results()?);
     if find_network(&networks, argument).is_some() {
         // The network is known only from its containers, so cnm cannot delete its file.
         return Err(not_found);
@@ -146,11 +146,11 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
     // List the networks of this host, the networks that are known only from their containers' saved results, and the
     // overlays that exist only on other hosts.
     let mut networks = store::networks(runtime)?;
-    let attachments = runtime.readable_attachments()?;
-    store::results::add_networks(runtime, &mut networks, attachments.as_deref().unwrap_or_default());
+    let saved_results = runtime.readable_saved_results()?;
+    store::results::add_networks(runtime, &mut networks, saved_results.as_deref().unwrap_or_default());
     networks.extend(remote_overlays::list(runtime, &networks));
     let count_endpoints =
-        |network: &NetworkConfig| endpoints_of(&attachments, network).map(|endpoints| endpoints.len());
+        |network: &NetworkConfig| endpoints_of(&saved_results, network).map(|endpoints| endpoints.len());
     // With `--format table…`, the headings are derived from the field names of an arbitrary network, the `example`.
     // Choose it before filtering, because the filter may leave no network. The unfiltered list always has the built-in
     // networks.
@@ -217,7 +217,7 @@ pub(crate) fn exists(runtime: &Runtime, argument: &str) -> Result<Output, Error>
     if find_exact_network(&networks, argument).is_none() {
         networks = remote_overlays::list(runtime, &networks);
         match runtime.cache.read() {
-            Ok(saved) => store::results::add_networks(runtime, &mut networks, &saved.attachments),
+            Ok(content) => store::results::add_networks(runtime, &mut networks, &content.saved_results),
             Err(error) if is_root() => return Err(error),
             // Only root can read the saved results.
             Err(_) => {}
@@ -269,10 +269,10 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
         }
     }
 
-    let attachments = runtime.readable_attachments()?;
+    let saved_results = runtime.readable_saved_results()?;
     let details: Vec<Value> = networks
         .iter()
-        .map(|network| inspect::details(network, endpoints_of(&attachments, network).as_deref()))
+        .map(|network| inspect::details(network, endpoints_of(&saved_results, network).as_deref()))
         .collect();
     let text = match format {
         // `inspect --format json` prints one JSON array, as in Docker, and not a line for each network.
@@ -280,7 +280,7 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
         Some(format) => format.render(&details, details.first().unwrap_or(&Value::Null), style)?,
         None if arguments.pretty => {
             let texts: Vec<String> =
-                networks.iter().map(|network| pretty(network, endpoints_of(&attachments, network), style)).collect();
+                networks.iter().map(|network| pretty(network, endpoints_of(&saved_results, network), style)).collect();
             texts.join("\n")
         }
         // Serialising a JSON value cannot fail.
@@ -291,18 +291,21 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
 
 /// Returns a network's endpoints, or `None` if this process cannot see them. That happens in these cases:
 ///
-/// - The user may not read the saved results (`attachments` is `None`).
+/// - The user may not read the saved results (`saved_results` is `None`).
 /// - The network belongs to rootless podman, but this process runs outside of podman's namespaces, or vice versa.
-fn endpoints_of<'a>(attachments: &'a Option<Vec<Attachment>>, network: &NetworkConfig) -> Option<Vec<&'a Attachment>> {
-    let attachments = attachments.as_ref()?.iter();
+fn endpoints_of<'a>(
+    saved_results: &'a Option<Vec<SavedResult>>,
+    network: &NetworkConfig,
+) -> Option<Vec<&'a SavedResult>> {
+    let saved_results = saved_results.as_ref()?.iter();
     if !is_manageable_here(network) {
         return None;
     }
-    Some(attachments.filter(|attachment| attachment.network == network.name).collect())
+    Some(saved_results.filter(|saved| saved.network == network.name).collect())
 }
 
 /// Returns the text that `inspect --pretty` prints for a network.
-fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&Attachment>>, style: Style) -> String {
+fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&SavedResult>>, style: Style) -> String {
     let plugins: Vec<&str> = network.plugins.iter().map(|plugin| plugin.name.as_str()).collect();
     let version = if network.version.is_empty() { "0.1.0" } else { &network.version };
     // An overlay that exists only on other hosts has no configuration file here, just like a built-in network. So
@@ -339,13 +342,13 @@ fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&Attachment>>, style: S
 }
 
 /// Returns an endpoint's row in the table that `inspect --pretty` prints.
-fn endpoint_row(locator: &Locator, attachment: &Attachment) -> [String; 5] {
-    let state = match locator.netns_state(attachment) {
+fn endpoint_row(locator: &Locator, saved: &SavedResult) -> [String; 5] {
+    let state = match locator.netns_state(saved) {
         NetnsState::Exists => "connected",
         NetnsState::Deleted => "sandbox deleted",
         NetnsState::Unknown => "unknown",
     };
-    let id = short_id(&attachment.container_id).to_owned();
-    let addresses = attachment.addresses().join(", ");
-    [short_name(&attachment.netns).to_owned(), attachment.ifname.clone(), addresses, state.to_owned(), id]
+    let id = short_id(&saved.container_id).to_owned();
+    let addresses = saved.addresses().join(", ");
+    [short_name(&saved.netns).to_owned(), saved.ifname.clone(), addresses, state.to_owned(), id]
 }

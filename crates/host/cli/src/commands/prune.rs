@@ -2,7 +2,7 @@
 //! networks that no container uses.
 
 use cni_protocol::Error;
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::short_name;
@@ -81,7 +81,7 @@ fn report_text(report: &Report, options: &PruneOptions, style: Style) -> String 
     }
 
     let mut text = format!("{}: {} {disconnected}, {} kept\n", report.network, report.removed.len(), report.kept.len());
-    for Attachment { ifname, netns, container_id, .. } in &report.removed {
+    for SavedResult { ifname, netns, container_id, .. } in &report.removed {
         text.push_str(&format!("  {} {ifname} of {} ({container_id})\n", style.bold("-"), short_name(netns)));
     }
     if !report.links.is_empty() {

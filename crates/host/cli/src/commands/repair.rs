@@ -5,7 +5,7 @@
 //! it and formats the outcomes. In the output, an attachment is called a "connection".
 
 use cni_protocol::{Code, Error};
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::container;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::repair::RepairMode;
@@ -47,7 +47,7 @@ pub(crate) fn watch(runtime: &Runtime, arguments: &RepairArguments) -> Result<Ou
 /// Returns the name of the network that the command line selects, or `None` if the command applies to all networks.
 fn network_name(runtime: &Runtime, arguments: &RepairArguments) -> Result<Option<String>, Error> {
     let Some(argument) = &arguments.network else { return Ok(None) };
-    store::used_network_name(runtime, argument, &runtime.attachments()?).map(Some)
+    store::used_network_name(runtime, argument, &runtime.saved_results()?).map(Some)
 }
 
 /// The output of a repair.
@@ -101,7 +101,7 @@ pub(super) fn repair_containers(
         return Err(Error::new(Code::Internal, msg.trim_end()));
     }
     let locator = Locator::default();
-    let json = outcomes.iter().map(|(attachment, outcome)| to_json(&locator, attachment, outcome, mode)).collect();
+    let json = outcomes.iter().map(|(saved, outcome)| to_json(&locator, saved, outcome, mode)).collect();
     Ok(Repaired {
         changes: host_text + &describe_outcomes(&outcomes, mode, style),
         summary: describe_intact(&outcomes),
@@ -110,10 +110,10 @@ pub(super) fn repair_containers(
 }
 
 /// Returns a line for each attachment that is not intact, followed by the reasons.
-fn describe_outcomes(outcomes: &[(Attachment, Outcome)], mode: RepairMode, style: Style) -> String {
+fn describe_outcomes(outcomes: &[(SavedResult, Outcome)], mode: RepairMode, style: Style) -> String {
     let mut text = String::new();
     let locator = Locator::default();
-    for (attachment, outcome) in outcomes {
+    for (saved, outcome) in outcomes {
         let (state, reasons) = match outcome {
             Outcome::Intact => continue,
             Outcome::NotChecked(reason) => ("not checked", vec![reason.clone()]),
@@ -126,13 +126,13 @@ fn describe_outcomes(outcomes: &[(Attachment, Outcome)], mode: RepairMode, style
                 let remedy = if errors.iter().any(|error| error.code == Code::Io) {
                     "correct that error, and repeat the repair".to_owned()
                 } else {
-                    advice(&locator, attachment)
+                    advice(&locator, saved)
                 };
                 ("cannot be repaired", errors.iter().map(ToString::to_string).chain([remedy]).collect())
             }
         };
-        let Attachment { network, ifname, .. } = attachment;
-        let name = escape_control_characters(&container::name_or_sandbox(attachment));
+        let SavedResult { network, ifname, .. } = saved;
+        let name = escape_control_characters(&container::name_or_sandbox(saved));
         text.push_str(&format!("{}: {ifname} of {name} {state}\n", style.bold(network)));
         reasons.iter().for_each(|reason| text.push_str(&format!("  {}\n", escape_control_characters(reason))));
     }
@@ -140,7 +140,7 @@ fn describe_outcomes(outcomes: &[(Attachment, Outcome)], mode: RepairMode, style
 }
 
 /// Returns the line that counts the intact attachments. Empty if there are attachments, but none is intact.
-fn describe_intact(outcomes: &[(Attachment, Outcome)]) -> String {
+fn describe_intact(outcomes: &[(SavedResult, Outcome)]) -> String {
     match outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Intact)).count() {
         0 if !outcomes.is_empty() => String::new(),
         1 => "1 connection is intact\n".into(),
@@ -149,7 +149,7 @@ fn describe_intact(outcomes: &[(Attachment, Outcome)]) -> String {
 }
 
 /// Returns the JSON output for one attachment: its description, plus the fields `state` and `differences`.
-fn to_json(locator: &Locator, attachment: &Attachment, outcome: &Outcome, mode: RepairMode) -> Value {
+fn to_json(locator: &Locator, saved: &SavedResult, outcome: &Outcome, mode: RepairMode) -> Value {
     let (state, differences) = match outcome {
         Outcome::Intact => ("intact", [].as_slice()),
         Outcome::NotChecked(_) => ("notChecked", [].as_slice()),
@@ -159,7 +159,7 @@ fn to_json(locator: &Locator, attachment: &Attachment, outcome: &Outcome, mode: 
         }
         Outcome::Failed(errors) => ("failed", errors.as_slice()),
     };
-    let mut json = endpoint_json(locator, attachment);
+    let mut json = endpoint_json(locator, saved);
     json["state"] = state.into();
     json["differences"] = differences.iter().map(ToString::to_string).collect();
     json

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::inspect::endpoints_json;
 use crate::output::{Output, Style};
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::Sandbox;
 
@@ -53,10 +53,10 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: S
     }
 
     let sandbox = Sandbox::from_argument(name)?;
-    let mut connected = runtime.attachments()?;
-    connected.retain(|attachment| sandbox.is_at(&attachment.netns));
+    let mut connected = runtime.saved_results()?;
+    connected.retain(|saved| sandbox.is_at(&saved.netns));
     if if_in_use == IfInUse::Refuse
-        && let Some(Attachment { network, ifname, .. }) = connected.first()
+        && let Some(SavedResult { network, ifname, .. }) = connected.first()
     {
         let msg = format!("sandbox {name} is still connected: {}", networks_text(&connected));
         return Err(Error::new(Code::InvalidNetns, msg).with_details(format!(
@@ -82,16 +82,16 @@ pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
     let names = named_netns::list()
         .map_err(|error| Error::new(Code::InvalidNetns, format!("cannot read {}: {error}", named_netns::DIRECTORY)))?;
     // `None` if the user is not root and cannot read the attachments. The table then shows `?`.
-    let attachments = runtime.readable_attachments()?;
+    let saved_results = runtime.readable_saved_results()?;
 
     let mut rows = Vec::new();
     let mut json = Vec::new();
     for name in names {
         let is_namespace = named_netns::is_namespace(&named_netns::path(&name));
         let sandbox = Sandbox::from_argument(&name)?;
-        let connected = attachments.clone().map(|mut attachments| {
-            attachments.retain(|attachment| sandbox.is_at(&attachment.netns));
-            attachments
+        let connected = saved_results.clone().map(|mut saved_results| {
+            saved_results.retain(|saved| sandbox.is_at(&saved.netns));
+            saved_results
         });
         json.push(json!({
             "name": name,
@@ -107,8 +107,8 @@ pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
 }
 
 /// Lists a sandbox's networks and interfaces, like `bridge (eth0), lan (eth1)`.
-fn networks_text(attachments: &[Attachment]) -> String {
+fn networks_text(saved_results: &[SavedResult]) -> String {
     let networks: Vec<String> =
-        attachments.iter().map(|attachment| format!("{} ({})", attachment.network, attachment.ifname)).collect();
+        saved_results.iter().map(|saved| format!("{} ({})", saved.network, saved.ifname)).collect();
     networks.join(", ")
 }

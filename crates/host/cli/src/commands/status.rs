@@ -103,7 +103,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     text += &probes_text(&probes, style);
     if is_root() {
         // If ufw blocks published ports of the network's containers, show the commands that open these ports.
-        text += &default_drop::ufw_advice_for(&runtime.attachments_to(&network.name)?).unwrap_or_default();
+        text += &default_drop::ufw_advice_for(&runtime.saved_results_of(&network.name)?).unwrap_or_default();
     }
 
     let mut json = json!({"network": network.name, "ready": is_ready, "asked": has_status});

@@ -79,7 +79,7 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
     let has_published_ports = chains.iter().any(|chain| chain.has_ports());
     let omits_summary = caller == Caller::Install
         && !has_published_ports
-        && runtime.attachments().is_ok_and(|attachments| attachments.is_empty());
+        && runtime.saved_results().is_ok_and(|saved_results| saved_results.is_empty());
 
     match repaired {
         Ok(repaired) => {

@@ -3,8 +3,8 @@
 //! A container with a veth pair is normally found through the pair's end on the host. This module handles the
 //! containers without such an end: for example, the link is a macvlan, or the veth pair has been deleted.
 //!
-//! The search starts from the saved attachment, which holds ADD's configuration, its result, and its `CNI_NETNS`. That
-//! `CNI_NETNS` is called the *saved path* (`attachment.netns`). It can be outdated. In particular, a path like
+//! The search starts from the saved result, which holds ADD's configuration, its result, and its `CNI_NETNS`. That
+//! `CNI_NETNS` is called the *saved path* (`saved.netns`). It can be outdated. In particular, a path like
 //! `/proc/PID/ns/net` leads to an unrelated namespace once another process has reused the PID.
 //!
 //! The caller tries these steps in order:
@@ -27,12 +27,12 @@ use model::{Kernel, KernelError, Link, LinkKind, LinkName, Mac, Netns, OwnerTag}
 
 use super::namespace::NetnsSnapshot;
 use super::{EndpointState, LinkState, is_path_of_process, saved_veths};
-use crate::cache::Attachment;
+use crate::cache::SavedResult;
 use crate::configuration::saved_plugin_kinds;
 
 /// The facts that identify a container's link, taken from the saved configuration and result of its ADD.
 pub(super) struct ExpectedLink<'a> {
-    attachment: &'a Attachment,
+    saved: &'a SavedResult,
     /// The MAC address of the container's interface, according to the saved result.
     mac: Option<Mac>,
     /// Whether the network has a plugin that always creates a link, such as `bridge`.
@@ -46,20 +46,20 @@ pub(super) struct ExpectedLink<'a> {
 }
 
 impl<'a> ExpectedLink<'a> {
-    pub(super) fn from_attachment(attachment: &'a Attachment) -> Self {
-        let kinds = saved_plugin_kinds(&attachment.config);
+    pub(super) fn from_saved_result(saved: &'a SavedResult) -> Self {
+        let kinds = saved_plugin_kinds(&saved.config);
         let needs_link = kinds.iter().any(|kind| kind.always_creates_link());
-        let saved_mac = attachment.sandbox_interface().and_then(|interface| interface.mac());
+        let saved_mac = saved.sandbox_interface().and_then(|interface| interface.mac());
         let mac = saved_mac.filter(|mac| mac.is_assignable());
         Self {
-            attachment,
+            saved,
             mac,
             needs_link,
             needs_no_link: !needs_link && kinds.first().is_some_and(|kind| kind.never_creates_link()),
             // A veth in ADD's result counts as the container's connection in two cases:
             // - The network has a plugin that always creates a link, like `bridge` (`needs_link`).
             // - The veth has the name that cnm derives from this attachment.
-            had_veth: saved_veths(attachment).any(|name| needs_link || name == attachment.owner().host_link()),
+            had_veth: saved_veths(saved).any(|name| needs_link || name == saved.owner().host_link()),
         }
     }
 
@@ -72,7 +72,7 @@ impl<'a> ExpectedLink<'a> {
         Some(namespace.endpoint_state(LinkState::Marked, Some(link)))
     }
 
-    /// Searches `at_saved_path`, the namespace at the path `attachment.netns`, for a link that resembles ADD's saved
+    /// Searches `at_saved_path`, the namespace at the path `saved.netns`, for a link that resembles ADD's saved
     /// result.
     ///
     /// No single attribute is proof: a container can change its link's name, MAC address and IP addresses, and another
@@ -86,7 +86,7 @@ impl<'a> ExpectedLink<'a> {
         let mut partial_match = None;
         for link in &at_saved_path.links {
             let has_ip_address = self.has_ip_address(at_saved_path, link);
-            let has_mac_and_name = self.has_mac(link) && is_named_netns && link.name == self.attachment.ifname;
+            let has_mac_and_name = self.has_mac(link) && is_named_netns && link.name == self.saved.ifname;
             let has_identifying_address = has_ip_address || self.has_identifying_mac(link);
             if !(has_identifying_address || has_mac_and_name) || self.has_other_owner(kernel, link, at_saved_path.id)? {
                 continue;
@@ -98,7 +98,7 @@ impl<'a> ExpectedLink<'a> {
             //
             // An ipvlan or VLAN link shares its parent's MAC address, so a matching MAC address proves little. For such
             // a link, the second case applies only if ADD has assigned no IP address.
-            let has_no_addresses = self.attachment.ips().next().is_none();
+            let has_no_addresses = self.saved.ips().next().is_none();
             let has_mac_and_ip = self.has_mac(link) && has_ip_address;
             let is_certain = has_mac_and_ip || (has_mac_and_name && (has_identifying_address || has_no_addresses));
             if is_certain {
@@ -131,12 +131,12 @@ impl<'a> ExpectedLink<'a> {
     }
 
     /// Searches `namespace` for a link with the attachment's saved MAC address. The caller tries this on the namespaces
-    /// of all processes, after the link was not found at the path `attachment.netns`.
+    /// of all processes, after the link was not found at the path `saved.netns`.
     ///
     /// That happens if the container has moved its link, if the path is deleted, or if the path exists only in the
     /// runtime's mount namespace.
     pub(super) fn find_relocated(&self, namespace: &NetnsSnapshot) -> Option<EndpointState> {
-        let path = &self.attachment.netns;
+        let path = &self.saved.netns;
         // A link with the saved MAC address normally needs one of the saved IP addresses, too, to count as a match. The
         // MAC address alone is enough if the saved path is private to the runtime's mount namespace, as with Apptainer,
         // because cnm can never reach the container through such a path. Every path outside of `/proc` and `/run` is
@@ -157,7 +157,7 @@ impl<'a> ExpectedLink<'a> {
     }
 
     /// Records in `endpoint` that the container's link was not found in any namespace. `at_saved_path` is the namespace
-    /// at the path `attachment.netns`.
+    /// at the path `saved.netns`.
     pub(super) fn record_missing_link(
         &self,
         at_saved_path: Option<&NetnsSnapshot>,
@@ -168,8 +168,8 @@ impl<'a> ExpectedLink<'a> {
         // - The network has a plugin that always creates a link (`needs_link`).
         // - ADD's result lists the container's veth (`had_veth`).
         // - The saved path is like `/proc/PID/ns/net`.
-        let is_process_path = is_path_of_process(&self.attachment.netns);
-        let result_has_address = self.mac.is_some() || self.attachment.ips().next().is_some();
+        let is_process_path = is_path_of_process(&self.saved.netns);
+        let result_has_address = self.mac.is_some() || self.saved.ips().next().is_some();
         let is_link_expected = result_has_address && (self.needs_link || self.had_veth || is_process_path);
         if !is_link_expected {
             return endpoint;
@@ -190,7 +190,7 @@ impl<'a> ExpectedLink<'a> {
         };
 
         // The namespace at the saved path may contain an unrelated link with the name of the container's interface.
-        let is_ifname_reused = at_saved_path.links.iter().any(|link| link.name == self.attachment.ifname);
+        let is_ifname_reused = at_saved_path.links.iter().any(|link| link.name == self.saved.ifname);
         if is_ifname_reused && is_process_path {
             // Another process has probably reused the PID in `/proc/PID/ns/net`, so treat the container's namespace as
             // deleted. This also clears the path, so that DEL cannot delete the unrelated link.
@@ -206,7 +206,7 @@ impl<'a> ExpectedLink<'a> {
 
     /// Whether the link's alias identifies this attachment.
     fn has_mark(&self, link: &Link) -> bool {
-        OwnerTag::read(&link.alias).is_some_and(|tag| tag == self.attachment.owner().tag())
+        OwnerTag::read(&link.alias).is_some_and(|tag| tag == self.saved.owner().tag())
     }
 
     fn has_mac(&self, link: &Link) -> bool {
@@ -222,6 +222,6 @@ impl<'a> ExpectedLink<'a> {
     /// Whether the link has one of the IP addresses in ADD's saved result.
     fn has_ip_address(&self, namespace: &NetnsSnapshot, link: &Link) -> bool {
         let mut link_addresses = namespace.addresses.iter().filter(|(index, _)| *index == link.index);
-        link_addresses.any(|(_, address)| self.attachment.ips().any(|ip| ip == address.addr()))
+        link_addresses.any(|(_, address)| self.saved.ips().any(|ip| ip == address.addr()))
     }
 }

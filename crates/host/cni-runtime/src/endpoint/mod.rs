@@ -1,8 +1,7 @@
 //! Finds a container's *endpoint* in the kernel: its network namespace and its link. Commands like `cnm repair` and
 //! `cnm prune` need the endpoint before they call a plugin.
 //!
-//! The search starts from an [`Attachment`], which holds what the runtime has saved about a container's ADD, including
-//! the CNI result and the path of the network namespace.
+//! The search starts from a [`SavedResult`], which has the path of the network namespace.
 //!
 //! That path is only a hint. For example, `/proc/PID/ns/net` belongs to another process after a reboot, and the path
 //! that Apptainer saves exists only in Apptainer's mount namespace. So this module searches for the container's link.
@@ -23,7 +22,7 @@ use model::{Kernel, KernelError, Link, LinkKind, LinkName, Netns, OwnerTag, Sear
 use serde_json::Value;
 use system::file::is_failed_read;
 
-use crate::cache::{Attachment, START_TIMEOUT, STARTING_UNTIL, unix_time};
+use crate::cache::{START_TIMEOUT, STARTING_UNTIL, SavedResult, unix_time};
 use expected_link::ExpectedLink;
 use namespace::NetnsSnapshot;
 
@@ -34,7 +33,7 @@ pub enum NetnsState {
     Exists,
     /// The namespace has neither a path nor a process. An open file descriptor may still keep it alive.
     Deleted,
-    /// The container may still be starting, so its namespace may not exist yet. Either the saved attachment has no
+    /// The container may still be starting, so its namespace may not exist yet. Either the saved result has no
     /// namespace path, or the runtime is about to create the namespace. This is also the state if the path leads to no
     /// namespace, and the search for another path has failed.
     Unknown,
@@ -58,7 +57,7 @@ pub enum LinkState {
     NotNeeded,
 }
 
-/// The current state of a saved attachment in the kernel: its network namespace and its link.
+/// The current state of a saved result in the kernel: its network namespace and its link.
 #[derive(Debug, Clone)]
 pub struct EndpointState {
     /// Whether the container's network namespace exists.
@@ -78,7 +77,7 @@ pub struct EndpointState {
     pub is_in_use: bool,
 }
 
-/// Finds the endpoints of saved attachments in the kernel.
+/// Finds the endpoints of saved results in the kernel.
 ///
 /// A locator caches the list of namespaces. Create it after reading the attachments, or it may miss the namespace of a
 /// new container.
@@ -91,86 +90,86 @@ pub struct Locator {
 
 impl Locator {
     /// Whether the network namespace of an attachment exists.
-    pub fn netns_state(&self, attachment: &Attachment) -> NetnsState {
-        self.locate(attachment).netns_state
+    pub fn netns_state(&self, saved: &SavedResult) -> NetnsState {
+        self.locate(saved).netns_state
     }
 
-    /// Returns a copy of `attachment` that is safe to pass to DEL. If the saved namespace path is outdated, the copy
+    /// Returns a copy of `saved` that is safe to pass to DEL. If the saved namespace path is outdated, the copy
     /// has a corrected or empty path. With the outdated path, DEL could enter another container's namespace and delete
     /// the links there.
-    pub fn resolve(&self, attachment: &Attachment) -> Attachment {
-        let netns = match self.try_locate(attachment) {
+    pub fn resolve(&self, saved: &SavedResult) -> SavedResult {
+        let netns = match self.try_locate(saved) {
             Ok(endpoint) => endpoint.netns,
-            Err(_) if is_path_of_process(&attachment.netns) => String::new(),
-            Err(_) => attachment.netns.clone(),
+            Err(_) if is_path_of_process(&saved.netns) => String::new(),
+            Err(_) => saved.netns.clone(),
         };
-        Attachment { netns, ..attachment.clone() }
+        SavedResult { netns, ..saved.clone() }
     }
 
-    /// Returns a working path to an attachment's network namespace, or `attachment.netns` if none is found.
+    /// Returns a working path to an attachment's network namespace, or `saved.netns` if none is found.
     ///
-    /// The saved path `attachment.netns` may not work: Apptainer saves the same path for all containers, and that path
+    /// The saved path `saved.netns` may not work: Apptainer saves the same path for all containers, and that path
     /// exists only in each container's own mount namespace.
-    pub fn path(&self, attachment: &Attachment) -> String {
-        let path = self.locate(attachment).netns;
-        if path.is_empty() { attachment.netns.clone() } else { path }
+    pub fn path(&self, saved: &SavedResult) -> String {
+        let path = self.locate(saved).netns;
+        if path.is_empty() { saved.netns.clone() } else { path }
     }
 
     /// Like [`Locator::try_locate`], but if the search fails, returns an endpoint that is in use and has a
     /// [foreign](LinkState::Foreign) link, so that the caller leaves the container alone.
-    pub fn locate(&self, attachment: &Attachment) -> EndpointState {
-        self.try_locate(attachment).unwrap_or_else(|_| {
-            let has_netns = named_netns::is_namespace(Path::new(&attachment.netns));
-            EndpointState::unexamined(attachment, if has_netns { NetnsState::Exists } else { NetnsState::Unknown })
+    pub fn locate(&self, saved: &SavedResult) -> EndpointState {
+        self.try_locate(saved).unwrap_or_else(|_| {
+            let has_netns = named_netns::is_namespace(Path::new(&saved.netns));
+            EndpointState::unexamined(saved, if has_netns { NetnsState::Exists } else { NetnsState::Unknown })
         })
     }
 
-    /// Finds the network namespace and the link of a saved attachment.
+    /// Finds the network namespace and the link of a saved result.
     ///
     /// # Errors
     /// If a namespace or its links cannot be read. It is then unknown whether the container exists, and whose it is.
-    pub fn try_locate(&self, attachment: &Attachment) -> Result<EndpointState, Error> {
-        let at_saved_path = Sandbox::open(&attachment.netns);
+    pub fn try_locate(&self, saved: &SavedResult) -> Result<EndpointState, Error> {
+        let at_saved_path = Sandbox::open(&saved.netns);
         let netns_state = match &at_saved_path {
             Err(SandboxError::Unreadable(error)) if is_failed_read(error) => {
-                return Err(Error::io("open", &attachment.netns, error));
+                return Err(Error::io("open", &saved.netns, error));
             }
-            Err(SandboxError::Missing | SandboxError::NotANetns) if is_starting(attachment) => NetnsState::Unknown,
+            Err(SandboxError::Missing | SandboxError::NotANetns) if is_starting(saved) => NetnsState::Unknown,
             Err(SandboxError::Missing | SandboxError::NotANetns) => NetnsState::Deleted,
             _ => NetnsState::Exists,
         };
-        let unexamined = EndpointState::unexamined(attachment, netns_state);
+        let unexamined = EndpointState::unexamined(saved, netns_state);
 
         // Do not search for the link if the container is still starting, if ADD has not saved a result yet, or if this
         // user may not open the namespace.
         let is_unreadable = matches!(at_saved_path, Err(SandboxError::Unreadable(_)));
-        if netns_state == NetnsState::Unknown || attachment.result.is_none() || is_unreadable {
+        if netns_state == NetnsState::Unknown || saved.result.is_none() || is_unreadable {
             return Ok(unexamined);
         }
-        self.examine(attachment, at_saved_path.ok(), unexamined).map_err(search_error)
+        self.examine(saved, at_saved_path.ok(), unexamined).map_err(search_error)
     }
 
     /// Searches for an attachment's link, first on the host and then in the containers' namespaces. Returns `endpoint`,
     /// updated with the findings.
     ///
-    /// `at_saved_path` is the namespace to which the saved path `attachment.netns` currently leads, if any.
+    /// `at_saved_path` is the namespace to which the saved path `saved.netns` currently leads, if any.
     fn examine(
         &self,
-        attachment: &Attachment,
+        saved: &SavedResult,
         at_saved_path: Option<Sandbox>,
         endpoint: EndpointState,
     ) -> Result<EndpointState, KernelError> {
         let kernel = &mut Linux::open(at_saved_path)?;
-        if let Some(veth) = find_veth(kernel, attachment)? {
-            return self.examine_veth(kernel, attachment, veth, endpoint);
+        if let Some(veth) = find_veth(kernel, saved)? {
+            return self.examine_veth(kernel, saved, veth, endpoint);
         }
-        let expected_link = ExpectedLink::from_attachment(attachment);
+        let expected_link = ExpectedLink::from_saved_result(saved);
         if expected_link.needs_no_link {
             return Ok(EndpointState { link_state: LinkState::NotNeeded, ..endpoint });
         }
 
         let at_saved_path =
-            kernel.has_sandbox().then(|| NetnsSnapshot::read_sandbox(&attachment.netns, kernel)).transpose()?;
+            kernel.has_sandbox().then(|| NetnsSnapshot::read_sandbox(&saved.netns, kernel)).transpose()?;
         // Unlike a veth pair, a link such as a macvlan has no end on the host. So search the containers' namespaces for
         // a link whose name or alias identifies the attachment. Begin with the namespace at the saved path.
         if !expected_link.had_veth {
@@ -209,13 +208,13 @@ impl Locator {
     fn examine_veth(
         &self,
         kernel: &mut Linux,
-        attachment: &Attachment,
+        saved: &SavedResult,
         veth: Link,
         mut endpoint: EndpointState,
     ) -> Result<EndpointState, KernelError> {
         // For a veth, `parent_netns` is the nsid of the namespace that contains the peer.
         let nsid = veth.parent_netns;
-        endpoint.link_state = state_of_veth(&veth, attachment);
+        endpoint.link_state = state_of_veth(&veth, saved);
         endpoint.netns_id = nsid;
         endpoint.is_in_use = true;
 
@@ -224,7 +223,7 @@ impl Locator {
             if let Some(path) = self.find_path_by_nsid(nsid)? {
                 endpoint.netns_state = NetnsState::Exists;
                 endpoint.netns = path.to_owned();
-            } else if !kernel.has_sandbox() || is_path_of_process(&attachment.netns) {
+            } else if !kernel.has_sandbox() || is_path_of_process(&saved.netns) {
                 // Treat the container's namespace as deleted: no process runs in it, and the saved path does not lead
                 // to it. That path is either gone, or is `/proc/PID/ns/net` of an unrelated process that has reused the
                 // PID.
@@ -233,7 +232,7 @@ impl Locator {
                 // bind mount refers to it. As long as it is alive, the container's addresses count as in use.
                 endpoint.is_in_use = nsid.is_none_or(|nsid| self.is_live(kernel, nsid));
             } else if endpoint.link_state == LinkState::Marked {
-                // The named namespace at `attachment.netns` still exists, but the veth's peer has left it.
+                // The named namespace at `saved.netns` still exists, but the veth's peer has left it.
                 endpoint.link_state = LinkState::Moved;
             }
         }
@@ -287,10 +286,10 @@ impl Locator {
 
 impl EndpointState {
     /// Returns the endpoint of an attachment whose link was not searched for.
-    fn unexamined(attachment: &Attachment, netns_state: NetnsState) -> Self {
+    fn unexamined(saved: &SavedResult, netns_state: NetnsState) -> Self {
         Self {
             netns_state,
-            netns: attachment.netns.clone(),
+            netns: saved.netns.clone(),
             netns_id: None,
             link_state: LinkState::Foreign,
             link: None,
@@ -333,11 +332,11 @@ fn search_error(error: KernelError) -> Error {
 }
 
 /// Finds the host's end of an attachment's veth pair.
-fn find_veth(kernel: &mut Linux, attachment: &Attachment) -> Result<Option<Link>, KernelError> {
+fn find_veth(kernel: &mut Linux, saved: &SavedResult) -> Result<Option<Link>, KernelError> {
     // Try the name that cnm gives this attachment's veth, and then the veth names in ADD's saved result. The saved
     // result alone is not enough, because results before CNI 0.3.0 list no interfaces.
-    let cnm_name = attachment.owner().host_link();
-    for name in [cnm_name.as_str()].into_iter().chain(saved_veths(attachment).filter(|name| *name != cnm_name)) {
+    let cnm_name = saved.owner().host_link();
+    for name in [cnm_name.as_str()].into_iter().chain(saved_veths(saved).filter(|name| *name != cnm_name)) {
         let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))? else { continue };
         let has_peer_in_other_netns = link.parent_netns.is_some();
         if link.kind == LinkKind::Veth && (name == cnm_name || has_peer_in_other_netns) {
@@ -349,28 +348,28 @@ fn find_veth(kernel: &mut Linux, attachment: &Attachment) -> Result<Option<Link>
 
 /// Returns the host interfaces in an attachment's result whose names start with `veth`. Both cnm and the reference
 /// plugins name the host's end of a veth pair like that.
-pub fn saved_veths(attachment: &Attachment) -> impl Iterator<Item = &str> {
-    let on_host = attachment.interfaces().filter(|interface| !interface.is_in_sandbox);
+pub fn saved_veths(saved: &SavedResult) -> impl Iterator<Item = &str> {
+    let on_host = saved.interfaces().filter(|interface| !interface.is_in_sandbox);
     on_host.map(|interface| interface.name).filter(|name| name.starts_with("veth"))
 }
 
 /// Returns the state of `veth`, the host's end of an attachment's veth pair:
 ///
 /// - `Foreign` if neither its name nor its alias identifies the attachment, as with another project's plugin.
-/// - `Leaving` if DEL has begun to delete the veth, or if another ADD has recreated it since `attachment` was saved.
+/// - `Leaving` if DEL has begun to delete the veth, or if another ADD has recreated it since the result was saved.
 /// - `Marked` in all other cases: the veth is the one that cnm has created for this attachment.
-fn state_of_veth(veth: &Link, attachment: &Attachment) -> LinkState {
-    let owner = attachment.owner();
+fn state_of_veth(veth: &Link, saved: &SavedResult) -> LinkState {
+    let owner = saved.owner();
     if veth.name != owner.host_link() && OwnerTag::read(&veth.alias) != Some(owner.tag()) {
         return LinkState::Foreign;
     }
 
-    // Find out whether another ADD has recreated the veth since `attachment` was saved. Two things must differ from the
+    // Find out whether another ADD has recreated the veth since the result was saved. Two things must differ from the
     // saved result:
     // - The veth's MAC address. This alone is not enough, because an administrator can change a MAC address.
     // - The container's IP addresses, which ADD writes into the veth's alias.
-    let has_other_mac = attachment.interfaces().any(|saved| saved.name == veth.name && saved.mac() != veth.mac);
-    let has_same_addresses = OwnerTag::addresses(&veth.alias).iter().map(|address| address.addr()).eq(attachment.ips());
+    let has_other_mac = saved.interfaces().any(|link| link.name == veth.name && link.mac() != veth.mac);
+    let has_same_addresses = OwnerTag::addresses(&veth.alias).iter().map(|address| address.addr()).eq(saved.ips());
     let is_from_later_add = has_other_mac && !has_same_addresses;
     // DEL moves a link to the link group `leaving_group` before it deletes the link.
     if is_from_later_add || veth.group == leaving_group(&owner.network) {
@@ -392,10 +391,10 @@ pub fn is_path_of_process(path: &str) -> bool {
 /// - Its attachment has no namespace path.
 /// - Its attachment has a deadline (`STARTING_UNTIL`) that has not passed yet. cnm's Docker driver saves this deadline
 ///   while Docker starts the container.
-fn is_starting(attachment: &Attachment) -> bool {
+fn is_starting(saved: &SavedResult) -> bool {
     // The Docker driver sets the deadline for a container's start at most `START_TIMEOUT` ahead. Ignore a more distant
     // deadline: it means that the clock has jumped back, as it can after a reboot.
     let plausible_deadlines = unix_time() + 1..=unix_time() + START_TIMEOUT.as_secs();
-    let deadline = attachment.capabilities.get(STARTING_UNTIL).and_then(Value::as_u64);
-    attachment.netns.is_empty() || deadline.is_some_and(|deadline| plausible_deadlines.contains(&deadline))
+    let deadline = saved.capabilities.get(STARTING_UNTIL).and_then(Value::as_u64);
+    saved.netns.is_empty() || deadline.is_some_and(|deadline| plausible_deadlines.contains(&deadline))
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cni_protocol::Error;
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::container::describe;
 use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::repair::RepairMode;
@@ -20,16 +20,19 @@ use networks::held_ports::{self, HeldPort};
 use networks::repair::{Outcome, repair_attachments};
 
 /// Checks the running containers of one network. Returns the number of containers that could not be checked.
-pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str, attachments: &[Attachment]) -> usize {
+pub(super) fn examine(
+    findings: &mut Findings,
+    runtime: &Runtime,
+    network: &str,
+    saved_results: &[SavedResult],
+) -> usize {
     let locator = Locator::default();
     let mut running = Vec::new();
     let mut unchecked_by_reason: BTreeMap<String, usize> = BTreeMap::new();
     // Skip attachments without a saved result: their ADD has not finished.
-    for attachment in
-        attachments.iter().filter(|attachment| attachment.network == network && attachment.result.is_some())
-    {
-        match locator.netns_state(attachment) {
-            NetnsState::Exists => running.push(attachment.clone()),
+    for saved in saved_results.iter().filter(|saved| saved.network == network && saved.result.is_some()) {
+        match locator.netns_state(saved) {
+            NetnsState::Exists => running.push(saved.clone()),
             NetnsState::Unknown => {
                 *unchecked_by_reason.entry("its network namespace is unknown".into()).or_default() += 1
             }
@@ -40,28 +43,27 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
     let mut has_intact = false;
     let mut broken = Vec::new();
     let mut not_broken = Vec::new();
-    for (attachment, outcome) in
-        running.iter().zip(repair_attachments(runtime, &running, attachments, RepairMode::DryRun))
+    for (saved, outcome) in running.iter().zip(repair_attachments(runtime, &running, saved_results, RepairMode::DryRun))
     {
         match outcome {
             // In a dry run, `Repaired` holds the differences that a repair would correct.
             Outcome::Repaired(errors) | Outcome::Failed(errors) => {
-                broken.extend(errors.into_iter().next().map(|error| (attachment, error)));
+                broken.extend(errors.into_iter().next().map(|error| (saved, error)));
             }
             Outcome::NotChecked(reason) => {
                 *unchecked_by_reason.entry(reason).or_default() += 1;
-                not_broken.push(attachment);
+                not_broken.push(saved);
             }
             Outcome::Intact => {
                 has_intact = true;
-                not_broken.push(attachment);
+                not_broken.push(saved);
             }
             Outcome::Disconnected => {}
         }
     }
 
-    if let Some((attachment, error)) = broken.first() {
-        let msg = format!("{}{} may be cut off: {}", describe(attachment), and_more(broken.len() - 1), error.msg);
+    if let Some((saved, error)) = broken.first() {
+        let msg = format!("{}{} may be cut off: {}", describe(saved), and_more(broken.len() - 1), error.msg);
         let advice =
             format!("restore the network setup with `cnm repair {network}`; `--dry-run` lists all differences");
         findings.add(network_problem(network, Error::config(msg).with_details(advice)));
@@ -88,16 +90,16 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
 pub(super) fn examine_port_conflicts(
     findings: &mut Findings,
     runtime: &Runtime,
-    attachments: &[Attachment],
+    saved_results: &[SavedResult],
     only_network: Option<&str>,
 ) {
     const SUBJECT: &str = "ports that two containers publish";
-    let held = match held_ports::list(runtime, attachments) {
+    let held = match held_ports::list(runtime, saved_results) {
         Ok(held) if held.is_empty() => return,
         Ok(held) => held,
         Err(error) => return findings.record_check(SUBJECT, Err(error)),
     };
-    let examined = examine_ports_of_exited_containers(findings, runtime, attachments, &held, only_network);
+    let examined = examine_ports_of_exited_containers(findings, runtime, saved_results, &held, only_network);
     findings.record_check(SUBJECT, examined);
 
     // Only ports with the same number, protocol and IP family can conflict, so group the ports by these. `target` is
@@ -120,7 +122,7 @@ pub(super) fn examine_port_conflicts(
             // is paired with itself.
             if first.container_id < second.container_id
                 && held_port.collides_at(other_port.port.host)
-                && let Some(Attachment { network, .. }) = publisher_in_examined_network
+                && let Some(SavedResult { network, .. }) = publisher_in_examined_network
                 && reported.insert((&first.container_id, &second.container_id))
             {
                 let msg = format!(
@@ -141,12 +143,12 @@ pub(super) fn examine_port_conflicts(
 fn examine_ports_of_exited_containers(
     findings: &mut Findings,
     runtime: &Runtime,
-    attachments: &[Attachment],
+    saved_results: &[SavedResult],
     held: &[HeldPort<'_>],
     only_network: Option<&str>,
 ) -> Result<(), Error> {
     let mut reported = BTreeSet::new();
-    for exited in held_ports::list_by_netns_state(runtime, attachments, NetnsState::Deleted)? {
+    for exited in held_ports::list_by_netns_state(runtime, saved_results, NetnsState::Deleted)? {
         let port = exited.port.port;
         let protocol = exited.port.protocol;
         let target = exited.port.target.ip();
@@ -189,7 +191,7 @@ fn examine_ports_of_exited_containers(
 /// to one network.
 pub(super) fn record_unsaved_as_not_examined(
     findings: &mut Findings,
-    attachments: &[Attachment],
+    saved_results: &[SavedResult],
     only_network: Option<&str>,
 ) {
     let connected = Linux::open(None)
@@ -199,9 +201,8 @@ pub(super) fn record_unsaved_as_not_examined(
         Ok(connected) => connected,
         Err(error) => return findings.record_check("containers without a saved result", Err(error)),
     };
-    let saved =
-        BTreeSet::from_iter(attachments.iter().map(|attachment| (&attachment.container_id, &attachment.ifname)));
-    connected.retain(|owner| !saved.contains(&(&owner.container, &owner.ifname)));
+    let saved_interfaces = BTreeSet::from_iter(saved_results.iter().map(|saved| (&saved.container_id, &saved.ifname)));
+    connected.retain(|owner| !saved_interfaces.contains(&(&owner.container, &owner.ifname)));
 
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for owner in &connected {

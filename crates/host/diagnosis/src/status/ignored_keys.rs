@@ -5,7 +5,7 @@
 
 use cni_protocol::Error;
 use cni_protocol::json::Node;
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::describe;
 use cni_runtime::endpoint::Locator;
@@ -48,29 +48,29 @@ pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, networ
 ///
 /// This happens if a network's configuration has a cnm-specific key that restricts traffic (`Purpose::Safety`), like
 /// `internal` or `icc`, but another project's plugin has connected the container and ignored the key.
-pub(super) fn examine_containers(findings: &mut Findings, runtime: &Runtime, running: &[Attachment]) {
+pub(super) fn examine_containers(findings: &mut Findings, runtime: &Runtime, running: &[SavedResult]) {
     let locator = Locator::default();
     let mut exposed = Vec::new();
-    for attachment in running {
-        let Ok(network) = network_of(runtime, attachment) else { continue };
+    for saved in running {
+        let Ok(network) = network_of(runtime, saved) else { continue };
         let driver = network.main_plugin();
         let mut keys = own_keys::used_by_plugin(&driver.name, &Node::root(&driver.conf));
         keys.retain(|key| key.purpose == Purpose::Safety);
-        if !keys.is_empty() && has_foreign_link(&locator, attachment) {
-            exposed.push((attachment, keys));
+        if !keys.is_empty() && has_foreign_link(&locator, saved) {
+            exposed.push((saved, keys));
         }
     }
 
-    let Some((attachment, keys)) = exposed.first() else { return };
+    let Some((saved, keys)) = exposed.first() else { return };
     let verb = if exposed.len() == 1 { "is" } else { "are" };
     let msg = format!(
         "{}{} {verb} not isolated: another project's plugin `{}` has ignored {} in the network's configuration",
-        describe(attachment),
+        describe(saved),
         and_more(exposed.len() - 1),
         keys[0].plugin,
         own_keys::join_names(keys)
     );
     let advice =
         "stop and start each container; if the problem persists, configure the runtime to use cnm's plugin directory";
-    findings.add(network_problem(&attachment.network, Error::config(msg).with_details(advice)));
+    findings.add(network_problem(&saved.network, Error::config(msg).with_details(advice)));
 }

@@ -3,8 +3,7 @@
 //! [`examine_host`] checks everything, and [`examine_network`] checks one network. Both collect [`Findings`]: the
 //! problems, the checks that were run ("examined"), and the checks that were skipped ("not examined").
 //!
-//! Containers are known from the CNI results that their runtimes have saved. Each saved result describes one
-//! [`Attachment`]: one interface of a container in one network.
+//! Containers are known from the CNI results that their runtimes have saved.
 
 mod cluster;
 mod containers;
@@ -22,7 +21,7 @@ use std::{fs, io};
 use agent_protocol::CONFIG_FILE;
 use agent_protocol::status::Host;
 use cni_protocol::Error;
-use cni_runtime::cache::{Attachment, attached_to};
+use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::metadata::Origin;
@@ -98,10 +97,10 @@ pub struct Report {
 pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     let stored = store::read_networks(runtime)?;
     let mut networks = stored.networks;
-    let attachments = runtime.attachments()?;
+    let saved_results = runtime.saved_results()?;
     // Add the networks that are known only from their containers' saved CNI results.
-    store::results::add_networks(runtime, &mut networks, &attachments);
-    networks.retain(|network| !network.is_built_in() || attached_to(&attachments, &network.name).next().is_some());
+    store::results::add_networks(runtime, &mut networks, &saved_results);
+    networks.retain(|network| !network.is_built_in() || attached_to(&saved_results, &network.name).next().is_some());
 
     let mut report = Report::default();
     for (file, reason) in stored.invalid_files {
@@ -123,7 +122,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     docker_policy::examine(findings);
     safety_settings::examine(findings, &networks, Coverage::WholeHost);
     // Report each host port that two containers publish. `None` means that all networks are checked.
-    containers::examine_port_conflicts(findings, runtime, &attachments, None);
+    containers::examine_port_conflicts(findings, runtime, &saved_results, None);
 
     for network in progress::count("network", &networks) {
         let name = &network.name;
@@ -132,27 +131,27 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
         let error = if lacks_agent { None } else { examine_cni_status(findings, runtime, network).err() };
         let can_start = !lacks_agent && error.is_none();
         if let Some(error) = error {
-            let severity = if is_used(runtime, network, &attachments) { Severity::Error } else { Severity::Warning };
+            let severity = if is_used(runtime, network, &saved_results) { Severity::Error } else { Severity::Warning };
             findings.add(Problem { severity, ..network_problem(name, error) });
         }
-        let unchecked = containers::examine(findings, runtime, name, &attachments);
+        let unchecked = containers::examine(findings, runtime, name, &saved_results);
 
         report.networks.push(NetworkStatus {
             name: name.clone(),
             driver: driver(network).to_owned(),
-            containers: attached_to(&attachments, name).count(),
+            containers: attached_to(&saved_results, name).count(),
             unchecked,
             ready: can_start,
         });
     }
 
-    report.probes = probes::run(&networks, &attachments, ProbedPorts::All);
+    report.probes = probes::run(&networks, &saved_results, ProbedPorts::All);
     findings.add_probes(&report.probes);
     for network in &mut report.networks {
         network.ready &= !findings.has_problem_in(&network.name);
     }
 
-    containers::record_unsaved_as_not_examined(findings, &attachments, None);
+    containers::record_unsaved_as_not_examined(findings, &saved_results, None);
     let host_result = report.add_host();
     // Scripts can find this text in the list `examined` of `cnm status --json`, so it must not change.
     report.findings.record_check("firewall chains that drop by default", host_result);
@@ -179,12 +178,11 @@ fn invalid_file_severity(runtime: &Runtime, file: &Path, networks: &[NetworkConf
 /// Docker.
 ///
 /// A network that meets none of these conditions may be just an example configuration that a package has installed.
-fn is_used(runtime: &Runtime, network: &NetworkConfig, attachments: &[Attachment]) -> bool {
+fn is_used(runtime: &Runtime, network: &NetworkConfig, saved_results: &[SavedResult]) -> bool {
     let locator = Locator::default();
     network.metadata.origin != Origin::Other
         || is_for_pods(&runtime.config_dir, &network.file)
-        || attached_to(attachments, &network.name)
-            .any(|attachment| locator.netns_state(attachment) != NetnsState::Deleted)
+        || attached_to(saved_results, &network.name).any(|saved| locator.netns_state(saved) != NetnsState::Deleted)
 }
 
 /// Checks that a network is ready for new containers, by calling its plugins with CNI's STATUS command (see
@@ -259,10 +257,10 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     }
 
     safety_settings::examine(&mut findings, std::slice::from_ref(&network), Coverage::OnlyNetworks);
-    let attachments = runtime.attachments()?;
-    let unchecked = containers::examine(&mut findings, runtime, &network.name, &attachments);
-    containers::examine_port_conflicts(&mut findings, runtime, &attachments, Some(&network.name));
-    containers::record_unsaved_as_not_examined(&mut findings, &attachments, Some(&network.name));
+    let saved_results = runtime.saved_results()?;
+    let unchecked = containers::examine(&mut findings, runtime, &network.name, &saved_results);
+    containers::examine_port_conflicts(&mut findings, runtime, &saved_results, Some(&network.name));
+    containers::record_unsaved_as_not_examined(&mut findings, &saved_results, Some(&network.name));
     if network.name == pod_routes::NETWORK {
         pod_network::examine(&mut findings, std::slice::from_ref(&network));
     }
@@ -271,7 +269,7 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
         cluster::examine(&mut findings, &status, std::slice::from_ref(&network), Coverage::OnlyNetworks);
     }
 
-    let probes = probes::run(std::slice::from_ref(&network), &attachments, ProbedPorts::OfNetworks);
+    let probes = probes::run(std::slice::from_ref(&network), &saved_results, ProbedPorts::OfNetworks);
     // COMPAT(0.3.0): if a firewall's policy or catch-all rule drops the network's packets, fail with
     // `Code::LimitedConnectivity` instead of returning a report. 0.3.0 does that, and scripts may rely on it.
     if findings.problems.is_empty()

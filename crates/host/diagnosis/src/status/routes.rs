@@ -7,7 +7,7 @@
 //! link that has the gateway address, usually the bridge.
 
 use cni_protocol::Error;
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::container::describe;
 use linux::outside_address;
 use linux::routing_table::{ChosenRoute, Packet, RoutingTable, Source};
@@ -19,7 +19,7 @@ use super::findings::{Findings, network_problem};
 use networks::probes::routed::{RoutedAddress, routed_addresses};
 
 /// Reports the containers of a network whose packets the host misroutes or drops, as a single problem.
-pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Attachment]) {
+pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&SavedResult]) {
     const SUBJECT: &str = "the host's routes to and from containers";
     if containers.is_empty() {
         return;
@@ -27,8 +27,8 @@ pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Att
     let examined = Namespace::host().and_then(|host| {
         let mut routing = HostRouting { host: &host, table: RoutingTable::open()?, lacks_internet_route: false };
         let mut misrouted = Vec::new();
-        for attachment in containers {
-            misrouted.extend(routing.examine(attachment)?.map(|error| (attachment, error)));
+        for saved in containers {
+            misrouted.extend(routing.examine(saved)?.map(|error| (saved, error)));
         }
         if routing.lacks_internet_route {
             let reason = "the host itself has no route to the Internet for IPv4, IPv6 or both";
@@ -38,9 +38,9 @@ pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Att
     });
 
     if let Ok(misrouted) = &examined
-        && let Some((attachment, Error { msg, details, .. })) = misrouted.first()
+        && let Some((saved, Error { msg, details, .. })) = misrouted.first()
     {
-        let msg = format!("{}{} may be cut off: {msg}", describe(attachment), and_more(misrouted.len() - 1));
+        let msg = format!("{}{} may be cut off: {msg}", describe(saved), and_more(misrouted.len() - 1));
         findings.add(network_problem(network, Error::config(msg).with_details(details)));
     }
     findings.record_check(SUBJECT, examined.map(drop));
@@ -58,8 +58,8 @@ impl HostRouting<'_> {
     /// Returns the first routing fault that affects a container, or `None` if its packets are routed correctly.
     ///
     /// The fault's message is printed after "CONTAINER may be cut off:".
-    fn examine(&mut self, attachment: &Attachment) -> Result<Option<Error>, Error> {
-        for routed in routed_addresses(self.host, attachment) {
+    fn examine(&mut self, saved: &SavedResult) -> Result<Option<Error>, Error> {
+        for routed in routed_addresses(self.host, saved) {
             // Check the route from the host itself to the container. Skip this if the link with the gateway address has
             // a master, which means that it is in a VRF: the host's own packets do not use a VRF's routing table.
             if routed.gateway_link.master == 0 {

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 
 use cni_protocol::{Code, Error};
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::container;
 use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::id::is_prefix_of;
@@ -25,7 +25,7 @@ use system::running::processes_named;
 pub(super) struct Containers {
     /// The containers. Containers that share a network namespace, as in a pod, have a single entry.
     pub(super) all: Vec<Container>,
-    attachments: Vec<Attachment>,
+    saved_results: Vec<SavedResult>,
     engine_containers: Vec<EngineContainer>,
 }
 
@@ -33,26 +33,26 @@ impl Containers {
     /// Lists this host's containers from three sources: the saved CNI results, the conmon processes of podman and
     /// CRI-O, and `engine_containers`, which the caller has fetched from Docker.
     pub(super) fn list(runtime: &Runtime, mut engine_containers: Vec<EngineContainer>) -> Result<Self, Error> {
-        let mut attachments = runtime.attachments()?;
-        attachments.retain(|attachment| !attachment.is_loopback());
+        let mut saved_results = runtime.saved_results()?;
+        saved_results.retain(|saved| !saved.is_loopback());
         engine_containers.extend(processes_named("conmon").iter().filter_map(|process| read_conmon(process)));
 
         let locator = Locator::default();
-        // The same container can appear both in `attachments` and in `engine_containers`, so identify it by its network
-        // namespace. Use the namespace's inode number as the key, because a namespace can have several paths.
+        // The same container can appear both in `saved_results` and in `engine_containers`, so identify it by its
+        // network namespace. Use the namespace's inode number as the key, because a namespace can have several paths.
         let mut by_inode: BTreeMap<u64, Container> = BTreeMap::new();
-        for attachment in &attachments {
-            let endpoint = locator.locate(attachment);
+        for saved in &saved_results {
+            let endpoint = locator.locate(saved);
             let (NetnsState::Exists, Some(inode)) = (endpoint.netns_state, inode(&endpoint.netns)) else { continue };
             let container = by_inode.entry(inode).or_insert_with(|| Container {
-                name: container::name_or_sandbox(attachment),
+                name: container::name_or_sandbox(saved),
                 netns: endpoint.netns,
                 addresses: Vec::new(),
-                internal_network: Some(attachment.network.clone()),
+                internal_network: Some(saved.network.clone()),
             });
-            container.addresses.extend(attachment.ips().filter(|address| !address.is_loopback()));
+            container.addresses.extend(saved.ips().filter(|address| !address.is_loopback()));
             // `internal_network` stays set only if all of the container's networks are internal.
-            if !network_of(runtime, attachment).is_ok_and(|network| is_internal(&network)) {
+            if !network_of(runtime, saved).is_ok_and(|network| is_internal(&network)) {
                 container.internal_network = None;
             }
         }
@@ -72,7 +72,7 @@ impl Containers {
                 }
             }
         }
-        Ok(Self { all: by_inode.into_values().collect(), attachments, engine_containers })
+        Ok(Self { all: by_inode.into_values().collect(), saved_results, engine_containers })
     }
 
     pub(super) fn with_address(&self, address: IpAddr) -> Option<&Container> {
@@ -110,21 +110,21 @@ impl Containers {
             return Ok(Some(container.netns()));
         }
 
-        let mut attachments = self.attachments.clone();
+        let mut saved_results = self.saved_results.clone();
         let mut name = argument;
         // A pod may be given as `NAMESPACE/NAME`, with its Kubernetes namespace.
         if let Some((namespace, pod)) = argument.split_once('/') {
-            attachments.retain(|attachment| attachment.args.contains(&("K8S_POD_NAMESPACE".into(), namespace.into())));
+            saved_results.retain(|saved| saved.args.contains(&("K8S_POD_NAMESPACE".into(), namespace.into())));
             name = pod;
         }
-        let Some(attachment) = container::find(&attachments, name)? else {
+        let Some(saved) = container::find(&saved_results, name)? else {
             return Ok(self
                 .engine_containers
                 .iter()
                 .find(|container| is_prefix_of(argument, &container.id))
                 .map(EngineContainer::netns));
         };
-        let endpoint = Locator::default().locate(attachment);
+        let endpoint = Locator::default().locate(saved);
         if endpoint.netns_state != NetnsState::Exists {
             let msg = format!("container {argument} is not running, or its network namespace is not visible here");
             return Err(Error::new(Code::UnknownContainer, msg)

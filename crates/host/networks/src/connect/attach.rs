@@ -8,7 +8,7 @@
 use std::fs::File;
 
 use cni_protocol::Error;
-use cni_runtime::cache::{Attachment, Object};
+use cni_runtime::cache::{Object, SavedResult};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_chain::{IfnameState, attach, detach};
 use cni_runtime::runtime::{Runtime, lock_network};
@@ -24,28 +24,28 @@ pub struct Connector<'a> {
     runtime: &'a Runtime,
     /// Saved attachments from the CNI result cache. The list has all attachments of the container that is being
     /// connected. It may also have attachments of other containers.
-    pub attachments: Vec<Attachment>,
+    pub saved_results: Vec<SavedResult>,
     _locks: (File, Option<File>),
 }
 
 impl<'a> Connector<'a> {
-    /// Locks `network` and the container's network namespace at the path `netns`. Then reads all saved attachments.
+    /// Locks `network` and the container's network namespace at the path `netns`. Then reads all saved results.
     ///
     /// # Errors
-    /// If another process holds a lock for too long, or the saved attachments cannot be read.
+    /// If another process holds a lock for too long, or the saved results cannot be read.
     pub fn lock(runtime: &'a Runtime, network: &str, mode: LockMode, netns: &str) -> Result<Self, Error> {
         let locks = (lock_network(network, mode)?, sandbox::lock(netns)?);
-        Ok(Self { runtime, attachments: runtime.attachments()?, _locks: locks })
+        Ok(Self { runtime, saved_results: runtime.saved_results()?, _locks: locks })
     }
 
-    /// A faster variant of [`Connector::lock`] for podman's driver. Takes a shared lock on the network of `attachment`,
+    /// A faster variant of [`Connector::lock`] for podman's driver. Takes a shared lock on the network of `saved`,
     /// and locks the container's network namespace.
     ///
     /// It is faster because it usually reads only this container's attachments from the result cache. podman chooses
     /// the interface name and the addresses itself, so cnm does not need the other containers' attachments.
-    pub fn lock_for(runtime: &'a Runtime, attachment: &Attachment) -> Result<Self, Error> {
-        let locks = (lock_network(&attachment.network, LockMode::Shared)?, sandbox::lock(&attachment.netns)?);
-        let sandbox = Sandbox::from_argument(&attachment.netns)?;
+    pub fn lock_for(runtime: &'a Runtime, saved: &SavedResult) -> Result<Self, Error> {
+        let locks = (lock_network(&saved.network, LockMode::Shared)?, sandbox::lock(&saved.netns)?);
+        let sandbox = Sandbox::from_argument(&saved.netns)?;
         // List the container's links. The second argument can select the ports of one bridge; 0 selects all links.
         let links = sandbox.open()?.links(Netns::Sandbox, 0)?;
         let interfaces: Vec<&Link> = links.iter().filter(|link| link.up && link.name != "lo").collect();
@@ -53,20 +53,20 @@ impl<'a> Connector<'a> {
         // For speed, first read only the attachments that are saved under this container id. If they do not account for
         // all of the container's interfaces, read the whole cache: `cnm connect` may have added an interface under
         // another container id.
-        let mut attachments = Vec::new();
+        let mut saved_results = Vec::new();
         if !interfaces.is_empty() {
-            attachments = runtime.cache.read_container(&attachment.container_id)?.attachments;
+            saved_results = runtime.cache.read_container(&saved.container_id)?.saved_results;
         }
-        if interfaces.iter().any(|link| attachments.iter().all(|saved| saved.ifname != link.name)) {
-            attachments = runtime.attachments()?;
+        if interfaces.iter().any(|link| saved_results.iter().all(|saved| saved.ifname != link.name)) {
+            saved_results = runtime.saved_results()?;
         }
-        Ok(Self { runtime, attachments, _locks: locks })
+        Ok(Self { runtime, saved_results, _locks: locks })
     }
 
     /// Disconnects a stale attachment whose interface is gone, for example after a crash of the host.
-    pub fn remove_stale(&mut self, stale: &Attachment) -> Result<(), Error> {
+    pub fn remove_stale(&mut self, stale: &SavedResult) -> Result<(), Error> {
         detach(self.runtime, stale)?;
-        self.attachments.retain(|attachment| attachment != stale);
+        self.saved_results.retain(|saved| saved != stale);
         Ok(())
     }
 
@@ -78,26 +78,26 @@ impl<'a> Connector<'a> {
     pub fn connect<T>(
         &self,
         network: &NetworkConfig,
-        attachment: &Attachment,
+        saved: &SavedResult,
         finish: impl FnOnce(Object) -> Result<T, Error>,
     ) -> Result<T, Error> {
         // Find out whether the container already has an interface with the requested name. If so, `attach` must not
         // delete that interface when it cleans up after a failed ADD.
-        let has_interface = Sandbox::at(&attachment.netns).has_interface(&attachment.ifname)?;
+        let has_interface = Sandbox::at(&saved.netns).has_interface(&saved.ifname)?;
         let ifname_state = if has_interface { IfnameState::Taken } else { IfnameState::Free };
-        let result = attach(self.runtime, network, attachment, ifname_state)?;
+        let result = attach(self.runtime, network, saved, ifname_state)?;
 
-        let ordered = order_gateways(attachment, &self.attachments);
+        let ordered = order_gateways(saved, &self.saved_results);
         let finished = ordered.and_then(|()| finish(result.clone()));
         if finished.is_err() {
-            detach(self.runtime, &Attachment { result: Some(result), ..attachment.clone() })?;
+            detach(self.runtime, &SavedResult { result: Some(result), ..saved.clone() })?;
         }
         finished
     }
 }
 
-/// Orders the default routes in the sandbox of `attachment` by `--gw-priority`. `host_attachments` must include the
+/// Orders the default routes in the sandbox of `saved` by `--gw-priority`. `host_results` must include the
 /// sandbox's other attachments.
-pub fn order_gateways(attachment: &Attachment, host_attachments: &[Attachment]) -> Result<(), Error> {
-    GatewayOrder::for_sandbox_of(attachment, host_attachments).map_or(Ok(()), |order| order.apply())
+pub fn order_gateways(saved: &SavedResult, host_results: &[SavedResult]) -> Result<(), Error> {
+    GatewayOrder::for_sandbox_of(saved, host_results).map_or(Ok(()), |order| order.apply())
 }

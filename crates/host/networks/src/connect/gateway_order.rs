@@ -17,7 +17,7 @@ use cni_protocol::{Code, Error};
 use linux::Linux;
 use model::{Change, Family, Kernel, LinkName, Netns, Route};
 
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::sandbox::Sandbox;
 
 use crate::connect::endpoint_options::gateway_priority;
@@ -29,30 +29,27 @@ const DIFFERENCE: Code = Code::Other(100);
 pub(crate) struct GatewayOrder<'a> {
     sandbox: Sandbox,
     /// Each attachment with its gateway priority. The attachment that is being connected or checked comes first.
-    attachments: Vec<(&'a Attachment, i64)>,
+    saved_results: Vec<(&'a SavedResult, i64)>,
 }
 
 impl<'a> GatewayOrder<'a> {
-    /// Collects the gateway priorities of `attachment` and of the same container's other attachments.
-    /// `host_attachments` lists the attachments of all containers on the host. Returns `None` if every priority is the
+    /// Collects the gateway priorities of `saved` and of the same container's other attachments.
+    /// `host_results` lists the attachments of all containers on the host. Returns `None` if every priority is the
     /// default, 0.
-    pub(crate) fn for_sandbox_of(attachment: &'a Attachment, host_attachments: &'a [Attachment]) -> Option<Self> {
-        let sandbox = Sandbox::at(&attachment.netns);
-        let others =
-            host_attachments.iter().filter(|other| sandbox.is_at(&other.netns) && other.ifname != attachment.ifname);
-        let attachments: Vec<_> = once(attachment)
-            .chain(others)
-            .map(|attachment| (attachment, gateway_priority(&attachment.config)))
-            .collect();
-        attachments.iter().any(|(_, priority)| *priority != 0).then_some(Self { sandbox, attachments })
+    pub(crate) fn for_sandbox_of(saved: &'a SavedResult, host_results: &'a [SavedResult]) -> Option<Self> {
+        let sandbox = Sandbox::at(&saved.netns);
+        let others = host_results.iter().filter(|other| sandbox.is_at(&other.netns) && other.ifname != saved.ifname);
+        let saved_results: Vec<_> =
+            once(saved).chain(others).map(|saved| (saved, gateway_priority(&saved.config))).collect();
+        saved_results.iter().any(|(_, priority)| *priority != 0).then_some(Self { sandbox, saved_results })
     }
 
     /// Returns the attachments and their priorities, keyed by interface index.
-    fn attachments_by_ifindex(&self, kernel: &mut Linux) -> Result<BTreeMap<u32, (&'a Attachment, i64)>, Error> {
+    fn saved_results_by_ifindex(&self, kernel: &mut Linux) -> Result<BTreeMap<u32, (&'a SavedResult, i64)>, Error> {
         let mut links = BTreeMap::new();
-        for (attachment, priority) in &self.attachments {
-            if let Some(link) = kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))? {
-                links.insert(link.index, (*attachment, *priority));
+        for (saved, priority) in &self.saved_results {
+            if let Some(link) = kernel.link(Netns::Sandbox, &LinkName::Name(saved.ifname.clone()))? {
+                links.insert(link.index, (*saved, *priority));
             }
         }
         Ok(links)
@@ -65,15 +62,15 @@ impl<'a> GatewayOrder<'a> {
     /// compared with the routes of the container's other CNI networks. Other routes, such as a VPN's, are ignored.
     pub(crate) fn find_difference(&self) -> Result<Option<Error>, Error> {
         let mut kernel = self.sandbox.open()?;
-        let links = self.attachments_by_ifindex(&mut kernel)?;
+        let links = self.saved_results_by_ifindex(&mut kernel)?;
         let routes = kernel.default_routes(Netns::Sandbox)?;
         let routes: Vec<_> = routes.iter().filter_map(|route| Some((route, *links.get(&route.link)?))).collect();
 
-        let (checked_attachment, _) = self.attachments[0];
+        let (checked, _) = self.saved_results[0];
         for (route, (preferred, gw_priority)) in &routes {
             for (other_route, (other, other_gw_priority)) in &routes {
                 let other_wins = other_route.family == route.family && other_route.priority <= route.priority;
-                let involves_checked = [*preferred, *other].contains(&checked_attachment);
+                let involves_checked = [*preferred, *other].contains(&checked);
                 if other_wins && other_gw_priority < gw_priority && involves_checked {
                     let preferred = &preferred.network;
                     let other = &other.network;
@@ -91,7 +88,7 @@ impl<'a> GatewayOrder<'a> {
     /// Orders the default routes by gateway priority. Routes with the same gateway priority keep their order.
     pub(crate) fn apply(&self) -> Result<(), Error> {
         let mut kernel = self.sandbox.open()?;
-        let links = self.attachments_by_ifindex(&mut kernel)?;
+        let links = self.saved_results_by_ifindex(&mut kernel)?;
         // An interface that no CNI network has created gets the default gateway priority, 0.
         let gw_priority_of = |link: u32| links.get(&link).map_or(0, |(_, priority)| *priority);
         for family in Family::BOTH {

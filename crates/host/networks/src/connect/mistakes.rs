@@ -32,7 +32,7 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
     let is_sandbox_known =
         is_known_sandbox(runtime, sandbox) || selector.id.as_deref().is_some_and(|id| is_known_sandbox(runtime, id));
 
-    // First handle an unknown network: it has neither a valid configuration nor a saved attachment.
+    // First handle an unknown network: it has neither a valid configuration nor a saved result.
     if let Err(lookup_error) = store::network(runtime, network)
         && !runtime.cache.has_attachment_to(network)
     {
@@ -92,14 +92,14 @@ fn engine_advice(engine: &str, selector: &Selector, command: &str) -> String {
     )
 }
 
-/// Whether `argument` names an existing network namespace, or a container that has a saved attachment. The result is
+/// Whether `argument` names an existing network namespace, or a container that has a saved result. The result is
 /// also `true` if `argument` is ambiguous, such as an id prefix that matches several containers.
 fn is_known_sandbox(runtime: &Runtime, argument: &str) -> bool {
     let Ok(sandbox) = Sandbox::from_argument(argument) else { return false };
-    let attachments = runtime.cache.read().unwrap_or_default().attachments;
+    let saved_results = runtime.cache.read().unwrap_or_default().saved_results;
     Path::new(&sandbox.path).exists()
-        || attachments.iter().any(|attachment| sandbox.is_at(&attachment.netns))
-        || !matches!(container::find(&attachments, argument), Ok(None))
+        || saved_results.iter().any(|saved| sandbox.is_at(&saved.netns))
+        || !matches!(container::find(&saved_results, argument), Ok(None))
 }
 
 /// Returns the advice to set up a cluster, if `overlay-agent` is neither configured nor running on this host.

@@ -20,7 +20,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use cni_protocol::{Code, Error};
-use cni_runtime::cache::{Attachment, attached_to};
+use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::{self, POD_NAME};
 use cni_runtime::endpoint::{Locator, NetnsState};
@@ -73,7 +73,7 @@ pub fn connect(
     runtime: &Runtime,
     mut selector: Selector,
     mut options: ConnectOptions,
-) -> Result<(NetworkConfig, Attachment), Error> {
+) -> Result<(NetworkConfig, SavedResult), Error> {
     let driver_options = DriverOptions::parse(&options.driver_options)?;
     selector.ifname = selector.ifname.or_else(|| driver_options.ifname.clone());
     options.mac = options.mac.or(driver_options.mac);
@@ -94,40 +94,38 @@ pub fn connect(
     target.check_container_is_running()?;
 
     let prefix = network.metadata.options.get(INTERFACE_PREFIX).map_or(DEFAULT_IFNAME_PREFIX, String::as_str);
-    let ifname = choose_ifname(&target, &connector.attachments, prefix)?;
-    if let Some(earlier) = target.find_by_interface(&connector.attachments, &ifname).cloned() {
+    let ifname = choose_ifname(&target, &connector.saved_results, prefix)?;
+    if let Some(earlier) = target.find_by_interface(&connector.saved_results, &ifname).cloned() {
         remove_earlier_attachment(runtime, &mut connector, &target, &earlier, prefix)?;
     }
 
-    check_network_none_is_alone(runtime, &target, &network, &connector.attachments)?;
-    let mut attachment = Attachment { config: network.bytes.clone(), ..target.attachment(&ifname) };
-    add_settings(runtime, &network, &options, target.container_name.as_deref(), &mut attachment)?;
-    publish::add_ports(&network, &options.publish, &connector.attachments, &mut attachment)?;
-    check_addresses(&network, &options.ips, &connector.attachments)?;
-    let mappings = attachment.port_mappings();
+    check_network_none_is_alone(runtime, &target, &network, &connector.saved_results)?;
+    let mut saved = SavedResult { config: network.bytes.clone(), ..target.new_saved_result(&ifname) };
+    add_settings(runtime, &network, &options, target.container_name.as_deref(), &mut saved)?;
+    publish::add_ports(&network, &options.publish, &connector.saved_results, &mut saved)?;
+    check_addresses(&network, &options.ips, &connector.saved_results)?;
+    let mappings = saved.port_mappings();
     if !mappings.is_empty() {
         // Check that the requested host ports are free. `held` lists the host ports that containers already publish.
-        let mut held = held_ports::list(runtime, &connector.attachments)?;
+        let mut held = held_ports::list(runtime, &connector.saved_results)?;
         // A container does not conflict with itself, so ignore its own ports. Ignore all ports if the network lets
         // several containers publish the same host port, as it does with the option `ingress` (load balancing).
-        held.retain(|port| {
-            port.publisher.container_id != attachment.container_id && !held_ports::shares_ports(&network)
-        });
+        held.retain(|port| port.publisher.container_id != saved.container_id && !held_ports::shares_ports(&network));
         check_host_ports(&mappings, default_host_ip(&network), &held)?;
     }
 
     // Call ADD. The last argument is a function that could process ADD's result further. Nothing is needed here, so
     // pass `Ok`.
-    let connected = connector.connect(&network, &attachment, Ok);
+    let connected = connector.connect(&network, &saved, Ok);
     // If ADD has failed because the built-in network `bridge` overlaps a subnet of the host, `explain` adds advice on
     // how to choose another subnet.
-    attachment.result = Some(connected.map_err(|error| default_bridge::explain(&network, error))?);
+    saved.result = Some(connected.map_err(|error| default_bridge::explain(&network, error))?);
     // A container gets `resolv.conf` and `nsswitch.conf` from its runtime, but a bare network namespace has no runtime.
     // So write these files if the user has named a namespace instead of a container (`is_sandbox`).
     if target.is_sandbox() {
-        name_files::update(runtime, &attachment.netns, connector.attachments.iter().chain([&attachment]));
+        name_files::update(runtime, &saved.netns, connector.saved_results.iter().chain([&saved]));
     }
-    Ok((network, attachment))
+    Ok((network, saved))
 }
 
 /// The prefix of interface names, unless the network configures another prefix.
@@ -135,9 +133,9 @@ const DEFAULT_IFNAME_PREFIX: &str = "eth";
 
 /// Chooses the interface name. In order of preference: the value of `--ifname`, the interface that already connects the
 /// sandbox to this network, or the first unused name of `{prefix}0`, `{prefix}1`, …
-fn choose_ifname(target: &ResolvedSelector<'_>, attachments: &[Attachment], prefix: &str) -> Result<String, Error> {
-    let saved = target.find_attachments(attachments);
-    match target.selector.ifname.as_ref().or(saved.first().map(|saved| &saved.ifname)) {
+fn choose_ifname(target: &ResolvedSelector<'_>, saved_results: &[SavedResult], prefix: &str) -> Result<String, Error> {
+    let connected = target.find_saved_results(saved_results);
+    match target.selector.ifname.as_ref().or(connected.first().map(|saved| &saved.ifname)) {
         Some(ifname) => Ok(ifname.clone()),
         None => target.sandbox.free_ifname(prefix),
     }
@@ -153,15 +151,15 @@ fn check_network_none_is_alone(
     runtime: &Runtime,
     target: &ResolvedSelector<'_>,
     network: &NetworkConfig,
-    attachments: &[Attachment],
+    saved_results: &[SavedResult],
 ) -> Result<(), Error> {
     let is_network_none = |network: &NetworkConfig| network.main_plugin().kind() == PluginKind::Null;
-    let mut other_attachments =
-        attachments.iter().filter(|other| other.network != network.name && target.sandbox.is_at(&other.netns));
-    let conflict = other_attachments.find(|other| {
+    let mut other_results =
+        saved_results.iter().filter(|other| other.network != network.name && target.sandbox.is_at(&other.netns));
+    let conflict = other_results.find(|other| {
         is_network_none(network) || network_of(runtime, other).is_ok_and(|other| is_network_none(&other))
     });
-    let Some(Attachment { network: other, .. }) = conflict else { return Ok(()) };
+    let Some(SavedResult { network: other, .. }) = conflict else { return Ok(()) };
     let sandbox = &target.selector.sandbox;
     let msg = format!(
         "{sandbox} is connected to network {other}, which cannot be combined with {}: the network `none` \
@@ -172,7 +170,7 @@ fn check_network_none_is_alone(
 }
 
 /// Checks that each requested address is in a subnet of the network, and is not used by a container on this host.
-fn check_addresses(network: &NetworkConfig, ips: &[IpAddr], attachments: &[Attachment]) -> Result<(), Error> {
+fn check_addresses(network: &NetworkConfig, ips: &[IpAddr], saved_results: &[SavedResult]) -> Result<(), Error> {
     let name = &network.name;
     let subnets = network.ip_subnets();
     for ip in ips {
@@ -182,7 +180,7 @@ fn check_addresses(network: &NetworkConfig, ips: &[IpAddr], attachments: &[Attac
             let msg = format!("{ip} is not in a subnet of network {name} ({})", network.subnets().join(", "));
             return Err(Error::config(msg).with_details("choose an address in these subnets, or leave it out"));
         }
-        let mut holders = attached_to(attachments, name).filter(|other| other.ips().any(|address| address == *ip));
+        let mut holders = attached_to(saved_results, name).filter(|other| other.ips().any(|address| address == *ip));
         if let Some(holder) = holders.find(|holder| Locator::default().netns_state(holder) != NetnsState::Deleted) {
             return Err(Error::config(format!("{} has the address {ip} already", container::describe(holder)))
                 .with_details("choose another address, or disconnect that container"));
@@ -198,12 +196,12 @@ fn add_settings(
     network: &NetworkConfig,
     options: &ConnectOptions,
     name: Option<&str>,
-    attachment: &mut Attachment,
+    saved: &mut SavedResult,
 ) -> Result<(), Error> {
     let accepted_capabilities: Vec<&str> =
         network.plugins.iter().flat_map(|plugin| &plugin.capabilities).map(String::as_str).collect();
     let has_capability = |capability: &str| accepted_capabilities.contains(&capability);
-    let Attachment { args, capabilities, .. } = attachment;
+    let SavedResult { args, capabilities, .. } = saved;
     for capability in capabilities.keys().filter(|capability| !has_capability(capability)) {
         let advice = if capability == PORT_MAPPINGS {
             "to publish ports, use a network with the plugin `portmap`, for example one from `cnm network create NAME`"
@@ -268,7 +266,7 @@ fn add_settings(
     Ok(())
 }
 
-/// Handles the case that a saved attachment, `earlier`, has the interface name that `cnm connect` is about to use.
+/// Handles the case that a saved result, `earlier`, has the interface name that `cnm connect` is about to use.
 ///
 /// `earlier` may be stale: its ADD never finished, or its interface is gone, as after a reboot. This function
 /// disconnects a stale attachment, but only if it belongs to the network that is being connected.
@@ -281,10 +279,10 @@ fn remove_earlier_attachment(
     runtime: &Runtime,
     connector: &mut Connector<'_>,
     target: &ResolvedSelector<'_>,
-    earlier: &Attachment,
+    earlier: &SavedResult,
     prefix: &str,
 ) -> Result<(), Error> {
-    let Attachment { network, ifname, .. } = earlier;
+    let SavedResult { network, ifname, .. } = earlier;
     let sandbox = &target.selector.sandbox;
     if *network == target.network && earlier.result.is_none() {
         // An attachment without a result means that an earlier command was killed during ADD.
@@ -318,8 +316,8 @@ pub struct DisconnectOptions {
 #[derive(Debug)]
 pub struct Disconnected {
     /// The attachment for which DEL was called.
-    pub attachment: Attachment,
-    /// Whether cnm had a saved attachment for the sandbox. If not, DEL was called anyway, to remove any stale state.
+    pub saved: SavedResult,
+    /// Whether cnm had a saved result for the sandbox. If not, DEL was called anyway, to remove any stale state.
     pub is_saved: bool,
 }
 
@@ -332,34 +330,34 @@ pub struct Disconnected {
 pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOptions) -> Result<Disconnected, Error> {
     let target = ResolvedSelector::new(runtime, selector)?;
     let _lock = lock(&target.sandbox.path)?;
-    let attachments = runtime.attachments()?;
-    let (attachment, is_saved) = match target.find_attachment(&attachments, "disconnect")? {
+    let saved_results = runtime.saved_results()?;
+    let (saved, is_saved) = match target.find_saved_result(&saved_results, "disconnect")? {
         Some(saved) => (saved, true),
-        None => (unsaved_attachment(runtime, &target, &attachments, options)?, false),
+        None => (unsaved_attachment(runtime, &target, &saved_results, options)?, false),
     };
 
     // Call DEL. The saved namespace path may lead to another container by now, for example if it is `/proc/PID/ns/net`
     // and the PID was reused. `resolve` corrects or clears such a path, so that DEL does not delete that container's
     // links.
-    match detach(runtime, &Locator::default().resolve(&attachment)) {
+    match detach(runtime, &Locator::default().resolve(&saved)) {
         Err(error) if options.force => {
             runtime.warn(format!("{error}; --force ignores this, so an address or firewall rules may be left behind"));
-            runtime.cache.remove(&attachment)?;
+            runtime.cache.remove(&saved)?;
         }
         detached => detached?,
     }
     // Another project's `portmap` may have replaced cnm's `portmap` since the ports were published. That plugin's DEL
     // leaves cnm's nftables rules in place, so delete them here.
-    if !attachment.port_mappings().is_empty() && !runtime.is_own_plugin("portmap") {
-        HostFirewall::new(linux::is_own_address).delete_ports_in_nftables(&attachment.owner())?;
+    if !saved.port_mappings().is_empty() && !runtime.is_own_plugin("portmap") {
+        HostFirewall::new(linux::is_own_address).delete_ports_in_nftables(&saved.owner())?;
     }
     if target.is_sandbox() {
         // The user has named a bare network namespace, for which cnm writes `resolv.conf` and `nsswitch.conf`. Update
         // these files to match the remaining attachments.
-        let is_other = |other: &&Attachment| other.owner() != attachment.owner();
-        name_files::update(runtime, &attachment.netns, attachments.iter().filter(is_other));
+        let is_other = |other: &&SavedResult| other.owner() != saved.owner();
+        name_files::update(runtime, &saved.netns, saved_results.iter().filter(is_other));
     }
-    Ok(Disconnected { attachment, is_saved })
+    Ok(Disconnected { saved, is_saved })
 }
 
 /// Builds the attachment to pass to DEL when none is saved for this sandbox and network. DEL can then still remove
@@ -367,9 +365,9 @@ pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOpt
 fn unsaved_attachment(
     runtime: &Runtime,
     target: &ResolvedSelector<'_>,
-    attachments: &[Attachment],
+    saved_results: &[SavedResult],
     options: DisconnectOptions,
-) -> Result<Attachment, Error> {
+) -> Result<SavedResult, Error> {
     let must_exist = !options.force && !options.may_be_deleted;
     let config = match store::network(runtime, &target.network) {
         Ok(network) => network.bytes,
@@ -377,7 +375,7 @@ fn unsaved_attachment(
         Err(_) => Vec::new(),
     };
     let ifname = target.selector.ifname.as_deref().unwrap_or(DEFAULT_IFNAME);
-    if let Some(other) = target.find_by_interface(attachments, ifname) {
+    if let Some(other) = target.find_by_interface(saved_results, ifname) {
         // The interface belongs to another network, and DEL would delete it.
         return Err(target.not_connected(ifname).with_details(format!("it is connected to {}", other.network)));
     }
@@ -389,14 +387,14 @@ fn unsaved_attachment(
         return Err(Error::new(Code::UnknownContainer, format!("there is no container or sandbox {sandbox}"))
             .with_details("`cnm prune` removes the stale state of deleted containers and sandboxes"));
     }
-    Ok(Attachment { config, ..target.attachment(ifname) })
+    Ok(SavedResult { config, ..target.new_saved_result(ifname) })
 }
 
 /// The result of [`check`].
 #[derive(Debug)]
 pub struct Checked {
     /// The attachment that the command line has selected for the check.
-    pub attachment: Attachment,
+    pub saved: SavedResult,
     /// Whether the plugins were called. They are not called if the network has `disableCheck`.
     pub is_checked: bool,
 }
@@ -408,25 +406,25 @@ pub struct Checked {
 /// [`Code::UnknownContainer`].
 pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     let target = ResolvedSelector::new(runtime, selector)?;
-    let attachments = runtime.attachments()?;
-    let Some(attachment) = target.find_attachment(&attachments, "check")? else {
+    let saved_results = runtime.saved_results()?;
+    let Some(saved) = target.find_saved_result(&saved_results, "check")? else {
         let ifname = selector.ifname.as_deref().unwrap_or(DEFAULT_IFNAME);
         let command = format!("cnm connect {} {} --ifname {ifname}", target.network, selector.sandbox);
         return Err(target.not_connected(ifname).with_details(format!("connect it with `{command}`")));
     };
 
-    let mut network = network_of(runtime, &attachment)?;
+    let mut network = network_of(runtime, &saved)?;
     // Take `acceptPublishedPorts` from the network's current configuration, and not from the copy that was saved at
     // ADD. This key controls firewall rules that all containers of the network share, so the saved value may be
     // outdated.
     runtime.refresh_accept_published_ports(&mut network)?;
     // Look for a working path to the container's network namespace. The saved path may not work: Apptainer, for
     // example, saves a path that exists only in the container's own mount namespace.
-    let located = attachment.with_netns(&Locator::default().path(&attachment));
+    let located = saved.with_netns(&Locator::default().path(&saved));
     let is_checked = PluginChain::new(&runtime.for_network(&network), &network, &located)?.check()?;
     // Check that the container's default routes are ordered by their networks' `--gw-priority`.
     if is_checked
-        && let Some(order) = GatewayOrder::for_sandbox_of(&attachment, &attachments)
+        && let Some(order) = GatewayOrder::for_sandbox_of(&saved, &saved_results)
         && let Some(difference) = order.find_difference()?
     {
         return Err(difference.with_details("`cnm repair` restores the order of the default routes"));
@@ -434,7 +432,7 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
 
     // Send test packets to find out whether a firewall cuts the container off. Fail only if a chain's policy or
     // catch-all rule drops the packets. If a more specific rule drops them, assume that the administrator wants that.
-    let probes = probes::run(std::slice::from_ref(&network), std::slice::from_ref(&attachment), ProbedPorts::None);
+    let probes = probes::run(std::slice::from_ref(&network), std::slice::from_ref(&saved), ProbedPorts::None);
     if let Some(error) = &probes.failure {
         runtime.note(format!("connections through the firewall were not tested: {error}"));
     }
@@ -442,5 +440,5 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
         return Err(cut_off.error);
     }
     check_host_addresses(&network)?;
-    Ok(Checked { attachment: Attachment { netns: target.sandbox.path, ..attachment }, is_checked })
+    Ok(Checked { saved: SavedResult { netns: target.sandbox.path, ..saved }, is_checked })
 }

@@ -10,7 +10,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use cni_protocol::Version;
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::plugin_chain::parse_result;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::{Sandbox, short_name};
@@ -29,11 +29,11 @@ const NSSWITCH_CONF: &str = "nsswitch.conf";
 const RESOLVER: &str = "127.0.0.11";
 
 /// Writes `resolv.conf` and `nsswitch.conf` for the network namespace at the path `netns`, or deletes these files if
-/// none of its attachments has a DNS server. `attachments` may include the attachments of other namespaces, which are
+/// none of its attachments has a DNS server. `saved_results` may include the attachments of other namespaces, which are
 /// ignored.
 ///
 /// A failure causes only a warning, because the namespace's network interfaces work without these files.
-pub fn update<'a>(runtime: &Runtime, netns: &str, attachments: impl IntoIterator<Item = &'a Attachment>) {
+pub fn update<'a>(runtime: &Runtime, netns: &str, saved_results: impl IntoIterator<Item = &'a SavedResult>) {
     let name = short_name(netns);
     let sandbox = Sandbox::at(netns);
     // Skip namespaces without a name in `/run/netns`, and rootless runtimes, which cannot write to `/etc/netns`.
@@ -42,7 +42,7 @@ pub fn update<'a>(runtime: &Runtime, netns: &str, attachments: impl IntoIterator
     }
 
     let directory = Path::new(DIRECTORY).join(name);
-    let updated = match resolv_conf(attachments.into_iter().filter(|attachment| sandbox.is_at(&attachment.netns))) {
+    let updated = match resolv_conf(saved_results.into_iter().filter(|saved| sandbox.is_at(&saved.netns))) {
         Some(text) => write(&directory, &text),
         None => delete(&directory),
     };
@@ -57,11 +57,11 @@ pub fn update_all(runtime: &Runtime) {
     let mut names = file::file_names(Path::new(DIRECTORY)).unwrap_or_default();
     names.retain(|name| !generated_files(&Path::new(DIRECTORY).join(name)).is_empty());
     if !names.is_empty()
-        && let Ok(attachments) = runtime.attachments()
+        && let Ok(saved_results) = runtime.saved_results()
     {
         for path in names.iter().map(|name| linux::named_netns::path(name)) {
             match path.try_exists() {
-                Ok(true) => update(runtime, &path.to_string_lossy(), &attachments),
+                Ok(true) => update(runtime, &path.to_string_lossy(), &saved_results),
                 // Pass no attachments for a deleted sandbox, so that `update` deletes its files.
                 Ok(false) => update(runtime, &path.to_string_lossy(), []),
                 Err(error) => runtime.warn(format!("cannot update the DNS settings of {}: {error}", path.display())),
@@ -71,12 +71,12 @@ pub fn update_all(runtime: &Runtime) {
 }
 
 /// Returns the content of `resolv.conf`, or `None` if no attachment has a DNS server.
-fn resolv_conf<'a>(attachments: impl Iterator<Item = &'a Attachment>) -> Option<String> {
+fn resolv_conf<'a>(saved_results: impl Iterator<Item = &'a SavedResult>) -> Option<String> {
     let mut servers = Vec::new();
     let mut search = Vec::new();
     let mut options = Vec::new();
     // A result without `cniVersion` is parsed as version 0.1.0.
-    for result in attachments.filter_map(|attachment| parse_result(attachment.result.as_ref()?, Version::V0_1_0).ok()) {
+    for result in saved_results.filter_map(|saved| parse_result(saved.result.as_ref()?, Version::V0_1_0).ok()) {
         let dns = result.dns;
         append_missing_words(&mut servers, dns.nameservers);
         append_missing_words(&mut search, dns.search.into_iter().chain([dns.domain]));
@@ -165,16 +165,16 @@ mod tests {
 
     #[test]
     fn the_resolver_comes_first_and_a_server_cannot_add_lines() {
-        let attachments = [
+        let saved_results = [
             json!({"nameservers": ["192.0.2.53"], "domain": "a\nnameserver 192.0.2.66", "options": ["ndots:2"]}),
             json!({"nameservers": ["127.0.0.11", "192.0.2.53"], "domain": "shop", "search": ["shop", "lan"]}),
         ]
-        .map(|dns| Attachment {
+        .map(|dns| SavedResult {
             result: json!({"cniVersion": "1.0.0", "dns": dns}).as_object().cloned(),
-            ..Attachment::default()
+            ..SavedResult::default()
         });
         assert_eq!(
-            resolv_conf(attachments.iter()).unwrap(),
+            resolv_conf(saved_results.iter()).unwrap(),
             "nameserver 127.0.0.11\nnameserver 192.0.2.53\nsearch shop lan\noptions ndots:2\n"
         );
     }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use cni_protocol::{Code, Error};
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::port_mapping::PortMapping;
 
@@ -89,15 +89,15 @@ fn parse_ports(text: &str) -> Result<RangeInclusive<u16>, String> {
 }
 
 /// Adds the requested ports to a new attachment's `portMappings`. When it chooses a free host port, it skips the ports
-/// that the attachments in `other_attachments` publish.
+/// that the attachments in `other_results` publish.
 ///
 /// # Errors
 /// If the network cannot publish ports, or a range has no free port.
 pub(super) fn add_ports(
     network: &NetworkConfig,
     requests: &[Publish],
-    other_attachments: &[Attachment],
-    attachment: &mut Attachment,
+    other_results: &[SavedResult],
+    saved: &mut SavedResult,
 ) -> Result<(), Error> {
     if requests.is_empty() {
         return Ok(());
@@ -109,8 +109,8 @@ pub(super) fn add_ports(
 
     // Collect the host ports that must not be chosen: those that are already published, and those that the user has
     // requested explicitly.
-    let all_attachments = other_attachments.iter().chain([&*attachment]);
-    let published_ports = all_attachments.flat_map(Attachment::port_mappings).map(|mapping| mapping.host_port);
+    let all_results = other_results.iter().chain([&*saved]);
+    let published_ports = all_results.flat_map(SavedResult::port_mappings).map(|mapping| mapping.host_port);
     let requested_ports = requests
         .iter()
         .flat_map(|request| request.container_ports.clone().filter_map(|port| request.fixed_host_port(port)));
@@ -131,7 +131,7 @@ pub(super) fn add_ports(
                 }
             };
             taken_ports.insert(host_port);
-            attachment.add_port_mapping(&request.mapping(host_port, port));
+            saved.add_port_mapping(&request.mapping(host_port, port));
         }
     }
     Ok(())

@@ -1,14 +1,14 @@
 //! Resolves the arguments of `cnm connect`, `cnm disconnect` and `cnm check` to a network, a sandbox (a network
-//! namespace) and a saved attachment.
+//! namespace) and a saved result.
 //!
 //! An attachment is one interface's connection to one network. cnm and the container runtimes save each attachment
 //! with its CNI result. The user names either a network namespace or a runtime's container. A container is looked up
-//! among the saved attachments, and its namespace is found from its attachment.
+//! among the saved results, and its namespace is found from its attachment.
 
 use std::path::Path;
 
 use cni_protocol::{Code, Error};
-use cni_runtime::cache::{Attachment, Object};
+use cni_runtime::cache::{Object, SavedResult};
 use cni_runtime::container;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::runtime::Runtime;
@@ -43,7 +43,7 @@ pub(crate) struct ResolvedSelector<'a> {
     pub container_id: String,
     /// The name of the sandbox or container. `None` if the user has given the path of a namespace outside `/run/netns`.
     pub container_name: Option<String>,
-    /// One of the container's interfaces, taken from a saved attachment. `check_container_is_running` looks for this
+    /// One of the container's interfaces, taken from a saved result. `check_container_is_running` looks for this
     /// interface in the network namespace. `None` if the user has named a network namespace instead of a container.
     container_ifname: Option<String>,
 }
@@ -61,7 +61,7 @@ impl<'a> ResolvedSelector<'a> {
         // A name that is not in `/run/netns` may be the name or id of a runtime's container.
         if !argument.contains('/')
             && !Path::new(&sandbox.path).exists()
-            && let Some(container) = container::find(&runtime.attachments()?, argument)?
+            && let Some(container) = container::find(&runtime.saved_results()?, argument)?
         {
             sandbox.path = Locator::default().path(container);
             container_id.clone_from(&container.container_id);
@@ -103,64 +103,68 @@ impl<'a> ResolvedSelector<'a> {
 
     /// Builds a new attachment for the interface `ifname` from the command-line arguments. Its network configuration
     /// and its CNI result are left empty.
-    pub(crate) fn attachment(&self, ifname: &str) -> Attachment {
-        Attachment {
+    pub(crate) fn new_saved_result(&self, ifname: &str) -> SavedResult {
+        SavedResult {
             network: self.network.clone(),
             container_id: self.container_id.clone(),
             ifname: ifname.to_owned(),
             netns: self.sandbox.path.clone(),
             args: self.selector.args.clone().unwrap_or_default(),
             capabilities: self.selector.capabilities.clone().unwrap_or_default(),
-            ..Attachment::default()
+            ..SavedResult::default()
         }
     }
 
-    /// Returns the `attachments` that connect this sandbox to the selected network.
+    /// Returns the `saved_results` that connect this sandbox to the selected network.
     ///
     /// An attachment belongs to the sandbox if it has the same container id. Without `--id`, the same namespace path is
     /// also enough, because another runtime may have connected the sandbox under a container id of its own.
-    pub(crate) fn find_attachments<'b>(&self, attachments: &'b [Attachment]) -> Vec<&'b Attachment> {
-        let is_match = |attachment: &&Attachment| {
-            attachment.network == self.network
-                && (attachment.container_id == self.container_id
-                    || (self.selector.id.is_none() && self.sandbox.is_at(&attachment.netns)))
+    pub(crate) fn find_saved_results<'b>(&self, saved_results: &'b [SavedResult]) -> Vec<&'b SavedResult> {
+        let is_match = |saved: &&SavedResult| {
+            saved.network == self.network
+                && (saved.container_id == self.container_id
+                    || (self.selector.id.is_none() && self.sandbox.is_at(&saved.netns)))
         };
-        let mut selected: Vec<&Attachment> = attachments.iter().filter(is_match).collect();
+        let mut selected: Vec<&SavedResult> = saved_results.iter().filter(is_match).collect();
         // Attachments with the same container id come first, before those that only have the same namespace path.
-        selected.sort_by_key(|attachment| attachment.container_id != self.container_id);
+        selected.sort_by_key(|saved| saved.container_id != self.container_id);
         selected
     }
 
     /// Finds the attachment that uses the interface `ifname` of this sandbox, in any network. Prefers the selected
     /// network.
-    pub(crate) fn find_by_interface<'b>(&self, attachments: &'b [Attachment], ifname: &str) -> Option<&'b Attachment> {
-        let is_match = |other: &&Attachment| {
+    pub(crate) fn find_by_interface<'b>(
+        &self,
+        saved_results: &'b [SavedResult],
+        ifname: &str,
+    ) -> Option<&'b SavedResult> {
+        let is_match = |other: &&SavedResult| {
             other.ifname == ifname && (other.container_id == self.container_id || self.sandbox.is_at(&other.netns))
         };
-        attachments.iter().filter(is_match).min_by_key(|other| other.network != self.network)
+        saved_results.iter().filter(is_match).min_by_key(|other| other.network != self.network)
     }
 
-    /// Finds the saved attachment that the command-line arguments select. Returns `None` if the sandbox is not
+    /// Finds the saved result that the command-line arguments select. Returns `None` if the sandbox is not
     /// connected to the network. `command` is the name of the subcommand, for the error message.
     ///
     /// # Errors
     /// [`Code::UnknownContainer`] if `--ifname` names none of the sandbox's interfaces in this network, or if there are
     /// several and `--ifname` is missing. Guessing is unsafe: some plugins identify state only by container id, so DEL
     /// could damage another interface.
-    pub(crate) fn find_attachment(
+    pub(crate) fn find_saved_result(
         &self,
-        attachments: &[Attachment],
+        saved_results: &[SavedResult],
         command: &str,
-    ) -> Result<Option<Attachment>, Error> {
+    ) -> Result<Option<SavedResult>, Error> {
         let Selector { sandbox, ifname, id, args, capabilities, .. } = self.selector;
-        let saved = self.find_attachments(attachments);
-        // Without `--ifname`, the choice is clear only if all saved attachments have the same interface name.
-        let index = saved.iter().position(|attachment| match ifname {
-            Some(ifname) => attachment.ifname == *ifname,
-            None => saved.iter().all(|other| other.ifname == attachment.ifname),
+        let connected = self.find_saved_results(saved_results);
+        // Without `--ifname`, the choice is clear only if all saved results have the same interface name.
+        let index = connected.iter().position(|saved| match ifname {
+            Some(ifname) => saved.ifname == *ifname,
+            None => connected.iter().all(|other| other.ifname == saved.ifname),
         });
         let Some(index) = index else {
-            let Some(Attachment { ifname: other, .. }) = saved.first() else { return Ok(None) };
+            let Some(SavedResult { ifname: other, .. }) = connected.first() else { return Ok(None) };
             let network = &self.network;
             let id = id.as_ref().map_or_else(String::new, |id| format!(" --id {id}"));
             let error = match ifname {
@@ -170,7 +174,7 @@ impl<'a> ResolvedSelector<'a> {
                     format!("{sandbox} is connected to network {network} by several interfaces"),
                 ),
             };
-            let names: Vec<&str> = saved.iter().map(|attachment| attachment.ifname.as_str()).collect();
+            let names: Vec<&str> = connected.iter().map(|saved| saved.ifname.as_str()).collect();
             return Err(error.with_details(format!(
                 "it is connected through {}: use `cnm {command} {network} {sandbox} --ifname {other}{id}`",
                 names.join(", ")
@@ -178,14 +182,14 @@ impl<'a> ResolvedSelector<'a> {
         };
 
         // `CNI_ARGS` and capability values from the command line override the saved ones.
-        let mut attachment = saved[index].clone();
-        attachment.args = args.clone().unwrap_or(attachment.args);
-        attachment.capabilities = capabilities.clone().unwrap_or(attachment.capabilities);
+        let mut saved = connected[index].clone();
+        saved.args = args.clone().unwrap_or(saved.args);
+        saved.capabilities = capabilities.clone().unwrap_or(saved.capabilities);
         // Some runtimes do not save the path of the network namespace.
-        if attachment.netns.is_empty() {
-            attachment.netns.clone_from(&self.sandbox.path);
+        if saved.netns.is_empty() {
+            saved.netns.clone_from(&self.sandbox.path);
         }
-        Ok(Some(attachment))
+        Ok(Some(saved))
     }
 
     /// Returns the error for an interface that is not connected to the selected network.

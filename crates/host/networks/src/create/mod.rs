@@ -168,7 +168,7 @@ fn check_name_has_no_containers(runtime: &Runtime, name: &str) -> Result<(), Err
         return Ok(());
     }
     let mut networks = Vec::new();
-    store::results::add_networks(runtime, &mut networks, &runtime.attachments_to(name)?);
+    store::results::add_networks(runtime, &mut networks, &runtime.saved_results_of(name)?);
     if networks.iter().any(|network| network.metadata.origin == Origin::Other) {
         let msg = format!("network {name} exists already: containers use it, and another program has configured it");
         return Err(Error::config(msg).with_details("choose another name"));

@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use agent_protocol::Request;
 use agent_protocol::status::Status;
 use cni_protocol::Error;
-use cni_runtime::cache::{Attachment, Cache};
+use cni_runtime::cache::{Cache, SavedResult};
 use cni_runtime::runtime::state_directory;
 use model::{Family, Protocol, ingress_addresses};
 use netfilter::settings::FILE;
@@ -95,8 +95,8 @@ pub fn default_drop_chains() -> Result<Vec<ChainPorts>, Error> {
 /// Returns the addresses of this node's Kubernetes pods, from the CNI results that the runtime saved at ADD. The set is
 /// empty if those results cannot be read.
 fn read_pod_addresses() -> BTreeSet<IpAddr> {
-    let saved = Cache::new(state_directory()).read_network(pod_routes::NETWORK).unwrap_or_default();
-    saved.attachments.iter().flat_map(Attachment::ips).collect()
+    let content = Cache::new(state_directory()).read_network(pod_routes::NETWORK).unwrap_or_default();
+    content.saved_results.iter().flat_map(SavedResult::ips).collect()
 }
 
 /// Returns the published ports whose packets the host forwards to containers.
@@ -139,8 +139,8 @@ pub(crate) fn ports_left_to_ufw(chains: &[ChainPorts]) -> Vec<Redirection> {
 
 /// Returns a message with the `ufw route allow` commands that open these containers' published ports. The message is
 /// empty if no port needs such a command.
-pub fn ufw_advice_for(attachments: &[Attachment]) -> Result<String, Error> {
-    let addresses: BTreeSet<_> = attachments.iter().flat_map(Attachment::ips).collect();
+pub fn ufw_advice_for(saved_results: &[SavedResult]) -> Result<String, Error> {
+    let addresses: BTreeSet<_> = saved_results.iter().flat_map(SavedResult::ips).collect();
     let mut ports = ports_left_to_ufw(&default_drop_chains()?);
     ports.retain(|port| addresses.contains(&port.target.ip()));
     Ok(ufw_advice(&ports))

@@ -16,7 +16,7 @@ use std::io;
 use std::path::Path;
 
 use cni_protocol::{Code, Command, Error, Version};
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::metadata::Origin;
@@ -108,16 +108,16 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
 /// Creates an overlay's links and rules on this host, by calling ADD and then DEL for a temporary, empty network
 /// namespace. DEL keeps the links and rules if the overlay has the option `ingress` or `podNetwork`.
 fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
-    let attachment = empty_sandbox(network);
-    let name = attachment.container_id.clone();
+    let saved = empty_sandbox(network);
+    let name = saved.container_id.clone();
     named_netns::create(&name).map_err(|error| sandbox_error("create", &error))?;
-    let joined = attach(runtime, network, &attachment, IfnameState::Free).and_then(|result| {
-        let attachment = Attachment { result: Some(result), ..attachment };
+    let joined = attach(runtime, network, &saved, IfnameState::Free).and_then(|result| {
+        let saved = SavedResult { result: Some(result), ..saved };
         // Run a repair, to restore any of cnm's accept rules that are missing from other firewalls, such as ufw. ADD
         // alone is not enough, because it does not look at other firewalls if cnm's own nftables table is complete.
-        let errors = repair(runtime, &Locator::default(), &attachment, RepairMode::HostOnly)
+        let errors = repair(runtime, &Locator::default(), &saved, RepairMode::HostOnly)
             .map_or_else(|error| vec![error], |report| report.errors);
-        detach(runtime, &attachment).and(if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) })
+        detach(runtime, &saved).and(if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) })
     });
     joined.and(named_netns::remove(&name).map_err(|error| sandbox_error("delete", &error)))
 }
@@ -143,17 +143,17 @@ fn inform_agent(runtime: &Runtime, network: &NetworkConfig) {
 /// Removes the temporary sandbox that remains if a process is killed during [`join`]. The caller must hold the
 /// network's lock.
 pub(crate) fn remove_stale_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
-    let attachment = empty_sandbox(network);
-    if !exists(Path::new(&attachment.netns))? {
+    let saved = empty_sandbox(network);
+    if !exists(Path::new(&saved.netns))? {
         return Ok(());
     }
-    detach(runtime, &attachment)?;
-    named_netns::remove(&attachment.container_id).map_err(|error| sandbox_error("delete", &error))
+    detach(runtime, &saved)?;
+    named_netns::remove(&saved.container_id).map_err(|error| sandbox_error("delete", &error))
 }
 
 /// Whether an attachment belongs to the temporary sandbox of [`join`], and not to a container.
-pub(crate) fn is_empty_sandbox(attachment: &Attachment) -> bool {
-    attachment.container_id == empty_sandbox_name(&attachment.network)
+pub(crate) fn is_empty_sandbox(saved: &SavedResult) -> bool {
+    saved.container_id == empty_sandbox_name(&saved.network)
 }
 
 fn empty_sandbox_name(network: &str) -> String {
@@ -163,15 +163,15 @@ fn empty_sandbox_name(network: &str) -> String {
 
 /// Returns the attachment of the temporary, empty network namespace that [`join`] connects to an overlay in place of a
 /// container.
-fn empty_sandbox(network: &NetworkConfig) -> Attachment {
+fn empty_sandbox(network: &NetworkConfig) -> SavedResult {
     let name = empty_sandbox_name(&network.name);
-    Attachment {
+    SavedResult {
         network: network.name.clone(),
         netns: named_netns::path(&name).to_string_lossy().into_owned(),
         container_id: name,
         ifname: DEFAULT_IFNAME.to_owned(),
         config: network.bytes.clone(),
-        ..Attachment::default()
+        ..SavedResult::default()
     }
 }
 

@@ -13,7 +13,7 @@ pub mod routed;
 use std::net::{IpAddr, SocketAddr};
 
 use cni_protocol::Error;
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::is_rootless_podman;
 use packet_trace::{Cause, CauseKind, HostProbes, Namespace, Protocol, Verdict};
@@ -73,14 +73,14 @@ pub struct ProbedConnection {
 
 /// Sends test packets from the `networks` to the outside, and from outside to the published `ports`. If that is not
 /// possible, the result's `not_probed` says why.
-pub fn run(networks: &[NetworkConfig], attachments: &[Attachment], ports: ProbedPorts) -> Probes {
+pub fn run(networks: &[NetworkConfig], saved_results: &[SavedResult], ports: ProbedPorts) -> Probes {
     let mut results = Probes::default();
     // Send no test packets in rootless podman's namespace: a user-space proxy carries its connections to the outside.
     if is_rootless_podman() {
         return results;
     }
     let probed = Namespace::host().and_then(|host| {
-        let mut prober = Prober { host: &host, sender: None, attachments, results: &mut results };
+        let mut prober = Prober { host: &host, sender: None, saved_results, results: &mut results };
         for network in networks.iter().filter(|network| !is_internal(network)) {
             prober.probe_network(network)?;
         }
@@ -99,7 +99,7 @@ struct Prober<'a> {
     /// Sends and traces the test packets. Tracing adds temporary nftables chains, so this is `None` until the first
     /// packet must be sent.
     sender: Option<HostProbes<'a>>,
-    attachments: &'a [Attachment],
+    saved_results: &'a [SavedResult],
     results: &'a mut Probes,
 }
 

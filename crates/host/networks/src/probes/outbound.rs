@@ -7,7 +7,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use cni_protocol::Error;
-use cni_runtime::cache::{Attachment, attached_to};
+use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use model::Family;
@@ -25,15 +25,15 @@ const HTTPS_PORT: u16 = 443;
 const CONTAINERS_PER_NETWORK: usize = 3;
 
 /// A container, and one of its addresses.
-type Client<'a> = (&'a Attachment, RoutedAddress<'a>);
+type Client<'a> = (&'a SavedResult, RoutedAddress<'a>);
 
 impl Prober<'_> {
     /// Tests for each address family whether a network's containers can reach the outside, and records the results.
     pub(super) fn probe_network(&mut self, network: &NetworkConfig) -> Result<(), Error> {
         let name = &network.name;
         let mut clients = Vec::new();
-        for attachment in attached_to(self.attachments, name) {
-            clients.extend(routed_addresses(self.host, attachment).into_iter().map(|routed| (attachment, routed)));
+        for saved in attached_to(self.saved_results, name) {
+            clients.extend(routed_addresses(self.host, saved).into_iter().map(|routed| (saved, routed)));
         }
 
         let probed_before = self.results.outbound.len();
@@ -96,19 +96,19 @@ impl Prober<'_> {
     /// Probes a TCP connection from one container to the HTTPS port of `outside_address`.
     fn probe_container(
         &mut self,
-        (attachment, routed): &Client<'_>,
+        (saved, routed): &Client<'_>,
         outside_address: IpAddr,
     ) -> Result<ProbedConnection, Error> {
         let entrance = Entrance {
             device: routed.gateway_link,
             // If the container's veth is a port of the gateway's bridge, the probe enters through that port.
             port: (routed.veth.master == routed.gateway_link.index).then_some(routed.veth),
-            sender: container::mac(attachment).and_then(|mac| mac.parse().ok()),
+            sender: container::mac(saved).and_then(|mac| mac.parse().ok()),
         };
         let source = routed.address.addr();
         let server = SocketAddr::new(outside_address, HTTPS_PORT);
         let cause =
             self.sender()?.probe_outbound(entrance, source, server).unwrap_or_else(|error| Some(inconclusive(error)));
-        Ok(ProbedConnection::new(Some(&attachment.network), source, server, Protocol::Tcp, cause))
+        Ok(ProbedConnection::new(Some(&saved.network), source, server, Protocol::Tcp, cause))
     }
 }

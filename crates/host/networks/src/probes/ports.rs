@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 
 use cni_protocol::Error;
-use cni_runtime::cache::{Attachment, attached_to};
+use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
 use model::{Family, ingress_addresses};
 use netfilter::{HostFirewall, Redirection};
@@ -31,7 +31,7 @@ impl Prober<'_> {
         }
         let mut network_by_address = HashMap::new();
         for NetworkConfig { name, .. } in networks {
-            let addresses = attached_to(self.attachments, name).flat_map(Attachment::ips);
+            let addresses = attached_to(self.saved_results, name).flat_map(SavedResult::ips);
             network_by_address.extend(addresses.map(|address| (address, name.as_str())));
         }
         let network_of = |port: &Redirection| network_by_address.get(&port.target.ip()).copied();
@@ -113,7 +113,7 @@ impl Prober<'_> {
         };
         // The probe may go to any container of this host, not only to `port.target`: an overlay with `ingress`
         // load-balances a published port over several containers.
-        if let Some(server) = self.attachments.iter().find(|server| server.ips().any(|ip| ip == address)) {
+        if let Some(server) = self.saved_results.iter().find(|server| server.ips().any(|ip| ip == address)) {
             // Check that the packet leaves through the link that leads to this container.
             return examine_output(self.host, server, output);
         }

@@ -8,7 +8,7 @@
 use std::net::IpAddr;
 
 use cni_protocol::Version;
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::endpoint::saved_veths;
 use cni_runtime::plugin_chain::parse_result;
 use ipnet::IpNet;
@@ -30,12 +30,12 @@ pub struct RoutedAddress<'a> {
     pub has_default_route: bool,
 }
 
-/// Returns the IP addresses of `attachment` for which this host is the gateway.
-pub fn routed_addresses<'a>(host: &'a Namespace, attachment: &Attachment) -> Vec<RoutedAddress<'a>> {
-    let Some(Ok(result)) = attachment.result.as_ref().map(|result| parse_result(result, Version::V1_0_0)) else {
+/// Returns the IP addresses of `saved` for which this host is the gateway.
+pub fn routed_addresses<'a>(host: &'a Namespace, saved: &SavedResult) -> Vec<RoutedAddress<'a>> {
+    let Some(Ok(result)) = saved.result.as_ref().map(|result| parse_result(result, Version::V1_0_0)) else {
         return Vec::new();
     };
-    let Some(veth) = find_veth(host, attachment) else { return Vec::new() };
+    let Some(veth) = find_veth(host, saved) else { return Vec::new() };
 
     let routed = result.ips.iter().filter_map(|ip| {
         let gateway_addresses = host.addresses.iter().filter(|(_, address)| Some(address.addr()) == ip.gateway);
@@ -49,10 +49,10 @@ pub fn routed_addresses<'a>(host: &'a Namespace, attachment: &Attachment) -> Vec
     routed.collect()
 }
 
-/// Checks that a test packet for the container of `attachment` leaves the host through a link that leads to this
+/// Checks that a test packet for the container of `saved` leaves the host through a link that leads to this
 /// container. `output` is the index of the packet's output link. Returns the reason if the packet cannot arrive.
-pub(super) fn examine_output(host: &Namespace, attachment: &Attachment, output: u32) -> Option<Cause> {
-    let veth = find_veth(host, attachment)?;
+pub(super) fn examine_output(host: &Namespace, saved: &SavedResult, output: u32) -> Option<Cause> {
+    let veth = find_veth(host, saved)?;
     let output = host.links.get(&output)?;
     if !veth.up {
         return Some(Cause::new(CauseKind::Link, format!("the link {} on the host is down", veth.name)));
@@ -68,8 +68,8 @@ pub(super) fn examine_output(host: &Namespace, attachment: &Attachment, output: 
 }
 
 /// Returns the host's end of the attachment's veth pair.
-fn find_veth<'a>(host: &'a Namespace, attachment: &Attachment) -> Option<&'a Link> {
-    let names = Vec::from_iter(saved_veths(attachment));
+fn find_veth<'a>(host: &'a Namespace, saved: &SavedResult) -> Option<&'a Link> {
+    let names = Vec::from_iter(saved_veths(saved));
     host.links.values().find(|link| names.contains(&link.name.as_str()))
 }
 

@@ -15,7 +15,7 @@ mod unknown;
 use std::collections::BTreeSet;
 
 use cni_protocol::Error;
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use cni_runtime::endpoint::Locator;
@@ -193,8 +193,8 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         let current_networks = store::read_networks(runtime)?.networks;
         current_networks.iter().filter(|other| other.name == *name).for_each(definitions::define);
     }
-    if let Some(attachment) = still_connected.first() {
-        let container = container::describe(attachment);
+    if let Some(saved) = still_connected.first() {
+        let container = container::describe(saved);
         return Err(Error::config(format!(
             "{container} was connected to network {name} while the network was being removed"
         ))
@@ -219,19 +219,19 @@ fn disconnect_cnm_containers(runtime: &Runtime, network: &NetworkConfig, if_in_u
     if network.metadata.origin != Origin::Cnm {
         return Ok(());
     }
-    let mut attachments = Vec::new();
-    for attachment in runtime.attachments_to(&network.name)? {
-        if network_of(runtime, &attachment)?.metadata.origin == Origin::Cnm {
-            attachments.push(attachment);
+    let mut saved_results = Vec::new();
+    for saved in runtime.saved_results_of(&network.name)? {
+        if network_of(runtime, &saved)?.metadata.origin == Origin::Cnm {
+            saved_results.push(saved);
         }
     }
     if if_in_use == IfInUse::Refuse {
-        refuse_running(&network.name, &attachments)?;
+        refuse_running(&network.name, &saved_results)?;
     }
     let locator = Locator::default();
     // The saved path of a container's network namespace may lead to another container's namespace by now. `resolve`
     // corrects or clears such a path, so that DEL cannot delete the other container's links.
-    attachments.iter().try_for_each(|attachment| detach(runtime, &locator.resolve(attachment)))
+    saved_results.iter().try_for_each(|saved| detach(runtime, &locator.resolve(saved)))
 }
 
 fn delete_file(NetworkConfig { file, .. }: &NetworkConfig) -> Result<(), Error> {
@@ -241,15 +241,15 @@ fn delete_file(NetworkConfig { file, .. }: &NetworkConfig) -> Result<(), Error> 
 /// Checks that no container is connected to a network.
 fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let name = &network.name;
-    let attachments = runtime.attachments_to(name)?;
-    refuse_running(name, &attachments)?;
+    let saved_results = runtime.saved_results_of(name)?;
+    refuse_running(name, &saved_results)?;
 
-    // Some runtimes do not save the CNI result, so `attachments` can miss a connected container. Look for the links of
-    // such containers in the kernel.
+    // Some runtimes do not save the CNI result, so `saved_results` can miss a connected container. Look for the links
+    // of such containers in the kernel.
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?;
     let container_hint = match connected.first() {
         Some(Owner { container, ifname, .. }) => Some(format!("the container is {container} ({ifname})")),
-        None => unknown::find_veth(runtime, network, &attachments)?
+        None => unknown::find_veth(runtime, network, &saved_results)?
             .map(|veth| format!("the container's veth on the host is {veth}")),
     };
     if let Some(container_hint) = container_hint {
@@ -264,9 +264,9 @@ fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error>
 }
 
 /// Fails if a container still uses one of these attachments to the network `name`.
-fn refuse_running(name: &str, attachments: &[Attachment]) -> Result<(), Error> {
+fn refuse_running(name: &str, saved_results: &[SavedResult]) -> Result<(), Error> {
     let locator = Locator::default();
-    let connected = attachments.iter().filter(|attachment| locator.locate(attachment).is_in_use);
+    let connected = saved_results.iter().filter(|saved| locator.locate(saved).is_in_use);
     let connected: BTreeSet<String> = connected.map(container::describe).collect();
     if connected.is_empty() {
         return Ok(());

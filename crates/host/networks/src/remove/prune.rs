@@ -31,9 +31,9 @@ const DELETION_INTERVAL: Duration = Duration::from_millis(10);
 /// Waits until the kernel has destroyed the network namespaces whose paths were just deleted. Until then, the links of
 /// these namespaces still exist, so pruning would treat their containers as running.
 pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
-    let mut deleted = runtime.attachments()?;
+    let mut deleted = runtime.saved_results()?;
     let locator = Locator::default();
-    deleted.retain(|attachment| locator.netns_state(attachment) == NetnsState::Deleted);
+    deleted.retain(|saved| locator.netns_state(saved) == NetnsState::Deleted);
     if deleted.is_empty() {
         return Ok(());
     }
@@ -46,7 +46,7 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
     try_wait_until(DELETION_TIMEOUT, DELETION_INTERVAL, || {
         // Open no sandbox (first `None`), and list the endpoints of all networks (second `None`).
         let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
-        deleted.retain(|attachment| connected.iter().any(|endpoint| has_endpoint(attachment, endpoint)));
+        deleted.retain(|saved| connected.iter().any(|endpoint| has_endpoint(saved, endpoint)));
         Ok(deleted.is_empty())
     })
     .map(drop)
@@ -55,10 +55,10 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
 /// Returns the networks that `cnm network create` has created and that no container uses.
 pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
-    let attachments = runtime.complete_attachments()?;
+    let saved_results = runtime.complete_saved_results()?;
     let locator = Locator::default();
-    let running = attachments.iter().filter(|attachment| locator.locate(attachment).is_in_use);
-    let mut used_networks: BTreeSet<&String> = running.map(|attachment| &attachment.network).collect();
+    let running = saved_results.iter().filter(|saved| locator.locate(saved).is_in_use);
+    let mut used_networks: BTreeSet<&String> = running.map(|saved| &saved.network).collect();
     used_networks.extend(connected.iter().map(|endpoint| &endpoint.network));
 
     let mut networks = store::networks(runtime)?;
@@ -69,7 +69,7 @@ pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
             && !has_ingress(network)
             && !used_networks.contains(&network.name)
             // A network also counts as used if a reference plugin has connected a container that cnm does not know.
-            && matches!(unknown::find_veth(runtime, network, &attachments), Ok(None))
+            && matches!(unknown::find_veth(runtime, network, &saved_results), Ok(None))
     });
     Ok(networks)
 }
@@ -104,13 +104,13 @@ pub fn prune_all(
     }
     let mut networks_with_state: BTreeSet<String> =
         lifecycle::networks_with_links(&mut Linux::open(None)?)?.into_iter().collect();
-    let saved = runtime.cache.read()?;
-    runtime.warn_of_invalid_files(&saved.invalid_files);
-    networks_with_state.extend(saved.attachments.into_iter().map(|attachment| attachment.network));
+    let content = runtime.cache.read()?;
+    runtime.warn_of_invalid_files(&content.invalid_files);
+    networks_with_state.extend(content.saved_results.into_iter().map(|saved| saved.network));
     // Prune Multus's own network last. Multus connects a pod to other networks, and its DEL disconnects the pod from
     // all of them. If that DEL ran first, `cnm prune` would not list the pod under those other networks, although
     // `cnm prune --dry-run` does.
-    let multus_networks: BTreeSet<String> = saved.delegated.into_iter().map(|attachment| attachment.network).collect();
+    let multus_networks: BTreeSet<String> = content.delegated.into_iter().map(|saved| saved.network).collect();
     for name in &multus_networks {
         networks_with_state.remove(name);
     }

@@ -11,7 +11,7 @@
 //! If a network's configuration was deleted, GC cannot be called. This module then deletes the network's links itself.
 
 use cni_protocol::{Command, Error};
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::metadata::Origin;
@@ -69,9 +69,9 @@ pub struct Report {
     /// The name of the network.
     pub network: String,
     /// The disconnected attachments.
-    pub removed: Vec<Attachment>,
+    pub removed: Vec<SavedResult>,
     /// The attachments that stay connected.
-    pub kept: Vec<Attachment>,
+    pub kept: Vec<SavedResult>,
     /// The names of the deleted host links. They are listed only for a network whose configuration was deleted.
     pub links: Vec<String>,
     /// The plugins whose GC was called.
@@ -102,12 +102,12 @@ impl Report {
 pub(crate) struct Pruner<'a> {
     runtime: &'a Runtime,
     options: &'a PruneOptions,
-    /// The saved attachments of the network.
-    attachments: Vec<Attachment>,
+    /// The saved results of the network.
+    saved_results: Vec<SavedResult>,
     /// The network's endpoints (container interfaces), as found in the kernel. This includes containers for which cnm
     /// finds no saved CNI result, for example because their runtime saves its results in another directory.
     connected: Vec<Owner>,
-    /// Finds the network namespace and the link of a saved attachment.
+    /// Finds the network namespace and the link of a saved result.
     locator: Locator,
 }
 
@@ -121,7 +121,7 @@ impl<'a> Pruner<'a> {
             content.check_complete()?;
         }
         runtime.warn_of_invalid_files(&content.invalid_files);
-        Ok(Self { runtime, options, attachments: content.attachments, connected, locator: Locator::default() })
+        Ok(Self { runtime, options, saved_results: content.saved_results, connected, locator: Locator::default() })
     }
 
     /// Locks a network, reads its attachments, and calls `prune`. Without the lock, `cnm connect` could add a container
@@ -142,14 +142,14 @@ impl<'a> Pruner<'a> {
         network.known_version()?;
         let mut report = Report::new(&network.name);
         let mut errors = self.detach_stale(&mut report);
-        for attachment in self.unsaved_attachments() {
+        for saved in self.unsaved_attachments() {
             // This container has no saved CNI result, so cnm cannot call DEL for it. But the GC call below disconnects
             // every container that is not in `report.kept`. Leave the container out of that list only if the user has
             // given `--all` and the network's main plugin is one of cnm's.
             let is_removed = self.options.all
-                && !self.must_keep(&attachment)
+                && !self.must_keep(&saved)
                 && self.runtime.for_network(network).is_own_plugin(&network.main_plugin().name);
-            if is_removed { report.removed.push(attachment) } else { report.kept.push(attachment) }
+            if is_removed { report.removed.push(saved) } else { report.kept.push(saved) }
         }
         if self.options.dry_run {
             return report.or_errors(&errors);
@@ -160,7 +160,7 @@ impl<'a> Pruner<'a> {
         //
         // This happens if a reference plugin has connected the container, and no CNI result was saved. Unlike cnm's
         // plugins, the reference plugins do not write the container id into the alias of the host's veth.
-        if let Some(link) = unknown::find_veth(self.runtime, network, &self.attachments)?
+        if let Some(link) = unknown::find_veth(self.runtime, network, &self.saved_results)?
             && !self.options.all
         {
             report.note = Some(format!(
@@ -255,25 +255,25 @@ impl<'a> Pruner<'a> {
     /// returns the errors.
     fn detach_stale(&self, report: &mut Report) -> Vec<Error> {
         let mut errors = Vec::new();
-        for attachment in progress::count("container", &self.attachments) {
-            if self.must_keep(attachment) {
-                report.kept.push(attachment.clone());
+        for saved in progress::count("container", &self.saved_results) {
+            if self.must_keep(saved) {
+                report.kept.push(saved.clone());
             } else if !self.options.dry_run
-                && let Err(error) = self.detach(attachment)
+                && let Err(error) = self.detach(saved)
             {
                 errors.push(error);
             } else {
-                report.removed.push(attachment.clone());
+                report.removed.push(saved.clone());
             }
         }
         errors
     }
 
     /// Calls DEL for one attachment.
-    fn detach(&self, attachment: &Attachment) -> Result<(), Error> {
+    fn detach(&self, saved: &SavedResult) -> Result<(), Error> {
         // The saved namespace path may meanwhile lead to another container, whose links DEL would then delete. So
         // correct or clear the path if it is outdated.
-        let resolved = self.locator.resolve(attachment);
+        let resolved = self.locator.resolve(saved);
         let _lock = lock(&resolved.netns)?;
         detach(self.runtime, &resolved)
     }
@@ -281,26 +281,25 @@ impl<'a> Pruner<'a> {
     /// Whether pruning must keep an attachment, for one of two reasons:
     /// - `--keep` names the attachment.
     /// - The container is still connected, and the user has not given `--all`.
-    fn must_keep(&self, attachment: &Attachment) -> bool {
-        let Attachment { container_id, ifname, .. } = attachment;
+    fn must_keep(&self, saved: &SavedResult) -> bool {
+        let SavedResult { container_id, ifname, .. } = saved;
         if self.options.keep.iter().any(|keep| keep.matches(container_id, ifname)) {
             return true;
         }
         if self.options.all {
             return false;
         }
-        self.locator.locate(attachment).is_in_use
-            || self.connected.iter().any(|endpoint| has_endpoint(attachment, endpoint))
+        self.locator.locate(saved).is_in_use || self.connected.iter().any(|endpoint| has_endpoint(saved, endpoint))
     }
 
     /// Returns the attachments that exist in the kernel, but for which cnm finds no saved result.
-    fn unsaved_attachments(&self) -> impl Iterator<Item = Attachment> {
-        let is_saved = |endpoint: &&Owner| self.attachments.iter().any(|attachment| has_endpoint(attachment, endpoint));
-        self.connected.iter().filter(move |endpoint| !is_saved(endpoint)).map(|endpoint| Attachment {
+    fn unsaved_attachments(&self) -> impl Iterator<Item = SavedResult> {
+        let is_saved = |endpoint: &&Owner| self.saved_results.iter().any(|saved| has_endpoint(saved, endpoint));
+        self.connected.iter().filter(move |endpoint| !is_saved(endpoint)).map(|endpoint| SavedResult {
             network: endpoint.network.clone(),
             container_id: endpoint.container.clone(),
             ifname: endpoint.ifname.clone(),
-            ..Attachment::default()
+            ..SavedResult::default()
         })
     }
 
@@ -308,13 +307,13 @@ impl<'a> Pruner<'a> {
     ///
     /// A container that `--keep` names is listed even without a saved result, because its runtime may save results
     /// elsewhere. Its interface defaults to `eth0`.
-    fn valid_attachments(&self, kept: &[Attachment]) -> Vec<Value> {
+    fn valid_attachments(&self, kept: &[SavedResult]) -> Vec<Value> {
         let mut entries = Vec::new();
-        for attachment in kept {
-            entries.push(json!({"containerID": attachment.container_id, "ifname": attachment.ifname}));
+        for saved in kept {
+            entries.push(json!({"containerID": saved.container_id, "ifname": saved.ifname}));
         }
         for keep in &self.options.keep {
-            let is_listed = kept.iter().any(|attachment| keep.matches(&attachment.container_id, &attachment.ifname));
+            let is_listed = kept.iter().any(|saved| keep.matches(&saved.container_id, &saved.ifname));
             if !is_listed {
                 let ifname = keep.ifname.as_deref().unwrap_or("eth0");
                 entries.push(json!({"containerID": keep.container_id, "ifname": ifname}));
@@ -324,8 +323,8 @@ impl<'a> Pruner<'a> {
     }
 }
 
-/// Whether an endpoint in the kernel belongs to a saved attachment.
-pub(super) fn has_endpoint(attachment: &Attachment, endpoint: &Owner) -> bool {
+/// Whether an endpoint in the kernel belongs to a saved result.
+pub(super) fn has_endpoint(saved: &SavedResult, endpoint: &Owner) -> bool {
     let Owner { network, container, ifname } = endpoint;
-    (&attachment.network, &attachment.container_id, &attachment.ifname) == (network, container, ifname)
+    (&saved.network, &saved.container_id, &saved.ifname) == (network, container, ifname)
 }

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use cni_protocol::json::Node;
 use cni_protocol::{Command, Error, Version};
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::{NetworkConfig, Plugin};
 use cni_runtime::container;
 use cni_runtime::endpoint::{LinkState, Locator, saved_veths};
@@ -71,26 +71,26 @@ pub struct Container {
 /// # Errors
 /// If the containers cannot be listed. A failure to convert one container's rules only appears in the report.
 pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) -> Result<RevertReport, Error> {
-    let attachments = runtime.attachments()?;
+    let saved_results = runtime.saved_results()?;
     let locator = Locator::default();
     let mut successors = Successors { runtime, removed_directory, by_name: BTreeMap::new(), versions: BTreeMap::new() };
     let mut firewall = HostFirewall::new(linux::is_own_address);
     let networks = store::networks(runtime)?;
     let mut containers = Vec::new();
-    for attachment in attachments.iter().filter(|attachment| !attachment.is_loopback()) {
-        let endpoint = match locator.try_locate(attachment) {
+    for saved in saved_results.iter().filter(|saved| !saved.is_loopback()) {
+        let endpoint = match locator.try_locate(saved) {
             Ok(endpoint) => endpoint,
             Err(error) => {
-                let container = container::describe(attachment);
+                let container = container::describe(saved);
                 containers.push(Container {
                     container,
-                    network: attachment.network.clone(),
+                    network: saved.network.clone(),
                     reasons: vec![error.to_string()],
                 });
                 continue;
             }
         };
-        let port_rules = if firewall.has_ports_in_nftables(&attachment.owner())? {
+        let port_rules = if firewall.has_ports_in_nftables(&saved.owner())? {
             PortRules::InCnmTables
         } else {
             PortRules::NoneOrElsewhere
@@ -104,9 +104,9 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
         }
 
         // Use the current path of the container's network namespace, because the saved path may be outdated.
-        let located = attachment.with_netns(&endpoint.netns);
-        let stored_network = networks.iter().find(|network| network.name == attachment.network);
-        let reasons = match network_of(runtime, attachment) {
+        let located = saved.with_netns(&endpoint.netns);
+        let stored_network = networks.iter().find(|network| network.name == saved.network);
+        let reasons = match network_of(runtime, saved) {
             Ok(network) if successors.loses_driver(stored_network.unwrap_or(&network)) => {
                 vec![
                     "cnm's network driver is being uninstalled; without the driver, Docker or podman can neither \
@@ -117,13 +117,13 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
             Ok(network) => successors.convert_attachment(&mut firewall, &network, &located, port_rules),
             Err(error) => vec![error.to_string()],
         };
-        containers.push(Container { container: container::describe(attachment), network: located.network, reasons });
+        containers.push(Container { container: container::describe(saved), network: located.network, reasons });
     }
 
     // The loop above finds only the containers whose runtime has saved the result of ADD. Find cnm's other containers
     // by their links in the kernel, and report them, too.
     for endpoint in lifecycle::connected_endpoints(&mut Linux::open(None)?, None)? {
-        if attachments.iter().all(|saved| saved.container_id != endpoint.container) {
+        if saved_results.iter().all(|saved| saved.container_id != endpoint.container) {
             containers.push(Container {
                 container: format!("{} ({})", endpoint.container, endpoint.ifname),
                 network: endpoint.network,
@@ -242,13 +242,13 @@ impl Successors<'_> {
         &mut self,
         firewall: &mut HostFirewall,
         network: &NetworkConfig,
-        attachment: &Attachment,
+        saved: &SavedResult,
         port_rules: PortRules,
     ) -> Vec<String> {
         // Find the CNI version in which the runtime calls the plugins for this container. The saved result of ADD shows
         // it. `network.version` is only a fallback, because cnm and the runtime may choose different versions from the
         // list `cniVersions`.
-        let version = attachment.result.as_ref().and_then(|result| result.get("cniVersion")?.as_str());
+        let version = saved.result.as_ref().and_then(|result| result.get("cniVersion")?.as_str());
         let version = version.unwrap_or(&network.version);
         let mut reasons = Vec::new();
         let mut outdated_plugins = Vec::new();
@@ -266,12 +266,12 @@ impl Successors<'_> {
             }
             let converted = match plugin.kind() {
                 PluginKind::Bridge | PluginKind::Ptp => {
-                    convert_masquerading(firewall, plugin, attachment).map_err(|error| {
+                    convert_masquerading(firewall, plugin, saved).map_err(|error| {
                         format!("cannot create the masquerading rules that the reference plugin expects: {error}")
                     })
                 }
                 PluginKind::Portmap if port_rules == PortRules::InCnmTables => {
-                    convert_ports(self.runtime, firewall, network, plugin, &binary, attachment).map_err(|error| {
+                    convert_ports(self.runtime, firewall, network, plugin, &binary, saved).map_err(|error| {
                         format!(
                             "the rules for its published ports will remain after the container stops, because cnm \
                              cannot convert the rules for the reference plugin `portmap`: {error}"
@@ -280,7 +280,7 @@ impl Successors<'_> {
                 }
                 // Let the reference plugin `firewall` add its own rules. Without them, its CHECK fails, and Nomad then
                 // stops the container.
-                PluginKind::Firewall => add_by_successor(self.runtime, network, plugin, &binary, attachment)
+                PluginKind::Firewall => add_by_successor(self.runtime, network, plugin, &binary, saved)
                     .map_err(|error| format!("the reference plugin `firewall` cannot add its rules: {error}")),
                 _ => Ok(()),
             };
@@ -378,11 +378,11 @@ fn describe_own_keys(name: &str, conf: &Node<'_>) -> Option<String> {
 
 /// Adds the iptables masquerading rules that the reference `bridge` or `ptp` would have created for a container. The
 /// DEL of these plugins fails if the rules are missing.
-fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, attachment: &Attachment) -> Result<(), Error> {
+fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, saved: &SavedResult) -> Result<(), Error> {
     let conf = driver.driver_conf();
-    let owner = attachment.owner();
+    let owner = saved.owner();
     // `host_link` is the name that cnm gives to the host's end of the container's veth pair.
-    let is_connected_by_cnm = saved_veths(attachment).any(|name| name == owner.host_link());
+    let is_connected_by_cnm = saved_veths(saved).any(|name| name == owner.host_link());
     // The reference plugins' rules masquerade with the outgoing interface's address. Do not add them if the network has
     // a fixed outbound address or a gateway mode without NAT, because they would override that setting.
     let has_custom_nat = driver.kind() == PluginKind::Bridge
@@ -393,7 +393,7 @@ fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, attachment
         return Ok(());
     }
 
-    let addresses: Vec<IpNet> = attachment.addresses().iter().filter_map(|address| address.parse().ok()).collect();
+    let addresses: Vec<IpNet> = saved.addresses().iter().filter_map(|address| address.parse().ok()).collect();
     Ok(firewall.masquerade_by_iptables(&owner, &addresses)?)
 }
 
@@ -405,7 +405,7 @@ fn convert_ports(
     network: &NetworkConfig,
     portmap: &Plugin,
     binary: &Path,
-    attachment: &Attachment,
+    saved: &SavedResult,
 ) -> Result<(), Error> {
     if let Some(OwnKey { name, .. }) = own_keys::used_by_plugin(&portmap.name, &Node::root(&portmap.conf)).first() {
         return Err(Error::config(format!(
@@ -413,8 +413,8 @@ fn convert_ports(
         )));
     }
 
-    add_by_successor(runtime, network, portmap, binary, attachment)?;
-    Ok(firewall.delete_ports_in_nftables(&attachment.owner())?)
+    add_by_successor(runtime, network, portmap, binary, saved)?;
+    Ok(firewall.delete_ports_in_nftables(&saved.owner())?)
 }
 
 /// Calls ADD of another project's plugin `binary`, so that it creates its own firewall rules for a running container.
@@ -424,16 +424,16 @@ fn add_by_successor(
     network: &NetworkConfig,
     plugin: &Plugin,
     binary: &Path,
-    attachment: &Attachment,
+    saved: &SavedResult,
 ) -> Result<(), Error> {
     // The reference plugins before 1.6 do not support CNI 1.1.0.
     let version = network.known_version()?.min(Version::V1_0_0).as_str().to_owned();
     let network = NetworkConfig { version, ..network.clone() };
-    let chain = PluginChain::new(runtime, &network, attachment)?;
+    let chain = PluginChain::new(runtime, &network, saved)?;
     let added = chain.call_binary(Command::Add, plugin, binary);
     // Undo the ADD if it failed, or if the runtime has stopped the container meanwhile. In the second case, the
     // runtime's DEL may have run before this ADD, so nothing else would delete the new rules.
-    if added.is_err() || !runtime.cache.contains(attachment) {
+    if added.is_err() || !runtime.cache.contains(saved) {
         let deleted = chain.call_binary(Command::Del, plugin, binary);
         added.and(deleted)?;
     }

@@ -4,7 +4,7 @@
 //! [`clear_host`] then does the removal.
 //!
 //! Containers are found mainly by their *saved results*: the output of each ADD, which the runtime stores in
-//! `/var/lib/cni/results`. An [`Attachment`] stands for one such file.
+//! `/var/lib/cni/results`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +12,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use cni_protocol::Error;
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container;
 use cni_runtime::endpoint::{LinkState, Locator};
@@ -74,25 +74,25 @@ pub struct Cleared {
 /// If a container uses one of cnm's plugins or networks, or a podman or Docker network uses cnm's driver.
 pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
     prune::wait_for_deleted_sandboxes(runtime)?;
-    let mut attachments = runtime.complete_attachments()?;
+    let mut saved_results = runtime.complete_saved_results()?;
     let locator = Locator::default();
     let networks = store::networks(runtime)?;
     // Reduce the list to the running containers that depend on cnm. These containers prevent the uninstallation.
-    attachments.retain(|attachment| {
-        let endpoint = locator.locate(attachment);
+    saved_results.retain(|saved| {
+        let endpoint = locator.locate(saved);
         // Find out whether the interface may be managed by something other than cnm. There are two such cases:
         // - The link state is `Foreign`: another project's plugin has connected the container, or the link could not be
         //   examined.
         // - The interface is a pod's `lo`.
-        let is_foreign = endpoint.link_state == LinkState::Foreign || attachment.is_loopback();
-        endpoint.is_in_use && !(is_foreign && works_without_cnm(runtime, &networks, attachment))
+        let is_foreign = endpoint.link_state == LinkState::Foreign || saved.is_loopback();
+        endpoint.is_in_use && !(is_foreign && works_without_cnm(runtime, &networks, saved))
     });
     let mut connected: Vec<String> =
-        attachments.iter().map(|saved| format!("{} in {}", container::describe(saved), saved.network)).collect();
-    // `attachments` comes from the ADD results that runtimes save in `/var/lib/cni/results`, so it misses a container
+        saved_results.iter().map(|saved| format!("{} in {}", container::describe(saved), saved.network)).collect();
+    // `saved_results` comes from the ADD results that runtimes save in `/var/lib/cni/results`, so it misses a container
     // that has no file there. Find such containers by their links in the kernel, in all networks.
     for endpoint in lifecycle::connected_endpoints(&mut Linux::open(None)?, None)? {
-        if attachments.iter().all(|saved| saved.container_id != endpoint.container) {
+        if saved_results.iter().all(|saved| saved.container_id != endpoint.container) {
             connected.push(format!("{} in {}", endpoint.container, endpoint.network));
         }
     }
@@ -126,7 +126,7 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
 
 /// Whether a container keeps working without cnm: it uses none of cnm's plugins or networks, and has no published port
 /// in cnm's nftables tables.
-fn works_without_cnm(runtime: &Runtime, networks: &[NetworkConfig], attachment: &Attachment) -> bool {
+fn works_without_cnm(runtime: &Runtime, networks: &[NetworkConfig], saved: &SavedResult) -> bool {
     let is_cnm_network = |network: &NetworkConfig| network.metadata.origin == Origin::Cnm || network.is_built_in();
     let may_be_own =
         |name: &str| !matches!(runtime.plugin_origin(name), Ok(PluginOrigin::Foreign | PluginOrigin::NotInstalled));
@@ -134,11 +134,11 @@ fn works_without_cnm(runtime: &Runtime, networks: &[NetworkConfig], attachment: 
         let ipam = network.ipam().and_then(|ipam| ipam.name());
         network.plugins.iter().map(|plugin| plugin.name.as_str()).chain(ipam).any(may_be_own)
     };
-    let has_ports = HostFirewall::new(linux::is_own_address).has_ports_in_nftables(&attachment.owner());
+    let has_ports = HostFirewall::new(linux::is_own_address).has_ports_in_nftables(&saved.owner());
 
-    attachment.result.is_some()
-        && !networks.iter().any(|network| network.name == attachment.network && is_cnm_network(network))
-        && network_of(runtime, attachment).is_ok_and(|network| !has_own_plugin(network))
+    saved.result.is_some()
+        && !networks.iter().any(|network| network.name == saved.network && is_cnm_network(network))
+        && network_of(runtime, saved).is_ok_and(|network| !has_own_plugin(network))
         && matches!(has_ports, Ok(false))
 }
 
@@ -201,11 +201,11 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     // Delete the stale state of all networks that were not removed above. Collect their names from two sources: the
     // links in the kernel, and the ADD results that runtimes have saved.
     let mut stale_networks: BTreeSet<String> = lifecycle::networks_with_links(&mut host)?.into_iter().collect();
-    let attachments = runtime.complete_attachments()?;
+    let saved_results = runtime.complete_saved_results()?;
     let locator = Locator::default();
-    stale_networks.extend(attachments.iter().map(|attachment| attachment.network.clone()));
+    stale_networks.extend(saved_results.iter().map(|saved| saved.network.clone()));
     // Skip the networks with running containers. `check_unused` has verified that those containers do not use cnm.
-    for running in attachments.iter().filter(|attachment| locator.locate(attachment).is_in_use) {
+    for running in saved_results.iter().filter(|saved| locator.locate(saved).is_in_use) {
         stale_networks.remove(&running.network);
     }
     for name in stale_networks {

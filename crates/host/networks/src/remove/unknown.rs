@@ -4,7 +4,7 @@
 //! do not release the addresses of a running container.
 
 use cni_protocol::Error;
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::saved_veths;
 use cni_runtime::plugin_kind::PluginKind;
@@ -16,12 +16,12 @@ use model::{Kernel, Link, LinkName, Netns};
 /// Looks for an unknown container that the reference plugin `bridge` or `ptp` has connected to `network`. Returns the
 /// name of the container's host veth.
 ///
-/// A container is *unknown* if no saved CNI result names its veth. `known_attachments` holds the results that the
+/// A container is *unknown* if no saved CNI result names its veth. `known_results` holds the results that the
 /// caller has read earlier. They still count as saved, even if their files have been deleted since.
 pub(super) fn find_veth(
     runtime: &Runtime,
     network: &NetworkConfig,
-    known_attachments: &[Attachment],
+    known_results: &[SavedResult],
 ) -> Result<Option<String>, Error> {
     let driver = network.main_plugin();
     let mut host = Linux::open(None)?;
@@ -29,10 +29,10 @@ pub(super) fn find_veth(
     // whose peer is in another namespace.
     let mut veths =
         host.select_links(&|link| lifecycle::is_reference_name(&link.name) && link.parent_netns.is_some())?;
-    let is_saved_in = |veth: &Link, attachments: &[Attachment]| {
-        attachments.iter().flat_map(saved_veths).any(|name| name == veth.name)
+    let is_saved_in = |veth: &Link, saved_results: &[SavedResult]| {
+        saved_results.iter().flat_map(saved_veths).any(|name| name == veth.name)
     };
-    veths.retain(|veth| !is_saved_in(veth, known_attachments));
+    veths.retain(|veth| !is_saved_in(veth, known_results));
 
     let mut network_veths = Vec::new();
     for veth in veths {
@@ -62,7 +62,7 @@ pub(super) fn find_veth(
         return Ok(None);
     }
 
-    // Several networks can share a bridge, so the veth may belong to a saved attachment of another network.
-    let attachments = runtime.attachments()?;
-    Ok(network_veths.into_iter().find(|veth| !is_saved_in(veth, &attachments)).map(|veth| veth.name))
+    // Several networks can share a bridge, so the veth may belong to a saved result of another network.
+    let saved_results = runtime.saved_results()?;
+    Ok(network_veths.into_iter().find(|veth| !is_saved_in(veth, &saved_results)).map(|veth| veth.name))
 }

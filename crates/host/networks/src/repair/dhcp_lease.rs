@@ -2,7 +2,7 @@
 //! after ADD is then outdated, so this module builds an updated result for `cnm repair`.
 
 use cni_protocol::{AddResult, Code, Error, Ip};
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::plugin_chain::{network_of, parse_result};
 use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::Runtime;
@@ -14,15 +14,15 @@ const DIFFERENCE: Code = Code::Other(100);
 /// An attachment whose saved result no longer matches its DHCP lease.
 pub(crate) struct ChangedLease {
     /// The attachment, with its result updated to the lease's address and routes.
-    pub(crate) attachment: Attachment,
+    pub(crate) saved: SavedResult,
     /// Says what the DHCP server has changed. `cnm repair` reports this error in the same way as an error from CHECK.
     pub(crate) difference: Error,
 }
 
 /// Compares the CNI result that was saved for an attachment with the attachment's current DHCP lease. Returns `None` if
 /// they agree, or if the network does not use DHCP.
-pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Result<Option<ChangedLease>, Error> {
-    let network = match network_of(runtime, attachment) {
+pub(crate) fn find_change(runtime: &Runtime, saved: &SavedResult) -> Result<Option<ChangedLease>, Error> {
+    let network = match network_of(runtime, saved) {
         Ok(network) => network,
         Err(error) if error.code == Code::Io => return Err(error),
         // The network is unknown or invalid. The caller repairs the attachment next, and that step reports the error.
@@ -30,27 +30,27 @@ pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Result<
     };
     let dhcp_conf = network.main_plugin().ipam().filter(|ipam| ipam.kind() == Some(PluginKind::Dhcp));
     let Some(dhcp_conf) = dhcp_conf else { return Ok(None) };
-    let Some(lease) = dhcp::read_changed_lease(dhcp_conf.daemon_socket(), attachment.owner())? else { return Ok(None) };
-    let Some(saved_json) = &attachment.result else { return Ok(None) };
+    let Some(lease) = dhcp::read_changed_lease(dhcp_conf.daemon_socket(), saved.owner())? else { return Ok(None) };
+    let Some(saved_json) = &saved.result else { return Ok(None) };
 
-    let ifname = &attachment.ifname;
+    let ifname = &saved.ifname;
     let version = network.known_version()?;
-    let saved_result = parse_result(saved_json, version)?;
-    let saved_ip = addresses_of(&saved_result, ifname).into_iter().find(|ip| ip.address.addr().is_ipv4());
+    let add_result = parse_result(saved_json, version)?;
+    let saved_ip = addresses_of(&add_result, ifname).into_iter().find(|ip| ip.address.addr().is_ipv4());
     let (Some(saved_ip), Some(leased_ip)) = (saved_ip, lease.ips.first()) else { return Ok(None) };
 
     // A lease covers only IPv4, so keep the saved IPv6 addresses and routes.
     let leased_ip = Ip { interface: saved_ip.interface, ..leased_ip.clone() };
-    let ips = saved_result.ips.iter().map(|ip| if *ip == saved_ip { &leased_ip } else { ip }).cloned().collect();
-    let ipv6_routes = saved_result.routes.iter().filter(|route| route.dst.addr().is_ipv6()).cloned();
+    let ips = add_result.ips.iter().map(|ip| if *ip == saved_ip { &leased_ip } else { ip }).cloned().collect();
+    let ipv6_routes = add_result.routes.iter().filter(|route| route.dst.addr().is_ipv6()).cloned();
     let current_result =
-        AddResult { ips, routes: lease.routes.into_iter().chain(ipv6_routes).collect(), ..saved_result.clone() };
+        AddResult { ips, routes: lease.routes.into_iter().chain(ipv6_routes).collect(), ..add_result.clone() };
 
     // Compare the two results as JSON in the network's CNI version, not as structs. Older CNI versions cannot store
     // route metrics. The saved result then lacks the metric that the lease's routes have, and the structs would differ
     // although nothing has changed.
     let current_json = current_result.print(version)?;
-    if current_json == saved_result.print(version)? {
+    if current_json == add_result.print(version)? {
         return Ok(None);
     }
     let msg = if saved_ip.address == leased_ip.address {
@@ -63,6 +63,6 @@ pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Result<
     };
     let result = serde_json::from_str(&current_json)
         .map_err(|error| Error::internal(format!("cannot save the new DHCP lease: {error}")))?;
-    let attachment = Attachment { result: Some(result), ..attachment.clone() };
-    Ok(Some(ChangedLease { attachment, difference: Error::new(DIFFERENCE, msg) }))
+    let saved = SavedResult { result: Some(result), ..saved.clone() };
+    Ok(Some(ChangedLease { saved, difference: Error::new(DIFFERENCE, msg) }))
 }

@@ -20,7 +20,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use cni_protocol::{Code, Error};
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::container;
 use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
 use cni_runtime::plugin_chain::network_of;
@@ -57,18 +57,18 @@ const BUNDLED_PLUGINS: [&str; 8] = [
 ///
 /// Warns of each container whose take-over fails, and continues with the next one.
 pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
-    let attachments = runtime.attachments()?;
+    let saved_results = runtime.saved_results()?;
     let locator = Locator::default();
     let mut replacement_times = HashMap::new();
     let mut count = 0;
-    for attachment in &attachments {
-        match mark_endpoint(runtime, &locator, &mut replacement_times, attachment) {
+    for saved in &saved_results {
+        match mark_endpoint(runtime, &locator, &mut replacement_times, saved) {
             Ok(Marking::Marked) => count += 1,
             Ok(Marking::Skipped) => {}
             Err(error) => runtime.warn(format!(
                 "cannot take over {} in network {}: {error}; correct that error, and run `cnm upgrade` again",
-                container::describe(attachment),
-                attachment.network
+                container::describe(saved),
+                saved.network
             )),
         }
     }
@@ -82,9 +82,9 @@ type ReplacementTimes = HashMap<String, Result<Option<SystemTime>, Error>>;
 fn predates_replacement(
     runtime: &Runtime,
     replacement_times: &mut ReplacementTimes,
-    attachment: &Attachment,
+    saved: &SavedResult,
 ) -> Result<bool, Error> {
-    let network = match network_of(runtime, attachment) {
+    let network = match network_of(runtime, saved) {
         Ok(network) => network,
         Err(error) if error.code == Code::Io => return Err(error),
         Err(_) => return Ok(false),
@@ -98,7 +98,7 @@ fn predates_replacement(
         .or_insert_with_key(|name| time_of_replacement(runtime, name))
         .clone()?;
     // The runtime saves the result of ADD, so the time of that file shows when the container was connected.
-    Ok(runtime.cache.try_saved_at(attachment)?.zip(replaced_at).is_some_and(|(saved, time)| saved <= time))
+    Ok(runtime.cache.try_saved_at(saved)?.zip(replaced_at).is_some_and(|(saved_at, time)| saved_at <= time))
 }
 
 /// Returns the time at which cnm replaced the plugin with this name. Returns `None` if cnm has not replaced it, or if a
@@ -149,9 +149,9 @@ fn mark_endpoint(
     runtime: &Runtime,
     locator: &Locator,
     replacement_times: &mut ReplacementTimes,
-    attachment: &Attachment,
+    saved: &SavedResult,
 ) -> Result<Marking, Error> {
-    let endpoint = locator.try_locate(attachment)?;
+    let endpoint = locator.try_locate(saved)?;
     // `Foreign` means that the link lacks the name or alias by which cnm recognises its own links.
     if endpoint.netns_state != NetnsState::Exists || endpoint.link_state != LinkState::Foreign {
         return Ok(Marking::Skipped);
@@ -161,12 +161,12 @@ fn mark_endpoint(
     if !link.alias.is_empty() {
         return Ok(Marking::Skipped);
     }
-    if !predates_replacement(runtime, replacement_times, attachment)? {
+    if !predates_replacement(runtime, replacement_times, saved)? {
         return Ok(Marking::Skipped);
     }
 
-    let addresses: Vec<IpNet> = attachment.addresses().iter().filter_map(|address| address.parse().ok()).collect();
-    let set_alias = Change::Alias(LinkName::Index(link.index), attachment.owner().alias(&addresses));
+    let addresses: Vec<IpNet> = saved.addresses().iter().filter_map(|address| address.parse().ok()).collect();
+    let set_alias = Change::Alias(LinkName::Index(link.index), saved.owner().alias(&addresses));
     let mut kernel = Sandbox::at(&endpoint.netns).open()?;
     // Give the container's network namespace an id (nsid) on the host, as cnm's ADD does. When cnm later looks for a
     // marked link, it ignores namespaces without an nsid.

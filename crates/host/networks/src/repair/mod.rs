@@ -17,7 +17,7 @@ pub mod mark_endpoints;
 use std::collections::HashSet;
 
 use cni_protocol::Error;
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
 use cni_runtime::metadata::Origin;
@@ -53,12 +53,16 @@ pub enum Outcome {
 }
 
 /// Checks and repairs the attachments of `network`, or of all networks if it is `None`. Returns each attachment with
-/// its outcome, in the order of [`Runtime::attachments`].
+/// its outcome, in the order of [`Runtime::saved_results`].
 ///
 /// # Errors
 /// If an attachment cannot be read, or the links and rules of an overlay with `ingress` cannot be created. The other
 /// attachments are still repaired.
-pub fn repair(runtime: &Runtime, network: Option<&str>, mode: RepairMode) -> Result<Vec<(Attachment, Outcome)>, Error> {
+pub fn repair(
+    runtime: &Runtime,
+    network: Option<&str>,
+    mode: RepairMode,
+) -> Result<Vec<(SavedResult, Outcome)>, Error> {
     if mode != RepairMode::DryRun {
         daemon_socket::kill_hung_daemons().for_each(|name| {
             runtime.warn(format!("{name} did not answer, so cnm has killed it; cnm will restart it if needed"))
@@ -67,25 +71,25 @@ pub fn repair(runtime: &Runtime, network: Option<&str>, mode: RepairMode) -> Res
     let content = runtime.cache.read()?;
     runtime.warn_of_invalid_files(&content.invalid_files);
     let completeness = content.check_complete();
-    let mut attachments = content.attachments;
-    attachments.retain(|attachment| !ingress::is_empty_sandbox(attachment));
-    let host_attachments = attachments.clone();
-    attachments.retain(|attachment| network.map_or(!attachment.is_loopback(), |name| attachment.network == name));
-    let outcomes = repair_attachments(runtime, &attachments, &host_attachments, mode);
+    let mut saved_results = content.saved_results;
+    saved_results.retain(|saved| !ingress::is_empty_sandbox(saved));
+    let host_results = saved_results.clone();
+    saved_results.retain(|saved| network.map_or(!saved.is_loopback(), |name| saved.network == name));
+    let outcomes = repair_attachments(runtime, &saved_results, &host_results, mode);
 
     if mode != RepairMode::DryRun {
         join_ingress_networks(runtime, network)?;
     }
     completeness?;
-    Ok(attachments.into_iter().zip(outcomes).collect())
+    Ok(saved_results.into_iter().zip(outcomes).collect())
 }
 
-/// Repairs `attachments`, and returns their outcomes in the same order. `host_attachments` lists all attachments of the
+/// Repairs `saved_results`, and returns their outcomes in the same order. `host_results` lists all attachments of the
 /// host. It is needed to order the default routes of a sandbox that is in several networks.
 pub fn repair_attachments(
     runtime: &Runtime,
-    attachments: &[Attachment],
-    host_attachments: &[Attachment],
+    saved_results: &[SavedResult],
+    host_results: &[SavedResult],
     mode: RepairMode,
 ) -> Vec<Outcome> {
     // For speed, start each of cnm's plugins only once, and send further CHECK and REPAIR calls to the running process.
@@ -94,29 +98,29 @@ pub fn repair_attachments(
     // the current format. So every container of a network with such rules gets a REPAIR, even if its CHECK succeeds.
     //
     // Find these networks before repairing anything. Once one container is repaired, its whole network looks converted.
-    let outdated = if mode == RepairMode::Differences { outdated_networks(attachments) } else { HashSet::new() };
+    let outdated = if mode == RepairMode::Differences { outdated_networks(saved_results) } else { HashSet::new() };
 
     // If several containers ask for the same host port, only one of them gets the port's connections. That must be the
     // oldest container, so it has to be repaired first. The newer ones (`later_publishers`) are left out of `order`,
     // and are repaired at the end, one at a time.
-    let later_publishers = match held_ports::later_publishers(runtime, attachments) {
+    let later_publishers = match held_ports::later_publishers(runtime, saved_results) {
         Ok(indexes) => indexes,
-        Err(error) => return attachments.iter().map(|_| Outcome::Failed(vec![error.clone()])).collect(),
+        Err(error) => return saved_results.iter().map(|_| Outcome::Failed(vec![error.clone()])).collect(),
     };
-    let mut order: Vec<usize> = (0..attachments.len()).filter(|index| !later_publishers.contains(index)).collect();
+    let mut order: Vec<usize> = (0..saved_results.len()).filter(|index| !later_publishers.contains(index)).collect();
     // Move the first container of each network to the front, because its repair restores the links and rules that the
     // whole network shares. The sort key is `false` only for these containers, and `false` sorts first.
     let mut seen_networks = HashSet::new();
-    order.sort_by_cached_key(|&index| !seen_networks.insert(&attachments[index].network));
+    order.sort_by_cached_key(|&index| !seen_networks.insert(&saved_results[index].network));
 
     let locator = Locator::default();
     let repair_one = |runtime: &Runtime, &index: &usize| {
-        let attachment = &attachments[index];
-        let mode = if outdated.contains(attachment.network.as_str()) { RepairMode::Everything } else { mode };
-        match repair_attachment(runtime, &locator, attachment, host_attachments, mode) {
+        let saved = &saved_results[index];
+        let mode = if outdated.contains(saved.network.as_str()) { RepairMode::Everything } else { mode };
+        match repair_attachment(runtime, &locator, saved, host_results, mode) {
             // A DEL has removed the attachment during the repair. That explains any differences or errors, so ignore
             // them.
-            _ if !runtime.cache.contains(attachment) => Outcome::Disconnected,
+            _ if !runtime.cache.contains(saved) => Outcome::Disconnected,
             Ok(report) => report.into(),
             Err(error) => Outcome::Failed(vec![error]),
         }
@@ -124,7 +128,7 @@ pub fn repair_attachments(
     let mut outcomes = parallel::visit(runtime, &order, repair_one);
     outcomes.extend(later_publishers.iter().map(|index| repair_one(runtime, index)));
 
-    // Return the outcomes in the order of `attachments`.
+    // Return the outcomes in the order of `saved_results`.
     let mut outcomes: Vec<(usize, Outcome)> = order.into_iter().chain(later_publishers).zip(outcomes).collect();
     outcomes.sort_by_key(|(index, _)| *index);
     outcomes.into_iter().map(|(_, outcome)| outcome).collect()
@@ -147,8 +151,8 @@ impl From<RepairReport> for Outcome {
 }
 
 /// COMPAT(0.2.0): returns the networks whose firewall rules still come from that release or an earlier one.
-fn outdated_networks(attachments: &[Attachment]) -> HashSet<&str> {
-    let mut networks: HashSet<&str> = attachments.iter().map(|attachment| attachment.network.as_str()).collect();
+fn outdated_networks(saved_results: &[SavedResult]) -> HashSet<&str> {
+    let mut networks: HashSet<&str> = saved_results.iter().map(|saved| saved.network.as_str()).collect();
     // Ignore errors: if the rules cannot be read, the plugins report that during the repair.
     if let Ok(mut host) = Linux::open(None) {
         networks.retain(|network| host.firewall().has_outdated_rules(network).unwrap_or(false));
@@ -212,12 +216,12 @@ pub fn join_ingress_networks(runtime: &Runtime, name: Option<&str>) -> Result<()
 fn repair_attachment(
     runtime: &Runtime,
     locator: &Locator,
-    listed_attachment: &Attachment,
-    host_attachments: &[Attachment],
+    listed: &SavedResult,
+    host_results: &[SavedResult],
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
     // Find the container's network namespace and interface in the kernel.
-    let endpoint = locator.try_locate(listed_attachment)?;
+    let endpoint = locator.try_locate(listed)?;
     // Lock the sandbox, so that no other cnm process connects or disconnects it during the repair.
     //
     // There is one exception. If the interface is missing, `cnm repair --watch` (`HostOnly`) only reports the fault,
@@ -225,23 +229,23 @@ fn repair_attachment(
     // plugins.
     let is_only_reported = mode == RepairMode::HostOnly && endpoint.link_state == LinkState::Missing;
     let lock = if is_only_reported { None } else { lock(&endpoint.netns)? };
-    let Some(attachment) = runtime.cache.try_read_again(listed_attachment)? else {
+    let Some(saved) = runtime.cache.try_read_again(listed)? else {
         return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
     };
-    if attachment != *listed_attachment {
+    if saved != *listed {
         // The container was reconnected after the caller had read the attachment, perhaps with other addresses. Release
         // the lock, and start again with the new attachment.
         drop(lock);
-        return repair_attachment(runtime, &Locator::default(), &attachment, host_attachments, mode);
+        return repair_attachment(runtime, &Locator::default(), &saved, host_results, mode);
     }
 
     // Prefer the current DHCP lease to the saved result. Otherwise, REPAIR would restore an address that the DHCP
     // server has withdrawn.
-    let (attachment, lease_change) = match dhcp_lease::find_change(runtime, &attachment)? {
-        Some(changed) => (changed.attachment, Some(changed.difference)),
-        None => (attachment, None),
+    let (saved, lease_change) = match dhcp_lease::find_change(runtime, &saved)? {
+        Some(changed) => (changed.saved, Some(changed.difference)),
+        None => (saved, None),
     };
-    let mut report = cni_runtime::repair::repair(runtime, locator, &attachment, mode)?;
+    let mut report = cni_runtime::repair::repair(runtime, locator, &saved, mode)?;
     // If the DHCP lease has changed, report that as a difference, and write the new lease into the saved result.
     // `cnm repair --watch` (`HostOnly`) skips this step, so CHECK keeps reporting the changed lease until the user runs
     // `cnm repair`.
@@ -250,7 +254,7 @@ fn repair_attachment(
         && !report.is_disconnected
     {
         if mode != RepairMode::DryRun {
-            runtime.cache.update(&attachment)?;
+            runtime.cache.update(&saved)?;
         }
         report.differences.insert(0, lease_change);
     }
@@ -259,10 +263,10 @@ fn repair_attachment(
     // these hold:
     // - cnm manages the interface, as the link's name or alias shows (`LinkState::Marked`).
     // - The network namespace is still at the path in the saved result, because `GatewayOrder` opens that path.
-    let can_reorder = endpoint.link_state == LinkState::Marked && endpoint.netns == attachment.netns;
+    let can_reorder = endpoint.link_state == LinkState::Marked && endpoint.netns == saved.netns;
     let is_repaired = report.not_checked.is_none() && report.errors.is_empty() && !report.is_disconnected;
     if mode != RepairMode::HostOnly && can_reorder && is_repaired {
-        let ordered = repair_gateway_order(runtime, &attachment, host_attachments, mode, &mut report.differences);
+        let ordered = repair_gateway_order(runtime, &saved, host_results, mode, &mut report.differences);
         report.errors.extend(ordered.err());
     }
     Ok(report)
@@ -275,20 +279,20 @@ fn repair_attachment(
 /// silently.
 fn repair_gateway_order(
     runtime: &Runtime,
-    attachment: &Attachment,
-    host_attachments: &[Attachment],
+    saved: &SavedResult,
+    host_results: &[SavedResult],
     mode: RepairMode,
     differences: &mut Vec<Error>,
 ) -> Result<(), Error> {
-    let Some(order) = GatewayOrder::for_sandbox_of(attachment, host_attachments) else { return Ok(()) };
+    let Some(order) = GatewayOrder::for_sandbox_of(saved, host_results) else { return Ok(()) };
     // If the plugins have found nothing and the order is right, return without reading all attachments again.
     if differences.is_empty() && order.find_difference()?.is_none() {
         return Ok(());
     }
 
-    // The sandbox may have been connected to another network since `host_attachments` was read.
-    let current_attachments = runtime.attachments()?;
-    let Some(order) = GatewayOrder::for_sandbox_of(attachment, &current_attachments) else { return Ok(()) };
+    // The sandbox may have been connected to another network since `host_results` was read.
+    let current_results = runtime.saved_results()?;
+    let Some(order) = GatewayOrder::for_sandbox_of(saved, &current_results) else { return Ok(()) };
     if differences.is_empty() {
         differences.extend(order.find_difference()?);
     }
@@ -298,9 +302,9 @@ fn repair_gateway_order(
 }
 
 /// Returns advice for the user about an attachment that cannot be repaired.
-pub fn advice(locator: &Locator, attachment: &Attachment) -> String {
-    let Attachment { network, container_id, ifname, netns, args, capabilities, .. } = attachment;
-    if locator.netns_state(attachment) == NetnsState::Deleted {
+pub fn advice(locator: &Locator, saved: &SavedResult) -> String {
+    let SavedResult { network, container_id, ifname, netns, args, capabilities, .. } = saved;
+    if locator.netns_state(saved) == NetnsState::Deleted {
         return format!("remove the deleted container's stale state: cnm prune {}", quote(network));
     }
     if netfilter::settings::FirewallSettings::read().is_err() {
@@ -320,5 +324,5 @@ pub fn advice(locator: &Locator, attachment: &Attachment) -> String {
     if !capabilities.is_empty() {
         command.push_str(&format!(" --cap {}", quote(&json!(capabilities).to_string())));
     }
-    format!("connect it again: {command}{}", saved_options(&attachment.config))
+    format!("connect it again: {command}{}", saved_options(&saved.config))
 }

@@ -18,7 +18,7 @@ use std::fs;
 use std::path::Path;
 
 use cni_protocol::Error;
-use cni_runtime::cache::{Attachment, attached_to};
+use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::{Directory, NetworkConfig, RESERVED_NETWORK_NAME, find_network, read_directory};
 use cni_runtime::id::{SHORT_ID_LENGTH, is_prefix_of, network_id};
 use cni_runtime::metadata::Origin;
@@ -70,7 +70,7 @@ pub fn network_from_file_or_results(runtime: &Runtime, argument: &str) -> Result
     // Search the containers' saved CNI results if no network matches, or if the match is a built-in network.
     // nerdctl, for example, has its own network `bridge`, which takes precedence over cnm's built-in `bridge`.
     if find(runtime, &networks, argument).is_none_or(NetworkConfig::is_built_in) {
-        results::add_networks(runtime, &mut networks, &runtime.cache.read().unwrap_or_default().attachments);
+        results::add_networks(runtime, &mut networks, &runtime.cache.read().unwrap_or_default().saved_results);
     }
     find(runtime, &networks, argument).cloned().map_or_else(|| network_or_suggest_create(runtime, argument), Ok)
 }
@@ -170,9 +170,9 @@ pub(crate) fn network_name(runtime: &Runtime, argument: &str) -> String {
 }
 
 /// Resolves a network's name or id to its name. Fails unless the network exists or still has containers.
-pub fn used_network_name(runtime: &Runtime, argument: &str, attachments: &[Attachment]) -> Result<String, Error> {
+pub fn used_network_name(runtime: &Runtime, argument: &str, saved_results: &[SavedResult]) -> Result<String, Error> {
     let name = network_name(runtime, argument);
-    if attached_to(attachments, &name).next().is_some() { Ok(name) } else { Ok(network(runtime, argument)?.name) }
+    if attached_to(saved_results, &name).next().is_some() { Ok(name) } else { Ok(network(runtime, argument)?.name) }
 }
 
 /// Returns the error for creating a network with the same name as the existing `network`.
@@ -201,7 +201,7 @@ fn find<'a>(runtime: &Runtime, networks: &'a [NetworkConfig], argument: &str) ->
         return Some(network);
     }
     match runtime.cache.read() {
-        Ok(saved) => attached_to(&saved.attachments, argument).next().is_none().then_some(network),
+        Ok(content) => attached_to(&content.saved_results, argument).next().is_none().then_some(network),
         // Other users may not read the saved results, but cannot change a network either.
         Err(_) if !is_root() => Some(network),
         Err(error) => {

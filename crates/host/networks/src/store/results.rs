@@ -3,36 +3,36 @@
 //! These networks have no file in cnm's configuration directory: nerdctl and Apptainer use other directories, Nomad and
 //! BuildKit use no files, and Multus stores its networks in the Kubernetes API.
 
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::runtime::Runtime;
 
-/// Adds to `networks` each network that is known only from a saved CNI result. `attachments` lists the saved results,
+/// Adds to `networks` each network that is known only from a saved CNI result. `saved_results` lists these results,
 /// each with a copy of its network's configuration. Results of deleted containers are ignored.
 ///
 /// An added network replaces a built-in network (`bridge`, `host` or `none`) of the same name. For example, nerdctl has
 /// its own network named `bridge`. If a container uses nerdctl's `bridge`, then cnm's is removed from `networks`.
-pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, attachments: &[Attachment]) {
+pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, saved_results: &[SavedResult]) {
     let locator = Locator::default();
-    for attachment in attachments.iter().filter(|attachment| !attachment.is_loopback()) {
-        let same_name = networks.iter().find(|network| network.name == attachment.network);
+    for saved in saved_results.iter().filter(|saved| !saved.is_loopback()) {
+        let same_name = networks.iter().find(|network| network.name == saved.network);
         if same_name.is_some_and(|network| !network.is_built_in()) {
             continue;
         }
-        let Ok(saved) = NetworkConfig::from_saved(&attachment.config, &runtime.config_dir) else { continue };
+        let Ok(saved_network) = NetworkConfig::from_saved(&saved.config, &runtime.config_dir) else { continue };
         // A saved network with a built-in network's name may be that built-in network itself, or another tool's
         // network. The main plugin and the bridge name tell the two apart.
-        let uses_built_in = same_name.is_some_and(|built_in| has_same_bridge(built_in, &saved));
+        let uses_built_in = same_name.is_some_and(|built_in| has_same_bridge(built_in, &saved_network));
         // Add nothing if the network is the built-in one, if the saved configuration has a different network name than
         // the attachment, or if the container is gone.
-        if uses_built_in || saved.name != attachment.network || locator.netns_state(attachment) == NetnsState::Deleted {
+        if uses_built_in || saved_network.name != saved.network || locator.netns_state(saved) == NetnsState::Deleted {
             continue;
         }
 
         // Replace the built-in network of the same name, if there is one.
-        networks.retain(|network| network.name != saved.name);
-        networks.push(NetworkConfig { is_from_cached_result: true, ..saved });
+        networks.retain(|network| network.name != saved_network.name);
+        networks.push(NetworkConfig { is_from_cached_result: true, ..saved_network });
     }
 }
 

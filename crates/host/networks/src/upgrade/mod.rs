@@ -293,7 +293,7 @@ fn is_unprotected(network: &NetworkConfig) -> bool {
 /// Sends test packets from every network. Returns a message with advice for each network whose outgoing packets the
 /// host drops.
 pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
-    let mut cut_off = probes::run(&all_networks(runtime)?, &runtime.attachments()?, ProbedPorts::None).cut_off;
+    let mut cut_off = probes::run(&all_networks(runtime)?, &runtime.saved_results()?, ProbedPorts::None).cut_off;
     // Report a network only once if both address families are cut off.
     cut_off.dedup_by(|ipv6, ipv4| ipv6.network == ipv4.network);
     Ok(cut_off
@@ -308,7 +308,7 @@ pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
 /// saved results.
 fn all_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::read_networks(runtime)?.networks;
-    store::results::add_networks(runtime, &mut networks, &runtime.attachments()?);
+    store::results::add_networks(runtime, &mut networks, &runtime.saved_results()?);
     Ok(networks)
 }
 

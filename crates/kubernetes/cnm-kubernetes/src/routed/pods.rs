@@ -1,11 +1,10 @@
 //! Applies a changed MTU to running pods, and frees the addresses of pods whose sandbox was deleted without DEL.
 //!
 //! cnm's daemon on each node does this periodically, by calling `Pods::visit`. It finds the pods in the runtime's CNI
-//! cache, which has the configuration and the result of each ADD (an `Attachment`). A pod's *sandbox* is its network
-//! namespace.
+//! cache, which has the configuration and the result of each ADD. A pod's *sandbox* is its network namespace.
 
 use anyhow::Context;
-use cni_runtime::cache::Attachment;
+use cni_runtime::cache::SavedResult;
 use cni_runtime::container::describe;
 use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
 use cni_runtime::plugin_chain::detach;
@@ -27,7 +26,7 @@ pub(crate) struct Pods {
     ///
     /// `visit` does not free their addresses at once, because the runtime may be about to call DEL. If an attachment
     /// still exists at the next call, `visit` runs DEL itself.
-    without_sandbox: Vec<Attachment>,
+    without_sandbox: Vec<SavedResult>,
     /// The addresses of the running pods whose MTU the last call of `visit` has checked or corrected.
     pub(crate) running: Vec<PodAddress>,
 }
@@ -45,13 +44,13 @@ impl Pods {
         let mut outside_pod_cidr = Vec::new();
         let mut with_invisible_netns = Vec::new();
 
-        for attachment in runtime.cache.read_network(NETWORK)?.attachments {
-            let endpoint = locator.locate(&attachment);
-            let pod = describe(&attachment);
-            if !endpoint.is_in_use && previously_without_sandbox.contains(&attachment) {
+        for saved in runtime.cache.read_network(NETWORK)?.saved_results {
+            let endpoint = locator.locate(&saved);
+            let pod = describe(&saved);
+            if !endpoint.is_in_use && previously_without_sandbox.contains(&saved) {
                 // The saved path of the pod's network namespace may lead to another pod's namespace by now. `resolve`
                 // corrects or clears such a path, so that DEL cannot affect the other pod.
-                match detach(&runtime, &locator.resolve(&attachment)) {
+                match detach(&runtime, &locator.resolve(&saved)) {
                     Ok(()) => log::info(format!("freed the addresses of {pod}, whose sandbox is gone")),
                     Err(error) => {
                         let msg = format!("cannot free the addresses of {pod}: {error}");
@@ -59,8 +58,8 @@ impl Pods {
                     }
                 }
             } else if !endpoint.is_in_use {
-                self.without_sandbox.push(attachment);
-            } else if attachment.ips().any(|ip| !pod_cidrs.iter().any(|subnet| subnet.contains(&ip))) {
+                self.without_sandbox.push(saved);
+            } else if saved.ips().any(|ip| !pod_cidrs.iter().any(|subnet| subnet.contains(&ip))) {
                 outside_pod_cidr.push(pod);
             } else if endpoint.link_state != LinkState::Marked {
                 // Skip this pod, because another project's plugin may have connected it. cnm recognises the links that
@@ -69,18 +68,17 @@ impl Pods {
                 // The pod exists, but its network namespace is not visible from cnm's container. Report this, because
                 // `cnm repair --watch` runs in cnm's container, too. Without access to the namespace, it cannot restore
                 // the pod's `hostPort` rules if they are deleted.
-                with_invisible_netns.push(format!("{pod} in {}", attachment.netns));
-            } else if endpoint.is_renamed(&attachment.ifname) {
+                with_invisible_netns.push(format!("{pod} in {}", saved.netns));
+            } else if endpoint.is_renamed(&saved.ifname) {
                 // Skip this pod, because it has renamed its interface, as KubeVirt does. Such a pod manages the
                 // interface and its MTU itself.
-            } else if let Err(error) = set_mtu(&runtime, &attachment, &endpoint.netns, mtu) {
+            } else if let Err(error) = set_mtu(&runtime, &saved, &endpoint.netns, mtu) {
                 problems.push(Problem::warning(
                     format!("cannot change the MTU of {pod}: {error:#}"),
                     "cnm tries again by itself; if this lasts, delete the pod: its replacement gets the new MTU",
                 ));
             } else {
-                self.running
-                    .extend(attachment.ips().map(|address| PodAddress { address, netns: endpoint.netns.clone() }));
+                self.running.extend(saved.ips().map(|address| PodAddress { address, netns: endpoint.netns.clone() }));
             }
         }
 
@@ -110,16 +108,16 @@ impl Pods {
 ///
 /// The alternative, draining the node so that its pods are recreated with the new MTU, would miss some pods:
 /// `kubectl drain` does not evict DaemonSet pods.
-fn set_mtu(runtime: &Runtime, attachment: &Attachment, netns: &str, mtu: u32) -> anyhow::Result<()> {
+fn set_mtu(runtime: &Runtime, saved: &SavedResult, netns: &str, mtu: u32) -> anyhow::Result<()> {
     // `with_mtu` returns the updated cache entry, or `None` if there is nothing to change.
-    let Some(changed) = with_mtu(attachment, mtu)? else { return Ok(()) };
+    let Some(changed) = with_mtu(saved, mtu)? else { return Ok(()) };
 
     // `cnm repair` resets a pod's MTU to the value in the CNI cache. Hold the sandbox's lock until the cache is
     // updated, so that a concurrent repair cannot restore the old MTU.
     let _lock = cni_runtime::sandbox::lock(netns)?;
     let sandbox = Sandbox::open(netns).ok().with_context(|| format!("open {netns}"))?;
     let mut kernel = Linux::open(Some(sandbox))?;
-    for (netns, name) in [(Netns::Sandbox, attachment.ifname.clone()), (Netns::Host, attachment.owner().host_link())] {
+    for (netns, name) in [(Netns::Sandbox, saved.ifname.clone()), (Netns::Host, saved.owner().host_link())] {
         kernel.apply(netns, &[Change::Mtu(LinkName::Name(name), mtu)]).into_iter().collect::<Result<(), _>>()?;
     }
 

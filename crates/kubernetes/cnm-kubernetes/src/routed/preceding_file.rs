@@ -93,9 +93,9 @@ fn examine_recent_pods(file: &Path, network: &str) -> anyhow::Result<RecentPods>
     // - The host has a veth with the name that cnm's `ptp` plugin derives for the pod.
     // - The CNI cache has a result for the pod in cnm's network. This sign is needed because the installed `ptp` may be
     //   another project's plugin, which names veths differently.
-    let delegated = cache.read_network(NETWORK)?.attachments;
+    let delegated = cache.read_network(NETWORK)?.saved_results;
     let mut recent_pods = RecentPods::NoneRunning;
-    for pod in cache.read_network(network)?.attachments {
+    for pod in cache.read_network(network)?.saved_results {
         // Skip a pod that was set up before the file last changed, or whose network namespace is gone.
         if cache.saved_at(&pod) < changed_at || !Path::new(&pod.netns).exists() {
             continue;

@@ -37,11 +37,11 @@ pub(super) fn add_tcp_connections(
     connections: &mut BTreeSet<PodConnection>,
     addresses: &BTreeSet<IpAddr>,
 ) -> anyhow::Result<()> {
-    let saved = Runtime::from_environment().cache.read_network(NETWORK)?;
+    let content = Runtime::from_environment().cache.read_network(NETWORK)?;
     let locator = Locator::default();
-    let mut outcome = saved.check_complete().map_err(anyhow::Error::from);
-    for attachment in saved.attachments.iter().filter(|attachment| attachment.ips().any(|ip| addresses.contains(&ip))) {
-        match read_connections(&locator.path(attachment), addresses) {
+    let mut outcome = content.check_complete().map_err(anyhow::Error::from);
+    for saved in content.saved_results.iter().filter(|saved| saved.ips().any(|ip| addresses.contains(&ip))) {
+        match read_connections(&locator.path(saved), addresses) {
             Ok(pod_connections) => connections.extend(pod_connections),
             Err(error) => outcome = Err(error),
         }

@@ -1,4 +1,4 @@
-//! Defines [`Attachment`] (one container interface in one network), and converts it to and from JSON.
+//! Defines [`SavedResult`], and converts it to and from JSON.
 //!
 //! Go's libcni saves each attachment, with the result of its ADD, as a JSON file in `/var/lib/cni/results`. cnm reads
 //! and writes the same format.
@@ -15,15 +15,15 @@ use serde_json::{Map, Value};
 use crate::configuration::saved_plugin_kinds;
 use crate::plugin_kind::PluginKind;
 
-/// The name of libcni's file format. Each saved attachment has it in the JSON key `kind`.
+/// The name of libcni's file format. Each saved result has it in the JSON key `kind`.
 const KIND: &str = "cniCacheV1";
 
 /// A JSON object. It is printed with its keys in alphabetical order, like the maps of libcni.
 pub type Object = Map<String, Value>;
 
-/// One container interface in one network, with the inputs and the result of its ADD.
+/// What a runtime saves about an attachment: the inputs and the result of its ADD.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Attachment {
+pub struct SavedResult {
     /// Name of the network.
     pub network: String,
     /// `CNI_CONTAINERID`.
@@ -61,7 +61,7 @@ impl SavedInterface<'_> {
     }
 }
 
-/// The JSON of a saved attachment. The fields are in the same order as in Go's libcni.
+/// The JSON of a saved result. The fields are in the same order as in Go's libcni.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct FileContent {
@@ -80,7 +80,7 @@ struct FileContent {
     result: Option<Object>,
 }
 
-impl Attachment {
+impl SavedResult {
     pub(super) fn to_bytes(&self) -> Result<Vec<u8>, serde_json::Error> {
         let content = FileContent {
             kind: KIND.into(),
@@ -187,8 +187,8 @@ impl Attachment {
 }
 
 /// The attachments to the network with this name.
-pub fn attached_to<'a>(attachments: &'a [Attachment], network: &'a str) -> impl Iterator<Item = &'a Attachment> {
-    attachments.iter().filter(move |attachment| attachment.network == network)
+pub fn attached_to<'a>(saved_results: &'a [SavedResult], network: &'a str) -> impl Iterator<Item = &'a SavedResult> {
+    saved_results.iter().filter(move |saved| saved.network == network)
 }
 
 /// The path of the network namespace in a result of ADD.
