@@ -19,14 +19,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use cni_protocol::json::Json;
-use cni_protocol::{Error, Version};
+use cni_protocol::{AttachmentId, Error, Version};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 use system::daemon::{NewBinary, watch_binary};
 use system::{file, log};
 
 use crate::clock::now;
-use crate::lease::LeaseOwner;
 use crate::leases::{Leases, locked};
 use crate::protocol::{DaemonRequest, unknown_command};
 use crate::settings::DaemonSettings;
@@ -58,9 +57,9 @@ pub(crate) struct Daemon {
     /// The number of requests in progress.
     requests: AtomicUsize,
     /// The due leases that wait for a worker thread. Workers pop from the end.
-    queue: Mutex<Vec<LeaseOwner>>,
+    queue: Mutex<Vec<AttachmentId>>,
     /// The leases that a worker thread is processing.
-    working: Mutex<BTreeSet<LeaseOwner>>,
+    working: Mutex<BTreeSet<AttachmentId>>,
     max_workers: usize,
 }
 
@@ -186,7 +185,7 @@ impl Daemon {
 
     /// Moves the most overdue lease from `queue` to `working`, and returns it. Returns `None` if the queue is empty, or
     /// if `max_workers` threads are already busy.
-    fn take_from_queue(&self) -> Option<LeaseOwner> {
+    fn take_from_queue(&self) -> Option<AttachmentId> {
         let mut queue = locked(&self.queue);
         let mut working = locked(&self.working);
         if working.len() >= self.max_workers {

@@ -3,7 +3,7 @@
 //! An *attachment* is one container's interface in one network. cnm's DHCP daemon renews the leases, and saves each one
 //! in a *lease file*, so that it can continue after a restart.
 
-use model::{Mac, OwnerTag, Route};
+use model::{AttachmentId, Mac, Route};
 use serde::{Deserialize, Serialize};
 
 use crate::binding::Binding;
@@ -11,28 +11,13 @@ use crate::client::Server;
 use crate::clock::now;
 use crate::message::Options;
 
-/// Identifies the container interface to which a lease belongs.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct LeaseOwner {
-    pub(crate) network: String,
-    pub(crate) container: String,
-    pub(crate) ifname: String,
-}
-
-impl LeaseOwner {
-    /// Returns the DHCP client identifier (option 61), in the same format as the CNI project's `dhcp` plugin. The first
-    /// byte is the identifier's type, and 0 means "not a hardware address".
-    pub(crate) fn client_id(&self) -> Vec<u8> {
-        let mut text = format!("\0{}/{}/{}", self.container, self.network, self.ifname).into_bytes();
-        // A DHCP option holds at most 255 bytes.
-        text.truncate(255);
-        text
-    }
-
-    /// Returns the name of the file in which the daemon saves this interface's lease.
-    pub(crate) fn file_name(&self) -> String {
-        OwnerTag::short_hash(&format!("{}\n{}\n{}", self.network, self.container, self.ifname))
-    }
+/// Returns the DHCP client identifier (option 61), in the same format as the CNI project's `dhcp` plugin. The first
+/// byte is the identifier's type, and 0 means "not a hardware address".
+pub(crate) fn client_id(attachment: &AttachmentId) -> Vec<u8> {
+    let mut text = format!("\0{}/{}/{}", attachment.container, attachment.network, attachment.ifname).into_bytes();
+    // A DHCP option holds at most 255 bytes.
+    text.truncate(255);
+    text
 }
 
 /// Whether the address of a lease may be used.
@@ -71,7 +56,7 @@ pub(crate) struct LinkIdentity {
 /// The DHCP lease of one attachment, with everything that is needed to renew it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lease {
-    pub(crate) attachment: LeaseOwner,
+    pub(crate) attachment: AttachmentId,
     /// The path of the network namespace, from `CNI_NETNS` of ADD.
     pub(crate) netns: String,
     /// The inode of the network namespace. A path like `/proc/PID/ns/net` can later refer to another namespace, which

@@ -4,6 +4,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use cni_protocol::AttachmentId;
 use ipnet::IpNet;
 use model::{Mac, Route};
 use serde::de::Error as _;
@@ -13,7 +14,7 @@ use crate::binding::Binding;
 use crate::client::Server;
 use crate::clock::{boot_time, now};
 use crate::hex_options;
-use crate::lease::{FormerConfig, Lease, LeaseOwner, LinkIdentity, State};
+use crate::lease::{FormerConfig, Lease, LinkIdentity, State};
 use crate::message::Options;
 
 /// The serialized form of a [`Lease`].
@@ -138,7 +139,7 @@ impl Lease {
         let mac = file.mac.as_deref().map(parse_mac).transpose()?;
 
         Ok(Self {
-            attachment: LeaseOwner { network: file.network, container: file.container, ifname: file.ifname },
+            attachment: AttachmentId::new(file.network, file.container, file.ifname),
             netns: file.netns,
             inode: file.inode,
             link: file.link.zip(mac).map(|(index, mac)| LinkIdentity { index, mac }),

@@ -1,9 +1,8 @@
 //! The DHCP daemon's table of leases, and the requests that read and change it.
 //!
-//! The table has a `Slot` for each *attachment* (`LeaseOwner`), which is one container's interface in one network. The
-//! slot holds a `Renewal`: the lease together with its renewal schedule. Two kinds of threads change a slot: threads
-//! that handle the plugin's requests (ADD, DEL, …), and worker threads that renew leases in the background. A request
-//! interrupts a worker that waits for a DHCP server.
+//! The table has a `Slot` for each attachment. The slot holds a `Renewal`: the lease together with its renewal
+//! schedule. Two kinds of threads change a slot: threads that handle the plugin's requests (ADD, DEL, …), and worker
+//! threads that renew leases in the background. A request interrupts a worker that waits for a DHCP server.
 //!
 //! Each lease is also saved in a file, in a directory that is named after the daemon's socket. A restarted daemon fills
 //! the table from these files. If a file is damaged, the container still has its address, but the table has no lease
@@ -16,7 +15,7 @@ use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cni_protocol::{AddResult, Code, Error};
+use cni_protocol::{AddResult, AttachmentId, Code, Error};
 use model::Mac;
 use nix::sys::resource::rlim_t;
 use system::log;
@@ -25,9 +24,9 @@ use crate::binding::Binding;
 use crate::client::{Ack, Server, explain};
 use crate::clock::now;
 use crate::interface::Interface;
-use crate::lease::{Lease, LeaseOwner, LinkIdentity, State};
+use crate::lease::{Lease, LinkIdentity, State, client_id};
 use crate::message::{CLIENT_ID, Options};
-use crate::protocol::{LeaseRequest, RepairRequest, ValidAttachment};
+use crate::protocol::{LeaseRequest, RepairRequest};
 use crate::renewal::Renewal;
 use crate::settings::DaemonSettings;
 use crate::store;
@@ -60,7 +59,7 @@ impl Slot {
 
 /// The parameters of an ADD or REPAIR request, together with an open file for the container's network namespace.
 struct LeaseTarget {
-    attachment: LeaseOwner,
+    attachment: AttachmentId,
     /// The path of the network namespace.
     path: String,
     netns: File,
@@ -78,7 +77,7 @@ pub(crate) struct Leases {
     /// The limit on file descriptors for keeping the containers' network namespaces open. Once it is reached, the
     /// daemon opens the namespace of each additional container only when it needs the namespace.
     max_open_netns: rlim_t,
-    slots: Mutex<BTreeMap<LeaseOwner, Arc<Slot>>>,
+    slots: Mutex<BTreeMap<AttachmentId, Arc<Slot>>>,
 }
 
 /// Locks a mutex, and ignores poisoning: the daemon's protected values are consistent at all times.
@@ -121,7 +120,7 @@ impl Leases {
 
     /// Locks an attachment's entry in the lease table, and calls `change` on the entry. If a background renewal holds
     /// the lock while it waits for a DHCP server, that renewal is cancelled.
-    fn change_slot<T>(&self, attachment: &LeaseOwner, change: impl FnOnce(&Slot) -> T) -> T {
+    fn change_slot<T>(&self, attachment: &AttachmentId, change: impl FnOnce(&Slot) -> T) -> T {
         let slot = Arc::clone(locked(&self.slots).entry(attachment.clone()).or_default());
         slot.has_waiting_request.store(true, Ordering::SeqCst);
         let writer = locked(&slot.writer);
@@ -134,7 +133,7 @@ impl Leases {
     }
 
     /// Removes an attachment's entry from the lease table, if the entry has no lease and no other thread uses it.
-    fn remove_if_unused(&self, attachment: &LeaseOwner, slot: Arc<Slot>) {
+    fn remove_if_unused(&self, attachment: &AttachmentId, slot: Arc<Slot>) {
         let mut slots = locked(&self.slots);
         drop(slot);
         if slots.get(attachment).is_some_and(|slot| Arc::strong_count(slot) == 1 && locked(&slot.renewal).is_none()) {
@@ -192,7 +191,7 @@ impl Leases {
             .map_err(|error| Error::new(Code::InvalidNetns, format!("failed to open netns {path:?}: {error}")))?;
 
         let mut sent = request.options.clone();
-        sent.entry(CLIENT_ID).or_insert_with(|| attachment.client_id());
+        sent.entry(CLIENT_ID).or_insert_with(|| client_id(&attachment));
         Ok(LeaseTarget { attachment, path, netns, inode, sent, priority: request.priority })
     }
 
@@ -233,7 +232,7 @@ impl Leases {
     }
 
     /// CHECK: returns the leased address, or why the container cannot use it. Never waits for a DHCP server.
-    pub(crate) fn check(&self, attachment: &LeaseOwner) -> Result<Ipv4Addr, Error> {
+    pub(crate) fn check(&self, attachment: &AttachmentId) -> Result<Ipv4Addr, Error> {
         let Some(renewal) = self.get(attachment) else {
             let msg = format!("dhcp: there is no lease for {} of {}", attachment.ifname, attachment.container);
             // The lease may be missing because its file is damaged: the daemon skips such files when it starts. Read
@@ -250,7 +249,7 @@ impl Leases {
         }
     }
 
-    fn get(&self, attachment: &LeaseOwner) -> Option<Renewal> {
+    fn get(&self, attachment: &AttachmentId) -> Option<Renewal> {
         locked(&self.slots).get(attachment)?.get()
     }
 
@@ -299,7 +298,7 @@ impl Leases {
 
     /// Renews a lease, or updates the interface after the lease has changed, if either is due. Releases the lease if
     /// its container has ended.
-    pub(crate) fn maintain(&self, attachment: &LeaseOwner) {
+    pub(crate) fn maintain(&self, attachment: &AttachmentId) {
         let Some(slot) = locked(&self.slots).get(attachment).cloned() else { return };
         let writer = locked(&slot.writer);
         if let Some(mut renewal) = slot.get() {
@@ -315,12 +314,12 @@ impl Leases {
     }
 
     /// DEL: releases an attachment's lease, if it has one.
-    pub(crate) fn release(&self, attachment: &LeaseOwner) {
+    pub(crate) fn release(&self, attachment: &AttachmentId) {
         self.change_slot(attachment, |slot| self.release_slot(attachment, slot));
     }
 
     /// Deletes an attachment's lease and its file, and sends DHCPRELEASE. The caller must hold the lock `slot.writer`.
-    fn release_slot(&self, attachment: &LeaseOwner, slot: &Slot) {
+    fn release_slot(&self, attachment: &AttachmentId, slot: &Slot) {
         // Delete the file before sending DHCPRELEASE. Otherwise, after a crash, a new daemon would renew a released
         // address.
         if let Err(error) = store::remove(&self.settings.socket, attachment) {
@@ -337,8 +336,8 @@ impl Leases {
     }
 
     /// GC: releases the leases of a network's attachments that are not in `valid`.
-    pub(crate) fn release_invalid(&self, network: &str, valid: &[ValidAttachment]) {
-        let mut invalid: Vec<LeaseOwner> = locked(&self.slots).keys().cloned().collect();
+    pub(crate) fn release_invalid(&self, network: &str, valid: &[AttachmentId]) {
+        let mut invalid: Vec<AttachmentId> = locked(&self.slots).keys().cloned().collect();
         invalid.retain(|attachment| {
             attachment.network == network
                 && !valid.iter().any(|kept| kept.container == attachment.container && kept.ifname == attachment.ifname)

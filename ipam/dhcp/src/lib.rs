@@ -35,16 +35,15 @@ mod socket;
 mod store;
 
 use cni_protocol::json::{Json, Node};
-use cni_protocol::{AddResult, Attachment, Code, Error, Ip, Plugin, Request, Version};
+use cni_protocol::{AddResult, AttachmentId, Code, Error, Ip, Plugin, Request, Version};
 use ipnet::IpNet;
-use model::Owner;
 use model::interface::addresses_of;
 
 use crate::conf::{DhcpConf, socket};
 use crate::daemon_client::DaemonClient;
 pub use crate::daemon_client::start_daemon;
 use crate::leases::DRIFT;
-use crate::protocol::{DaemonRequest, LeaseRequest, RepairRequest, ValidAttachment};
+use crate::protocol::{DaemonRequest, LeaseRequest, RepairRequest};
 
 pub use command::run as run_daemon;
 pub use conf::default_socket;
@@ -62,15 +61,6 @@ pub fn has_leases() -> bool {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Dhcp;
 
-/// Returns the attachment that a request is about.
-fn attachment(request: &Request) -> lease::LeaseOwner {
-    lease::LeaseOwner {
-        network: request.network.clone(),
-        container: request.container_id.clone(),
-        ifname: request.ifname.clone(),
-    }
-}
-
 /// Builds the data that the daemon needs to request a lease for the attachment.
 fn lease_request(request: &Request, conf: &DhcpConf) -> Result<LeaseRequest, Error> {
     let path = request.netns.as_deref().unwrap_or_default();
@@ -78,7 +68,7 @@ fn lease_request(request: &Request, conf: &DhcpConf) -> Result<LeaseRequest, Err
     let netns = std::path::absolute(path).map_err(|error| Error::internal(format!("CNI_NETNS {path:?}: {error}")))?;
 
     Ok(LeaseRequest {
-        attachment: attachment(request),
+        attachment: request.attachment(),
         netns: netns.to_string_lossy().into_owned(),
         options: conf.options.clone(),
         priority: conf.priority,
@@ -115,10 +105,9 @@ fn compare_address(response: &Json, previous_ips: &[Ip], ifname: &str) -> Result
 ///
 /// # Errors
 /// If reading the lease's file fails. A damaged file is no error, because REPAIR replaces it.
-pub fn read_changed_lease(socket: Option<&str>, owner: Owner) -> Result<Option<AddResult>, Error> {
-    let attachment = lease::LeaseOwner { network: owner.network, container: owner.container, ifname: owner.ifname };
+pub fn read_changed_lease(socket: Option<&str>, attachment: &AttachmentId) -> Result<Option<AddResult>, Error> {
     let socket = socket.map_or_else(default_socket, Into::into);
-    match store::read(&store::path(&socket, &attachment)) {
+    match store::read(&store::path(&socket, attachment)) {
         Ok(Some(lease)) if lease.has_changed => Ok(Some(lease.binding.result(lease.priority))),
         Err(error) if error.code == Code::TryAgain => Err(error),
         Ok(_) | Err(_) => Ok(None),
@@ -166,15 +155,15 @@ impl Plugin for Dhcp {
         if daemon.connect().is_err() {
             // The daemon cannot start, for example on a full disk. Delete the lease's file without releasing the lease,
             // which then expires on the DHCP server.
-            return store::remove(&socket, &attachment(request));
+            return store::remove(&socket, &request.attachment());
         }
-        daemon.ask(&DaemonRequest::Del(attachment(request))).map(drop)
+        daemon.ask(&DaemonRequest::Del(request.attachment())).map(drop)
     }
 
     fn check(&self, request: &Request) -> Result<(), Error> {
         let socket = socket(request)?;
         let daemon = DaemonClient { socket: &socket, cni_path: &request.path };
-        let response = daemon.ask(&DaemonRequest::Check(attachment(request)))?;
+        let response = daemon.ask(&DaemonRequest::Check(request.attachment()))?;
         compare_address(&response, &previous_addresses(request)?, &request.ifname)
     }
 
@@ -199,17 +188,13 @@ impl Plugin for Dhcp {
         compare_address(&response, &previous_ips, &request.ifname)
     }
 
-    fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {
+    fn gc(&self, request: &Request, valid: &[AttachmentId]) -> Result<(), Error> {
         let socket = socket(request)?;
         let daemon = DaemonClient { socket: &socket, cni_path: &request.path };
         if !daemon.may_have_leases() {
             return Ok(());
         }
-        let valid = valid.iter().map(|attachment| ValidAttachment {
-            container: attachment.container_id.clone(),
-            ifname: attachment.ifname.clone(),
-        });
-        daemon.ask(&DaemonRequest::Gc { network: request.network.clone(), valid: valid.collect() }).map(drop)
+        daemon.ask(&DaemonRequest::Gc { network: request.network.clone(), valid: valid.to_vec() }).map(drop)
     }
 
     fn status(&self, request: &Request) -> Result<(), Error> {

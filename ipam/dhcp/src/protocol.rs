@@ -6,12 +6,11 @@
 use std::net::IpAddr;
 
 use cni_protocol::json::{Json, Node};
-use cni_protocol::{Code, Error};
+use cni_protocol::{AttachmentId, Code, Error};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::hex_options;
-use crate::lease::LeaseOwner;
 use crate::message::Options;
 
 /// A request from the plugin to the daemon.
@@ -21,14 +20,18 @@ pub(crate) enum DaemonRequest {
     /// Acquires a lease. The response is a result of CNI 1.1.0.
     Add(LeaseRequest),
     /// Checks that the lease is valid. The response has the key `address`.
-    Check(LeaseOwner),
+    Check(AttachmentId),
     /// Requests a lease again if it has expired, was refused, or is unknown to the daemon. The response has the key
     /// `address`.
     Repair(RepairRequest),
     /// Releases a lease. The response is `{}`.
-    Del(LeaseOwner),
+    Del(AttachmentId),
     /// Releases the network's leases that are not in `valid`. The response is `{}`.
-    Gc { network: String, valid: Vec<ValidAttachment> },
+    Gc {
+        network: String,
+        #[serde(with = "without_network")]
+        valid: Vec<AttachmentId>,
+    },
     /// Fails if a container of `network` has no usable lease. If `network` is `None`, the request only tests that the
     /// daemon responds. The response is `{}`.
     Status {
@@ -44,7 +47,7 @@ pub(crate) enum DaemonRequest {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseRequest {
     #[serde(flatten)]
-    pub(crate) attachment: LeaseOwner,
+    pub(crate) attachment: AttachmentId,
     /// The absolute path of the network namespace.
     pub(crate) netns: String,
     #[serde(with = "hex_options")]
@@ -69,11 +72,25 @@ pub(crate) struct RepairRequest {
     pub(crate) wait: bool,
 }
 
-/// A container's interface that is still in use, so GC must not release its lease.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ValidAttachment {
-    pub(crate) container: String,
-    pub(crate) ifname: String,
+/// The format of GC's list `valid`. Its entries have no key `network`, so that field is empty after reading.
+mod without_network {
+    use cni_protocol::AttachmentId;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    #[derive(Serialize, Deserialize)]
+    struct Entry {
+        container: String,
+        ifname: String,
+    }
+
+    pub(super) fn serialize<S: Serializer>(valid: &[AttachmentId], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(valid.iter().cloned().map(|id| Entry { container: id.container, ifname: id.ifname }))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<AttachmentId>, D::Error> {
+        let entries = Vec::<Entry>::deserialize(deserializer)?;
+        Ok(entries.into_iter().map(|entry| AttachmentId::new("", entry.container, entry.ifname)).collect())
+    }
 }
 
 impl DaemonRequest {

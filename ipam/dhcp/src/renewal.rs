@@ -16,14 +16,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cni_protocol::Error;
-use model::Owner;
+use cni_protocol::{AttachmentId, Error};
 use system::log;
 
 use crate::client::{Ack, Client, Reply, Responder, Timeouts, explain};
 use crate::clock::{Backoff, now};
 use crate::interface::Interface;
-use crate::lease::{Lease, LeaseOwner, State};
+use crate::lease::{Lease, State};
 use crate::settings::DaemonSettings;
 use crate::store;
 
@@ -278,10 +277,8 @@ impl Renewal {
         let from = &former.binding;
         let to = &lease.binding;
         let configured = interface.configure(former, to, lease.priority);
-        let LeaseOwner { network, container, ifname } = &lease.attachment;
-        let owner = Owner::new(network.as_str(), container.as_str(), ifname.as_str());
         // Update the container's DNS entry even if the interface could not be configured.
-        resolver_client::follow_lease(&owner, to.address, &from.name_servers(), &to.name_servers())?;
+        resolver_client::follow_lease(&lease.attachment, to.address, &from.name_servers(), &to.name_servers())?;
         configured?;
 
         lease.former = None;
@@ -299,7 +296,7 @@ impl Renewal {
 
     /// Describes the attachment for messages: `IFNAME of CONTAINER in NETWORK`.
     fn subject(&self) -> String {
-        let LeaseOwner { network, container, ifname } = &self.lease.attachment;
+        let AttachmentId { network, container, ifname } = &self.lease.attachment;
         format!("{ifname} of {container} in {network}")
     }
 }

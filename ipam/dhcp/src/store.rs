@@ -6,19 +6,21 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use cni_protocol::{Code, Error};
+use cni_protocol::{AttachmentId, Code, Error};
+use model::OwnerTag;
 use system::file::{self, Access, Durability, is_failed_read};
 use system::log;
 
-use crate::lease::{Lease, LeaseOwner};
+use crate::lease::Lease;
 use crate::socket::leases_directory;
 
 /// The extension of a lease file while it is being written.
 const TEMPORARY_EXTENSION: &str = "new";
 
 /// Returns the path of an attachment's lease file.
-pub(crate) fn path(socket: &Path, attachment: &LeaseOwner) -> PathBuf {
-    leases_directory(socket).join(attachment.file_name())
+pub(crate) fn path(socket: &Path, attachment: &AttachmentId) -> PathBuf {
+    let AttachmentId { network, container, ifname } = attachment;
+    leases_directory(socket).join(OwnerTag::short_hash(&format!("{network}\n{container}\n{ifname}")))
 }
 
 fn file_error(verb: &str, path: &Path, error: impl Display) -> Error {
@@ -86,7 +88,7 @@ pub(crate) fn save(socket: &Path, lease: &Lease) -> Result<(), Error> {
 }
 
 /// Deletes an attachment's lease file, if it exists.
-pub(crate) fn remove(socket: &Path, attachment: &LeaseOwner) -> Result<(), Error> {
+pub(crate) fn remove(socket: &Path, attachment: &AttachmentId) -> Result<(), Error> {
     let path = path(socket, attachment);
     file::remove(&path).map_err(|error| file_error("delete", &path, error))
 }

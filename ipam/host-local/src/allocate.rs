@@ -1,8 +1,7 @@
 //! ADD: chooses an address from each range set, and reserves it.
 //!
 //! A *range set* is one entry of `ipam.ranges`: a list of ranges that together supply one address. To *reserve* an
-//! address is to write a file that is named after the address. The file names the address's *owner*, a container's
-//! interface.
+//! address is to write a file that is named after the address. The file names a container's interface.
 //!
 //! Addresses are assigned round-robin, as in the reference plugin. [`Preferences`] can override that order, so that a
 //! restarted container gets its earlier address back.
@@ -13,7 +12,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use cni_protocol::Ip;
+use cni_protocol::{AttachmentId, Ip};
 use ipnet::IpNet;
 
 use crate::address::Address;
@@ -21,7 +20,6 @@ use crate::error::{Error, join};
 use crate::file_system::FileSystem;
 use crate::holders::{Holder, Holders, Identity};
 use crate::locked_store::LockedStore;
-use crate::owner::Owner;
 use crate::range::{self, Range, RangeSet};
 use crate::store::FindLanUser;
 
@@ -93,7 +91,7 @@ struct Allocation {
     choice: Choice,
 }
 
-/// Reserves the addresses of the container's interface `owner`, and returns them.
+/// Reserves the addresses of `attachment`, and returns them.
 ///
 /// Each `requested` static address is reserved in its range set. Every other range set supplies one free address. If a
 /// reservation fails, the addresses that this call has already reserved are released.
@@ -103,31 +101,33 @@ pub(crate) fn allocate<F: FileSystem>(
     requested: &[Address],
     next_search: NextSearch,
     preferences: &Preferences,
-    owner: &Owner,
+    attachment: &AttachmentId,
 ) -> Result<Vec<Ip>, cni_protocol::Error> {
     let allocations = plan_allocations(sets, requested)?;
     if allocations.iter().any(|allocation| allocation.choice == Choice::AnyFree) {
-        refuse_second_address(store, sets, &allocations, owner)?;
+        refuse_second_address(store, sets, &allocations, attachment)?;
     }
 
     let mut reserved: Vec<Ip> = Vec::with_capacity(allocations.len());
     for Allocation { set_index, choice } in allocations {
         let set = &sets[set_index];
         let result = match choice {
-            Choice::Requested(range, address) => reserve_requested(store, set, range, address, owner).inspect(|_| {
-                // Make the next search for a free address begin after this address. That is possible only if the
-                // address is within the range; a static address may also be elsewhere in the subnet.
-                if next_search == NextSearch::AfterRequested && range.contains(address) {
-                    store.set_last_reserved(&store.last_reserved(set_index), address);
-                }
-            }),
-            Choice::AnyFree => reserve_free(store, set_index, set, preferences, owner),
+            Choice::Requested(range, address) => {
+                reserve_requested(store, set, range, address, attachment).inspect(|_| {
+                    // Make the next search for a free address begin after this address. That is possible only if the
+                    // address is within the range; a static address may also be elsewhere in the subnet.
+                    if next_search == NextSearch::AfterRequested && range.contains(address) {
+                        store.set_last_reserved(&store.last_reserved(set_index), address);
+                    }
+                })
+            }
+            Choice::AnyFree => reserve_free(store, set_index, set, preferences, attachment),
         };
         match result {
             Ok((range, address)) => reserved.push(to_ip(&range, address)),
             Err(source) => {
                 let error = cni_protocol::Error::from(Error::InSet { set_index, source: Box::new(source) });
-                reserved.iter().for_each(|ip| store.release(ip.address.addr().into(), owner));
+                reserved.iter().for_each(|ip| store.release(ip.address.addr().into(), attachment));
                 return Err(if store.errors.is_empty() { error } else { error.with_details(join(&store.errors)) });
             }
         }
@@ -157,15 +157,15 @@ fn plan_allocations(sets: &[RangeSet], requested: &[Address]) -> Result<Vec<Allo
     Ok(allocations)
 }
 
-/// Fails if the container's interface (`owner`) already has an address in a range set, unless it requests a specific
-/// address from that set.
+/// Fails if the container's interface already has an address in a range set, unless it requests a specific address from
+/// that set.
 fn refuse_second_address<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
     sets: &[RangeSet],
     allocations: &[Allocation],
-    owner: &Owner,
+    attachment: &AttachmentId,
 ) -> Result<(), Error> {
-    let owned = store.owned_by(owner)?;
+    let owned = store.owned_by(attachment)?;
     let in_sets = owned.with_ifname.iter().chain(&owned.without_ifname).filter_map(|&address| {
         let (set_index, _) = range::find(sets, address)?;
         allocations.contains(&Allocation { set_index, choice: Choice::AnyFree }).then_some((set_index, address))
@@ -173,7 +173,7 @@ fn refuse_second_address<F: FileSystem>(
     match in_sets.min_by_key(|(set_index, _)| *set_index) {
         Some((set_index, address)) => {
             let address = address.to_string();
-            let container = owner.container.clone();
+            let container = attachment.container.clone();
             Err(Error::InSet { set_index, source: Box::new(Error::Duplicate { address, container }) })
         }
         None => Ok(()),
@@ -186,7 +186,7 @@ fn reserve_requested<F: FileSystem>(
     set: &RangeSet,
     range: Range,
     address: Address,
-    owner: &Owner,
+    attachment: &AttachmentId,
 ) -> Result<(Range, Address), Error> {
     if let Some(purpose) = range.purpose(address) {
         return Err(Error::Unassignable { address: address.to_string(), purpose });
@@ -197,7 +197,7 @@ fn reserve_requested<F: FileSystem>(
     if let Some(lan_user) = store.find_lan_user(address)? {
         return Err(taken(lan_user.to_owned()));
     }
-    if !store.reserve(address, owner)? {
+    if !store.reserve(address, attachment)? {
         return Err(taken(store.describe_reservation(address)));
     }
     Ok((range, address))
@@ -213,15 +213,15 @@ fn reserve_free<F: FileSystem>(
     set_index: usize,
     set: &RangeSet,
     preferences: &Preferences,
-    owner: &Owner,
+    attachment: &AttachmentId,
 ) -> Result<(Range, Address), Error> {
-    if let Some(reserved) = reserve_first(store, set, &preferences.earlier, owner)? {
+    if let Some(reserved) = reserve_first(store, set, &preferences.earlier, attachment)? {
         return Ok(reserved);
     }
     let avoided = preferences.avoided.iter().copied().collect();
-    match reserve_next(store, set_index, set, &avoided, owner) {
+    match reserve_next(store, set_index, set, &avoided, attachment) {
         Err(exhausted @ Error::Exhausted { .. }) => {
-            reserve_first(store, set, &preferences.avoided, owner)?.ok_or(exhausted)
+            reserve_first(store, set, &preferences.avoided, attachment)?.ok_or(exhausted)
         }
         reserved => reserved,
     }
@@ -232,12 +232,12 @@ fn reserve_first<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
     set: &RangeSet,
     addresses: &[Address],
-    owner: &Owner,
+    attachment: &AttachmentId,
 ) -> Result<Option<(Range, Address)>, Error> {
     for &address in addresses {
         if let Some(range) = set.assignable_range(address)
             && store.find_lan_user(address)?.is_none()
-            && store.reserve(address, owner)?
+            && store.reserve(address, attachment)?
         {
             return Ok(Some((range, address)));
         }
@@ -253,7 +253,7 @@ fn reserve_next<F: FileSystem>(
     set_index: usize,
     set: &RangeSet,
     avoided: &BTreeSet<Address>,
-    owner: &Owner,
+    attachment: &AttachmentId,
 ) -> Result<(Range, Address), Error> {
     let last = store.last_reserved(set_index);
     for _ in 0..ATTEMPTS {
@@ -265,7 +265,7 @@ fn reserve_next<F: FileSystem>(
             Some(address)
         })?;
         match free {
-            Some((range, address)) if store.reserve(address, owner)? => {
+            Some((range, address)) if store.reserve(address, attachment)? => {
                 store.set_last_reserved(&last, address);
                 return Ok((range, address));
             }

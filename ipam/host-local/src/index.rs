@@ -35,7 +35,7 @@ use sha2::{Digest, Sha256};
 use crate::address::Address;
 use crate::boot::{Boot, wall_clock};
 use crate::file_system::{FileSystem, Stat};
-use crate::owner::Reservation;
+use crate::reservation::Reservation;
 
 /// The magic number of the index file. Change it whenever the format changes.
 const MAGIC: u128 = u64::from_le_bytes(*b"cnmIPA\0\x02") as u128;

@@ -27,8 +27,8 @@ mod holder_files;
 mod holders;
 mod index;
 mod locked_store;
-mod owner;
 mod range;
+mod reservation;
 mod resolv_conf;
 mod status;
 mod store;
@@ -39,7 +39,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use cni_protocol::{AddResult, Attachment, Code, Dns, Error, Ip, Plugin, Request};
+use cni_protocol::{AddResult, AttachmentId, Code, Dns, Error, Ip, Plugin, Request};
 use system::file::file_names;
 
 use crate::address::Address;
@@ -49,7 +49,7 @@ use crate::file_system::HostFiles;
 use crate::holder_files::delete_persistent_holders;
 use crate::holders::Holders;
 use crate::locked_store::LockedStore;
-use crate::owner::{Owner, Reservation};
+use crate::reservation::Reservation;
 use crate::store::{DATA_DIR, Paths, Store};
 
 /// Deletes all reservations of a network. The caller must have disconnected its containers. `data_dir` is the value of
@@ -136,10 +136,10 @@ pub fn forget_ipv6_holders(network: &str, containers: &[&Identity]) -> Result<()
 /// as a static address, or anonymously. cnm's Docker driver uses this later, when it has to guess which container is
 /// starting.
 pub fn add_for(request: &Request, identity: &Identity, request_kind: RequestKind) -> Result<AddResult, Error> {
-    add_with(request, |store, conf, owner| {
+    add_with(request, |store, conf, attachment| {
         let mut holders = Holders::read(store);
         let preferences = Preferences::new(&holders, identity);
-        let ips = allocate(store, &conf.sets, &conf.requested, conf.next_search, &preferences, owner)?;
+        let ips = allocate(store, &conf.sets, &conf.requested, conf.next_search, &preferences, attachment)?;
 
         ips.iter().for_each(|ip| holders.reserve(ip.address.addr(), identity, request_kind));
         holders.write(store);
@@ -150,7 +150,7 @@ pub fn add_for(request: &Request, identity: &Identity, request_kind: RequestKind
 /// Executes ADD. The function `reserve` reserves the addresses while the network is locked.
 fn add_with(
     request: &Request,
-    reserve: impl FnOnce(&mut LockedStore<'_, HostFiles>, &Conf, &Owner) -> Result<Vec<Ip>, Error>,
+    reserve: impl FnOnce(&mut LockedStore<'_, HostFiles>, &Conf, &AttachmentId) -> Result<Vec<Ip>, Error>,
 ) -> Result<AddResult, Error> {
     let conf = Conf::parse(request)?;
     let store = Store { find_lan_user: conf.find_lan_user, ..open(request)? };
@@ -158,8 +158,8 @@ fn add_with(
         Some(path) => resolv_conf::read(path)?,
         None => Dns::default(),
     };
-    let owner = Owner::new(&request.container_id, &request.ifname);
-    let ips = reserve(&mut store.lock()?, &conf, &owner)?;
+    let attachment = request.attachment();
+    let ips = reserve(&mut store.lock()?, &conf, &attachment)?;
     Ok(AddResult { ips, routes: conf.routes, dns, ..AddResult::default() })
 }
 
@@ -211,16 +211,16 @@ impl Plugin for HostLocal {
         if has_stable_addresses(request) {
             return add_for(request, &Identity::of_request(request), RequestKind::Named);
         }
-        add_with(request, |store, conf, owner| {
-            allocate(store, &conf.sets, &conf.requested, conf.next_search, &Preferences::default(), owner)
+        add_with(request, |store, conf, attachment| {
+            allocate(store, &conf.sets, &conf.requested, conf.next_search, &Preferences::default(), attachment)
         })
     }
 
     fn del(&self, request: &Request) -> Result<(), Error> {
         let store = open(request)?;
         let Some(mut store) = store.lock_existing()? else { return Ok(()) };
-        let owner = Owner::new(&request.container_id, &request.ifname);
-        let owned = store.owned_by(&owner)?;
+        let attachment = request.attachment();
+        let owned = store.owned_by(&attachment)?;
         // If no reservation names this interface, release the container's reservations that name no interface. The
         // reference plugin wrote such reservations before version 0.7.
         let addresses = if owned.with_ifname.is_empty() { owned.without_ifname } else { owned.with_ifname };
@@ -230,7 +230,7 @@ impl Plugin for HostLocal {
             addresses.iter().for_each(|address| holders.release(*address, &identity));
             holders.write(&mut store);
         }
-        addresses.into_iter().for_each(|address| store.release(address, &owner));
+        addresses.into_iter().for_each(|address| store.release(address, &attachment));
         combine(&store.errors)
     }
 
@@ -245,7 +245,7 @@ impl Plugin for HostLocal {
         };
         let store = open(request)?;
         let mut store = store.lock_existing()?.ok_or_else(missing)?;
-        let owned = store.owned_by(&Owner::new(&request.container_id, &request.ifname))?;
+        let owned = store.owned_by(&request.attachment())?;
         let addresses = [owned.with_ifname, owned.without_ifname].concat();
         if addresses.is_empty() {
             combine(&store.errors)?;
@@ -269,15 +269,15 @@ impl Plugin for HostLocal {
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let conf = Conf::parse(request)?;
         let store = open(request)?;
-        let owner = Owner::new(&request.container_id, &request.ifname);
+        let attachment = request.attachment();
         let mut store = store.lock()?;
-        let owned = store.owned_by(&owner)?;
+        let owned = store.owned_by(&attachment)?;
         let owned = [owned.with_ifname, owned.without_ifname].concat();
 
         for ip in request.prev_result()?.unwrap_or_default().ips {
             let address = Address::from(ip.address.addr());
             let is_missing = range::find(&conf.sets, address).is_some() && !owned.contains(&address);
-            if is_missing && !store.reserve(address, &owner)? {
+            if is_missing && !store.reserve(address, &attachment)? {
                 let msg = format!(
                     "the address {address} cannot be reserved again: {} has it",
                     store.describe_reservation(address)
@@ -290,11 +290,11 @@ impl Plugin for HostLocal {
         Ok(())
     }
 
-    fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {
+    fn gc(&self, request: &Request, valid: &[AttachmentId]) -> Result<(), Error> {
         let store = open(request)?;
         let Some(mut store) = store.lock_existing()? else { return Ok(()) };
         let valid: HashSet<(&str, &str)> =
-            valid.iter().map(|attachment| (attachment.container_id.trim(), attachment.ifname.as_str())).collect();
+            valid.iter().map(|attachment| (attachment.container.trim(), attachment.ifname.as_str())).collect();
         let valid_ids: HashSet<&str> = valid.iter().map(|(id, _)| *id).collect();
         // Delete half-written files (`Incomplete`), and keep files with unknown content (`Other`), such as an
         // administrator's note.

@@ -1,7 +1,7 @@
 //! Reads and changes a network's address reservations under the network's lock, for ADD, DEL, CHECK and GC.
 //!
-//! Each network has a directory. A *reservation* is a file in it that is named after an address. The file contains its
-//! *owner*: the container id and interface name that have the address.
+//! Each network has a directory. A *reservation* is a file in it that is named after an address. The file contains the
+//! container id and interface name that have the address.
 //!
 //! The *index* is a cache of all reservations, so that a call need not read every file. It stores the directory's
 //! modification time, and is valid only while the directory still has that time. An invalid index is rebuilt from the
@@ -16,12 +16,14 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
+use cni_protocol::AttachmentId;
+
 use crate::address::Address;
 use crate::boot::wall_clock;
 use crate::error::Error;
 use crate::file_system::{FileSystem, Stat};
 use crate::index::Index;
-use crate::owner::{Owner, Reservation};
+use crate::reservation::{Reservation, file_content};
 use crate::store::{FindLanUser, Store};
 
 /// While a range is exhausted, ADD reads all reservation files again to look for a free address. This is the minimum
@@ -137,11 +139,11 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
 
     /// Returns the addresses that are reserved for a container interface. Unreadable files are skipped, and reported in
     /// `errors`.
-    pub(crate) fn owned_by(&mut self, owner: &Owner) -> Result<OwnedAddresses, Error> {
+    pub(crate) fn owned_by(&mut self, attachment: &AttachmentId) -> Result<OwnedAddresses, Error> {
         loop {
             let mut owned = OwnedAddresses::default();
             let mut contradicts_index = false;
-            for address in self.index.find(&owner.container) {
+            for address in self.index.find(&attachment.container) {
                 let content = match self.store.read(address) {
                     Ok(content) => content.unwrap_or_default(),
                     Err(error) => {
@@ -150,9 +152,11 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
                     }
                 };
                 match Reservation::parse(&content) {
-                    Reservation::Container { id, .. } if id != owner.container => contradicts_index = true,
+                    Reservation::Container { id, .. } if id != attachment.container => contradicts_index = true,
                     Reservation::Container { ifname: "", .. } => owned.without_ifname.push(address),
-                    Reservation::Container { ifname, .. } if ifname == owner.ifname => owned.with_ifname.push(address),
+                    Reservation::Container { ifname, .. } if ifname == attachment.ifname => {
+                        owned.with_ifname.push(address)
+                    }
                     // The address belongs to another interface of the same container.
                     Reservation::Container { .. } => {}
                     Reservation::Incomplete | Reservation::Other => contradicts_index = true,
@@ -191,7 +195,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
     }
 
     /// Reserves an address. Returns false if it is already reserved.
-    pub(crate) fn reserve(&mut self, address: Address, owner: &Owner) -> Result<bool, Error> {
+    pub(crate) fn reserve(&mut self, address: Address, attachment: &AttachmentId) -> Result<bool, Error> {
         // A missing, empty or half-written file parses as `Incomplete`. An unreadable file counts as reserved.
         let is_free =
             |content: Option<String>| Reservation::parse(&content.unwrap_or_default()) == Reservation::Incomplete;
@@ -199,18 +203,18 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
             return Ok(false);
         }
         let path = self.store.paths.reservation(address);
-        if let Err(source) = self.replace(&path, &owner.content()) {
+        if let Err(source) = self.replace(&path, &file_content(attachment)) {
             self.index.is_damaged = true;
             return Err(Error::io("reserve", &path, source));
         }
-        self.index.insert(address, &owner.content());
+        self.index.insert(address, &file_content(attachment));
         Ok(true)
     }
 
     /// Releases an address that a container has reserved. A failure is added to `errors`.
-    pub(crate) fn release(&mut self, address: Address, owner: &Owner) {
+    pub(crate) fn release(&mut self, address: Address, attachment: &AttachmentId) {
         match self.store.delete(address) {
-            Ok(()) => self.index.remove(address, &owner.container),
+            Ok(()) => self.index.remove(address, &attachment.container),
             Err(error) => self.errors.push(error),
         }
     }

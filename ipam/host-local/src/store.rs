@@ -21,7 +21,7 @@ use crate::boot::Boot;
 use crate::error::Error;
 use crate::file_system::{FileSystem, HostFiles};
 use crate::index::Index;
-use crate::owner::Reservation;
+use crate::reservation::Reservation;
 
 /// The default of `dataDir`, as in the reference plugin.
 pub(crate) const DATA_DIR: &str = "/var/lib/cni/networks";

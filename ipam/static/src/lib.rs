@@ -5,7 +5,7 @@
 
 mod conf;
 
-use cni_protocol::{AddResult, Attachment, Code, Error, Plugin, Request};
+use cni_protocol::{AddResult, AttachmentId, Code, Error, Plugin, Request};
 
 use crate::conf::Conf;
 
@@ -76,7 +76,7 @@ impl Plugin for Static {
         Ok(())
     }
 
-    fn gc(&self, _request: &Request, _valid: &[Attachment]) -> Result<(), Error> {
+    fn gc(&self, _request: &Request, _valid: &[AttachmentId]) -> Result<(), Error> {
         Ok(())
     }
 

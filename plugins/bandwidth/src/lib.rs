@@ -4,7 +4,7 @@
 //!
 //! The plugin does not change the kernel itself. Its method `adjust` returns a description of what ADD must set up,
 //! `cleanups` lists what DEL and GC must remove, and `needs` lists the kernel features that STATUS checks. The crate
-//! `lifecycle` does that work. The parameter `owner` identifies the container's interface in the network.
+//! `lifecycle` does that work.
 
 #![forbid(unsafe_code)]
 
@@ -13,7 +13,8 @@ mod conf;
 use cni_protocol::{AddResult, Error, Interface, Request};
 pub use conf::Limiter;
 use model::{
-    Adjustment, Chained, Cleanup, Context, Host, KernelFeature, LimitedTraffic, Need, Owner, Resource, Shaping,
+    Adjustment, AttachmentId, Chained, Cleanup, Context, Host, KernelFeature, KernelNames, LimitedTraffic, Need,
+    Resource, Shaping,
 };
 
 impl Chained for Limiter {
@@ -35,7 +36,7 @@ same keys in runtimeConfig.bandwidth, but limits and subnets in the configuratio
         conf::parse(request)
     }
 
-    fn adjust(&self, owner: &Owner, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
+    fn adjust(&self, attachment: &AttachmentId, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
         let Self { ingress, egress, limited } = self;
         let mut result = previous;
         // The limits are set on the host's end of the container's veth pair. `prevResult` may list several host
@@ -44,15 +45,20 @@ same keys in runtimeConfig.bandwidth, but limits and subnets in the configuratio
         let on_host = result.interfaces.iter().filter(|link| link.sandbox.is_empty());
         let ports = on_host.map(|link| link.name.clone()).collect();
         // Describe even a container without limits, because an earlier ADD may have set some.
-        let shaping =
-            Shaping { owner: owner.clone(), ports, ingress: *ingress, egress: *egress, limited: limited.clone() };
+        let shaping = Shaping {
+            attachment: attachment.clone(),
+            ports,
+            ingress: *ingress,
+            egress: *egress,
+            limited: limited.clone(),
+        };
         let endpoint = vec![Resource::Shaping(shaping)];
 
         // A qdisc shapes only the packets that a link sends. So the container's outgoing packets, which the host's veth
         // receives, are redirected through an ifb device. The result lists that device.
         if egress.is_some() {
-            let name = owner.ifb_name();
-            let mac = owner.ifb_mac().to_string();
+            let name = attachment.ifb_name();
+            let mac = attachment.ifb_mac().to_string();
             result.interfaces.push(Interface { name, mac, ..Interface::default() });
         }
         Ok(Adjustment { network: Vec::new(), endpoint, result })
@@ -77,7 +83,7 @@ same keys in runtimeConfig.bandwidth, but limits and subnets in the configuratio
         vec![if runtime_passes_limits { Need::ForSome(Box::new(need)) } else { need }]
     }
 
-    fn cleanups(&self, _owner: &Owner) -> Vec<Cleanup> {
+    fn cleanups(&self, _attachment: &AttachmentId) -> Vec<Cleanup> {
         // Always remove the rate limits, even if this request names none: the runtime may omit them from DEL.
         vec![Cleanup::Shaping]
     }

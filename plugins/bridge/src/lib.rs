@@ -9,8 +9,7 @@
 //! - `endpoint` describes a container's veth pair.
 //! - `join` describes the addresses, routes and firewall rules for the IPAM plugin's result.
 //!
-//! An [`Owner`] identifies a container's interface by network name, container id and interface name. The *sandbox* is
-//! the container's network namespace.
+//! The *sandbox* is the container's network namespace.
 //!
 //! The driver `vxlan-overlay` builds on this driver, and extends the bridge to other hosts (see [`OtherHosts`]).
 
@@ -26,8 +25,9 @@ use ipnet::IpNet;
 use model::interface::{Dad, main_address};
 use model::plugin_kind::PluginKind;
 use model::{
-    Address, Context, Driver, Endpoint, EndpointLinks, Family, Intent, Join, LinkKind, LinkSpec, Mac, Need, Netns,
-    Network, Owner, Peer, PortFlags, Resource, RoutingRule, SharedResource, VlanRange, network_group,
+    Address, AttachmentId, Context, Driver, Endpoint, EndpointLinks, Family, Intent, Join, KernelNames, LinkKind,
+    LinkSpec, Mac, Need, Netns, Network, Peer, PortFlags, Resource, RoutingRule, SharedResource, VlanRange,
+    network_group,
 };
 
 const DEFAULT_BRIDGE: &str = "cni0";
@@ -114,15 +114,15 @@ Keys that the CNI reference plugin does not have:
         Network { resources, endpoint_links, ..Network::default() }
     }
 
-    fn endpoint(&self, owner: &Owner, mac: Mac) -> Endpoint {
+    fn endpoint(&self, attachment: &AttachmentId, mac: Mac) -> Endpoint {
         // `port` is the name of the veth pair's end on the host.
-        let port = owner.host_link();
+        let port = attachment.host_link();
         let mac = self.mac.unwrap_or(mac);
-        let peer = Peer { name: owner.ifname.clone(), netns: Netns::Sandbox, mac: Some(mac) };
+        let peer = Peer { name: attachment.ifname.clone(), netns: Netns::Sandbox, mac: Some(mac) };
         let link = LinkSpec {
             mtu: self.mtu,
             master: Some(self.bridge.clone()),
-            group: network_group(&owner.network),
+            group: network_group(&attachment.network),
             up: true,
             ..LinkSpec::veth(&port, peer)
         };
@@ -148,15 +148,16 @@ Keys that the CNI reference plugin does not have:
         Endpoint { link: Some(link), resources }
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
-        let in_sandbox = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
+    fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
+        let in_sandbox =
+            Interface { name: attachment.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult {
-            interfaces: vec![host_interface(self.bridge.clone()), host_interface(owner.host_link()), in_sandbox],
+            interfaces: vec![host_interface(self.bridge.clone()), host_interface(attachment.host_link()), in_sandbox],
             ..ipam_result
         };
         // Setting `Join::port` makes ADD wait until the container's bridge port forwards frames. Do not wait if the
         // container's interface stays down (`disableContainerInterface`).
-        let mut join = Join { port: (!self.stay_down).then(|| owner.host_link()), ..Join::default() };
+        let mut join = Join { port: (!self.stay_down).then(|| attachment.host_link()), ..Join::default() };
         if let Some(dns) = &self.dns {
             result.dns.clone_from(dns);
         }
@@ -168,7 +169,7 @@ Keys that the CNI reference plugin does not have:
                 result.interfaces.push(host_interface(self.gateway_device()));
             }
 
-            join.endpoint = self.endpoint_resources(owner, &result);
+            join.endpoint = self.endpoint_resources(attachment, &result);
             join.mac = self.mac_from_address(&result);
             if join.mac.is_some() {
                 // The MAC address is derived from the IP address, so the neighbours' ARP entries are still valid, and
@@ -177,13 +178,13 @@ Keys that the CNI reference plugin does not have:
                 //
                 // Set the sysctl last, when the link is already up. Otherwise, bringing the link up would trigger
                 // gratuitous ARP, too.
-                join.endpoint.push(Resource::ArpNotify { link: owner.ifname.clone() });
+                join.endpoint.push(Resource::ArpNotify { link: attachment.ifname.clone() });
             } else {
                 // The neighbours may have cached another MAC address for this IP address, so send gratuitous ARP.
-                join.announce = Some(owner.ifname.clone());
+                join.announce = Some(attachment.ifname.clone());
             }
         } else if !self.stay_down {
-            join.endpoint = vec![Resource::Up { netns: Netns::Sandbox, link: owner.ifname.clone() }];
+            join.endpoint = vec![Resource::Up { netns: Netns::Sandbox, link: attachment.ifname.clone() }];
         }
 
         if self.internal {
@@ -195,7 +196,7 @@ Keys that the CNI reference plugin does not have:
             let routed = self.is_gateway && self.icc;
             let subnets: Vec<IpNet> =
                 if routed { result.ips.iter().map(|ip| ip.address).collect() } else { Vec::new() };
-            let rules = RoutingRule::of_internal_network(&owner.network, &self.gateway_device(), &subnets);
+            let rules = RoutingRule::of_internal_network(&attachment.network, &self.gateway_device(), &subnets);
             join.network.extend(rules.into_iter().map(SharedResource::Rule));
         }
         Ok(Join { result, ..join })
@@ -329,9 +330,9 @@ impl Bridge {
     /// As in the reference plugin, the connection is a veth pair with both ends on the host. One end is a bridge port
     /// in the network's VLAN. The other end gets the gateway address, and the parameter `device` is its name.
     fn vlan_gateway_resources(&self, device: &str) -> Vec<SharedResource> {
-        // Every ADD must choose the same name for this bridge port. `Owner::host_link` generates such a stable name for
-        // a container's veth, so reuse it, with "gateway" in place of the container id.
-        let port = Owner::new(&self.bridge, "gateway", device).host_link();
+        // Every ADD must choose the same name for this bridge port. `KernelNames::host_link` generates such a stable
+        // name for a container's veth, so reuse it, with "gateway" in place of the container id.
+        let port = AttachmentId::new(&self.bridge, "gateway", device).host_link();
         let peer = Peer { name: device.to_owned(), netns: Netns::Host, mac: None };
         let pair = LinkSpec {
             mtu: self.mtu,
@@ -352,8 +353,8 @@ impl Bridge {
     }
 
     /// Returns what a container needs to use the IPAM plugin's result: addresses, routes and firewall rules.
-    fn endpoint_resources(&self, owner: &Owner, ipam_result: &AddResult) -> Vec<Resource> {
-        let link = &owner.ifname;
+    fn endpoint_resources(&self, attachment: &AttachmentId, ipam_result: &AddResult) -> Vec<Resource> {
+        let link = &attachment.ifname;
         let mut resources = sysctls::sandbox_sysctls(link, self.dad);
         resources.extend(model::interface::link_resources(link, ipam_result, self.dad));
 

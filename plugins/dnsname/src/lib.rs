@@ -16,7 +16,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use cni_protocol::{AddResult, Error, Request};
 use ipnet::IpNet;
 use model::interface::leaves_network;
-use model::{Adjustment, Chained, Cleanup, Context, DnsEntry, Host, LinkName, Need, Owner, Resource, host_device};
+use model::{
+    Adjustment, AttachmentId, Chained, Cleanup, Context, DnsEntry, Host, LinkName, Need, Resource, host_device,
+};
 
 pub use conf::DnsName;
 
@@ -46,11 +48,11 @@ cnm-resolver answers only at 169.254.53.53 and at the host's gateway address.";
         conf::parse(request)
     }
 
-    fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
-        let gateways = gateways_on_host(&previous, owner, host)?;
+    fn adjust(&self, attachment: &AttachmentId, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
+        let gateways = gateways_on_host(&previous, attachment, host)?;
         let internal = match self.internal {
             Some(internal) => internal,
-            None => is_internal(&previous, owner, &gateways, host)?,
+            None => is_internal(&previous, attachment, &gateways, host)?,
         };
 
         let mut result = previous;
@@ -65,7 +67,7 @@ cnm-resolver answers only at 169.254.53.53 and at the host's gateway address.";
         let upstream = previous_nameservers.iter().filter_map(|server| server.parse().ok());
 
         let entry = DnsEntry {
-            owner: owner.clone(),
+            attachment: attachment.clone(),
             names: self.names.clone(),
             domain: self.domain.clone(),
             addresses: result.ips.iter().map(|ip| ip.address.addr()).collect(),
@@ -89,7 +91,7 @@ cnm-resolver answers only at 169.254.53.53 and at the host's gateway address.";
         Ok(Adjustment { network: Vec::new(), endpoint: vec![Resource::Dns(entry)], result })
     }
 
-    fn cleanups(&self, _owner: &Owner) -> Vec<Cleanup> {
+    fn cleanups(&self, _attachment: &AttachmentId) -> Vec<Cleanup> {
         vec![Cleanup::Dns]
     }
 
@@ -103,7 +105,12 @@ cnm-resolver answers only at 169.254.53.53 and at the host's gateway address.";
 ///
 /// This is the default for `dnsname`'s key `internal`. It has to be inferred because `dnsname` cannot read the
 /// configuration of the main plugin, such as `bridge`, where the user makes a network internal.
-fn is_internal(previous: &AddResult, owner: &Owner, gateways: &[IpAddr], host: &dyn Host) -> Result<bool, Error> {
+fn is_internal(
+    previous: &AddResult,
+    attachment: &AttachmentId,
+    gateways: &[IpAddr],
+    host: &dyn Host,
+) -> Result<bool, Error> {
     if previous.routes.iter().any(|route| leaves_network(route, &previous.ips)) {
         return Ok(false);
     }
@@ -111,7 +118,7 @@ fn is_internal(previous: &AddResult, owner: &Owner, gateways: &[IpAddr], host: &
     if has_host_link && !gateways.is_empty() {
         // The host is the network's gateway. The main plugin (such as `bridge`) creates policy routing rules for such a
         // network only if the network is internal. So look for one of these rules.
-        return Ok(host.rules()?.iter().any(|rule| rule.belongs_to(&owner.network)));
+        return Ok(host.rules()?.iter().any(|rule| rule.belongs_to(&attachment.network)));
     }
     // The container has no route out of the network, and the host is not its gateway, so treat the network as internal.
     // COMPAT(0.1.0): that release did not set `internal` for `dnsname` when it created an internal network. Such
@@ -120,9 +127,9 @@ fn is_internal(previous: &AddResult, owner: &Owner, gateways: &[IpAddr], host: &
 }
 
 /// Returns the gateways in `previous` that are addresses of this host.
-fn gateways_on_host(previous: &AddResult, owner: &Owner, host: &dyn Host) -> Result<Vec<IpAddr>, Error> {
+fn gateways_on_host(previous: &AddResult, attachment: &AttachmentId, host: &dyn Host) -> Result<Vec<IpAddr>, Error> {
     // Find the host's interface that leads to the container, such as the bridge.
-    let Some(device) = host_device(previous, owner, host)? else { return Ok(Vec::new()) };
+    let Some(device) = host_device(previous, attachment, host)? else { return Ok(Vec::new()) };
     let Some(link) = host.link(&LinkName::Name(device))? else { return Ok(Vec::new()) };
     // List the link's addresses instead of looking up a local route: the kernel creates the route to a new IPv6 address
     // with a delay.

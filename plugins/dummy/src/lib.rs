@@ -4,8 +4,7 @@
 //! This crate only describes kernel objects; the crate `lifecycle` creates, checks and deletes them. The method
 //! `endpoint` describes the container's interface. The method `join` describes the interface's addresses and routes.
 //!
-//! In these methods, `owner` names the network, the container and the interface. `sandbox` is the container's network
-//! namespace.
+//! In these methods, `sandbox` is the container's network namespace.
 
 #![forbid(unsafe_code)]
 
@@ -13,7 +12,8 @@ use cni_protocol::{AddResult, Dns, Error, Interface, Request};
 use model::configuration::is_deleting;
 use model::interface::{Dad, assign_interface, link_resources};
 use model::{
-    Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkSpec, Mac, Netns, Network, Owner, network_group,
+    AttachmentId, Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkSpec, Mac, Netns, Network,
+    network_group,
 };
 
 /// A dummy network.
@@ -50,23 +50,24 @@ Keys: ipam (required), dns";
         Network { endpoint_links: EndpointLinks::InSandboxes { kind: "dummy" }, ..Network::default() }
     }
 
-    fn endpoint(&self, owner: &Owner, mac: Mac) -> Endpoint {
+    fn endpoint(&self, attachment: &AttachmentId, mac: Mac) -> Endpoint {
         let link = LinkSpec {
             netns: Netns::Sandbox,
             mac: Some(mac),
-            group: network_group(&owner.network),
-            ..LinkSpec::new(&owner.ifname, LinkKind::Dummy)
+            group: network_group(&attachment.network),
+            ..LinkSpec::new(&attachment.ifname, LinkKind::Dummy)
         };
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
-        let interface = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
+    fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
+        let interface =
+            Interface { name: attachment.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
         // All addresses belong to entry 0 of `result.interfaces`.
         assign_interface(&mut result, self.ipam.as_deref(), 0)?;
 
         // Skip IPv6 duplicate address detection: a dummy interface has no neighbours that could have the address.
-        Ok(Join { endpoint: link_resources(&owner.ifname, &result, Dad::Disabled), result, ..Join::default() })
+        Ok(Join { endpoint: link_resources(&attachment.ifname, &result, Dad::Disabled), result, ..Join::default() })
     }
 }

@@ -2,7 +2,7 @@
 
 use cni_protocol::{AddResult, Error};
 use ipnet::IpNet;
-use model::{Host, Ingress, LinkKind, LinkName, Owner, host_device, is_attached_by_cnm};
+use model::{AttachmentId, Host, Ingress, KernelNames, LinkKind, LinkName, host_device, is_attached_by_cnm};
 
 use crate::conf::ForeignPort;
 
@@ -24,7 +24,12 @@ impl AttachedContainer {
     ///
     /// `ingress` is the value of the configuration key `ingressPolicy`. With any policy except `open`, the function
     /// fails if the container has no host interface.
-    pub(crate) fn parse(result: &AddResult, owner: &Owner, ingress: Ingress, host: &dyn Host) -> Result<Self, Error> {
+    pub(crate) fn parse(
+        result: &AddResult,
+        attachment: &AttachmentId,
+        ingress: Ingress,
+        host: &dyn Host,
+    ) -> Result<Self, Error> {
         // An address refers to its interface by an index into `prevResult.interfaces`. Check that the index is in
         // range.
         for (position, ip) in result.ips.iter().enumerate() {
@@ -44,7 +49,7 @@ impl AttachedContainer {
         // is no device. Do not call `host_device` in that case: it would look up the host's route to the container, and
         // return that route's unrelated interface.
         let mut device = match host_interface {
-            Some(_) => host_device(result, owner, host).map_err(|error| Error::internal(error.to_string()))?,
+            Some(_) => host_device(result, attachment, host).map_err(|error| Error::internal(error.to_string()))?,
             None => None,
         };
         if ingress != Ingress::Open {
@@ -66,8 +71,8 @@ impl AttachedContainer {
 
         // Do not share rules if the device is the container's own veth, as with `ptp`. Shared rules stay until the
         // network's last container is removed, so they would outlive the veth.
-        let is_container_veth = device.as_ref() == Some(&owner.host_link());
-        let shares_rules = device.is_some() && !is_container_veth && is_attached_by_cnm(result, owner);
+        let is_container_veth = device.as_ref() == Some(&attachment.host_link());
+        let shares_rules = device.is_some() && !is_container_veth && is_attached_by_cnm(result, attachment);
         Ok(Self { addresses: result.ips.iter().map(|ip| ip.address).collect(), device, shares_rules })
     }
 }

@@ -12,7 +12,8 @@ mod conf;
 
 use cni_protocol::{AddResult, Error, Request};
 use model::{
-    Adjustment, Chained, Cleanup, Context, Forwarding, Host, Ingress, Intent, Need, Owner, PluginRules, Resource,
+    Adjustment, AttachmentId, Chained, Cleanup, Context, Forwarding, Host, Ingress, Intent, KernelNames, Need,
+    PluginRules, Resource,
 };
 
 use attachment::{AttachedContainer, foreign_port_to_isolate};
@@ -42,26 +43,26 @@ Keys:
         conf::parse(request, context)
     }
 
-    fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
-        let attachment = AttachedContainer::parse(&previous, owner, self.ingress, host)?;
+    fn adjust(&self, attachment: &AttachmentId, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
+        let container = AttachedContainer::parse(&previous, attachment, self.ingress, host)?;
         // `endpoint` collects the objects that ADD sets up for this container.
         let mut endpoint = Vec::new();
         // If `ingressPolicy` is `isolated`, set the flag `isolated` on the container's bridge port.
         //
         // `shares_rules` is true if one of cnm's own plugins has attached the container to a shared device, such as a
-        // bridge. Only then is the port's name known to be `owner.host_link()`.
-        if attachment.shares_rules && self.ingress == Ingress::Isolated {
+        // bridge. Only then is the port's name known to be `attachment.host_link()`.
+        if container.shares_rules && self.ingress == Ingress::Isolated {
             // Firewall rules alone cannot isolate the containers on one bridge: the rules see packets between two ports
             // of a bridge only if `bridge-nf-call-iptables` is 1.
-            endpoint.push(Resource::IsolatedPort { link: owner.host_link() });
+            endpoint.push(Resource::IsolatedPort { link: attachment.host_link() });
         } else if let Some(link) = foreign_port_to_isolate(self.foreign_port, &previous, host)? {
             endpoint.push(Resource::IsolatedPort { link });
         }
-        if !attachment.addresses.is_empty() {
+        if !container.addresses.is_empty() {
             endpoint.push(Resource::Firewall(Intent::Forward(Forwarding {
-                addresses: attachment.addresses,
-                device: attachment.device,
-                shared: attachment.shares_rules,
+                addresses: container.addresses,
+                device: container.device,
+                shared: container.shares_rules,
                 ingress: self.ingress,
                 accepts_published: self.accepts_published,
                 forwarding_backend: self.forwarding_backend,
@@ -72,7 +73,7 @@ Keys:
         Ok(Adjustment { network: Vec::new(), endpoint, result: previous })
     }
 
-    fn cleanups(&self, _owner: &Owner) -> Vec<Cleanup> {
+    fn cleanups(&self, _attachment: &AttachmentId) -> Vec<Cleanup> {
         vec![Cleanup::Firewall(PluginRules::Firewall)]
     }
 

@@ -12,7 +12,7 @@ mod device;
 use cni_protocol::{AddResult, Command, Dns, Error, Interface, Request};
 use device::Device;
 use model::interface::{Dad, assign_interface, link_resources};
-use model::{Context, Driver, Endpoint, Join, LinkKind, LinkSpec, Mac, Netns, Owner, Resource};
+use model::{AttachmentId, Context, Driver, Endpoint, Join, LinkKind, LinkSpec, Mac, Netns, Resource};
 
 /// The plugin `host-device`, with its parsed configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,14 +64,14 @@ Other keys: ipam, dns, and
         self.ipam.as_deref()
     }
 
-    fn endpoint(&self, owner: &Owner, _mac: Mac) -> Endpoint {
+    fn endpoint(&self, attachment: &AttachmentId, _mac: Mac) -> Endpoint {
         let kind = LinkKind::Moved { from: self.name.clone() };
-        let link = LinkSpec { netns: Netns::Sandbox, ..LinkSpec::new(&owner.ifname, kind) };
+        let link = LinkSpec { netns: Netns::Sandbox, ..LinkSpec::new(&attachment.ifname, kind) };
         Endpoint { link: (!self.uses_dpdk).then_some(link), resources: Vec::new() }
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
-        let link = &owner.ifname;
+    fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
+        let link = &attachment.ifname;
         let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
         if self.ipam.is_some() {

@@ -5,7 +5,7 @@
 #![forbid(unsafe_code)]
 
 use cni_protocol::{AddResult, Error, Request};
-use model::{Context, Driver, ExistingLinks, Isolation, Join, Owner};
+use model::{AttachmentId, Context, Driver, ExistingLinks, Isolation, Join};
 
 /// Implements the plugin `host`. Its configuration has no keys of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +23,7 @@ addresses. It has no configuration keys of its own.";
         Ok(Self)
     }
 
-    fn join(&self, _owner: &Owner, _sandbox: &str, _ipam_result: AddResult) -> Result<Join, Error> {
+    fn join(&self, _attachment: &AttachmentId, _sandbox: &str, _ipam_result: AddResult) -> Result<Join, Error> {
         Ok(Join { existing_links: Some(ExistingLinks::Host), ..Join::default() })
     }
 }

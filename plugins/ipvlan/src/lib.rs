@@ -7,8 +7,6 @@
 //! - `network` describes the parent interface, which all containers share.
 //! - `endpoint` describes the ipvlan interface in the container's network namespace (the *sandbox*).
 //! - `join` describes that interface's addresses and routes.
-//!
-//! The parameter `owner` holds the network name, the container id and the interface name.
 
 #![forbid(unsafe_code)]
 
@@ -19,8 +17,8 @@ use cni_protocol::{AddResult, Command, Dns, Error, Interface, Request};
 use model::configuration::{ignore_error_on_delete, mtu};
 use model::interface::{announced_link_resources, assign_interface};
 use model::{
-    Context, Driver, Endpoint, EndpointLinks, IpvlanFlag, IpvlanMode, Join, LinkKind, LinkLifetime, LinkSpec, Mac,
-    Netns, Network, Owner, Parent, SharedResource, network_group,
+    AttachmentId, Context, Driver, Endpoint, EndpointLinks, IpvlanFlag, IpvlanMode, Join, LinkKind, LinkLifetime,
+    LinkSpec, Mac, Netns, Network, Parent, SharedResource, network_group,
 };
 
 /// An ipvlan network.
@@ -105,25 +103,26 @@ Other keys: mtu, ipam, dns";
         }
     }
 
-    fn endpoint(&self, owner: &Owner, _mac: Mac) -> Endpoint {
+    fn endpoint(&self, attachment: &AttachmentId, _mac: Mac) -> Endpoint {
         let link = LinkSpec {
             netns: Netns::Sandbox,
             parent: self.parent.clone(),
             mtu: self.mtu,
-            group: network_group(&owner.network),
-            ..LinkSpec::new(&owner.ifname, LinkKind::Ipvlan { mode: self.mode, flag: self.flag })
+            group: network_group(&attachment.network),
+            ..LinkSpec::new(&attachment.ifname, LinkKind::Ipvlan { mode: self.mode, flag: self.flag })
         };
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
-        let interface = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
+    fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
+        let interface =
+            Interface { name: attachment.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let ipam_result =
             if ipam_result.ips.is_empty() && self.ipam.is_none() { self.previous.clone() } else { ipam_result };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
         // All addresses belong to the ipvlan interface, which has the index 0 in `result.interfaces`.
         assign_interface(&mut result, self.ipam.as_deref(), 0)?;
-        Ok(Join { endpoint: announced_link_resources(&owner.ifname, &result), result, ..Join::default() })
+        Ok(Join { endpoint: announced_link_resources(&attachment.ifname, &result), result, ..Join::default() })
     }
 }
 

@@ -6,7 +6,7 @@
 #![forbid(unsafe_code)]
 
 use cni_protocol::{AddResult, Error, Request};
-use model::{Context, Driver, Endpoint, ExistingLinks, Join, Mac, Netns, Owner, Resource};
+use model::{AttachmentId, Context, Driver, Endpoint, ExistingLinks, Join, Mac, Netns, Resource};
 
 /// Implements the plugin `loopback`. If it runs after another plugin, it returns the result of that plugin.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,13 +25,13 @@ It has no keys of its own.";
         Ok(Self { previous: request.prev_result()? })
     }
 
-    fn endpoint(&self, _owner: &Owner, _mac: Mac) -> Endpoint {
+    fn endpoint(&self, _attachment: &AttachmentId, _mac: Mac) -> Endpoint {
         let lo = Resource::Up { netns: Netns::Sandbox, link: "lo".into() };
         // As in the reference plugin, ADD fails if `lo` has any address other than a loopback address.
         Endpoint { link: None, resources: vec![Resource::OnlyLoopbackAddresses, lo] }
     }
 
-    fn join(&self, _owner: &Owner, _sandbox: &str, _ipam_result: AddResult) -> Result<Join, Error> {
+    fn join(&self, _attachment: &AttachmentId, _sandbox: &str, _ipam_result: AddResult) -> Result<Join, Error> {
         Ok(match &self.previous {
             Some(previous) => Join { result: previous.clone(), ..Join::default() },
             // List `lo` and its addresses in the result.

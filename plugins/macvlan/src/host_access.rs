@@ -11,7 +11,10 @@ use std::net::IpAddr;
 
 use cni_protocol::{Error, Ip};
 use ipnet::IpNet;
-use model::{Address, Family, Join, LinkKind, LinkSpec, MacvlanMode, Netns, Owner, Resource, Route, SharedResource};
+use model::{
+    Address, AttachmentId, Family, Join, KernelNames, LinkKind, LinkSpec, MacvlanMode, Netns, Resource, Route,
+    SharedResource,
+};
 
 use crate::Macvlan;
 
@@ -41,7 +44,7 @@ pub(crate) fn link(name: &str, network: &Macvlan) -> LinkSpec {
 pub(crate) fn add_addresses_and_routes(
     join: &mut Join,
     link: &str,
-    owner: &Owner,
+    attachment: &AttachmentId,
     host_addresses: &[IpAddr],
     ips: &[Ip],
 ) -> Result<(), Error> {
@@ -66,7 +69,7 @@ pub(crate) fn add_addresses_and_routes(
         join.network.push(SharedResource::Address { link: link.to_owned(), address, force: true });
         join.endpoint.extend(container_ips.iter().map(|ip| {
             // DEL finds this route by its metric, a hash of the container id and the interface name.
-            let priority = owner.route_metric();
+            let priority = attachment.route_metric();
             let scope = Some(SCOPE_LINK);
             let route = Route { priority, scope, ..Route::new(IpNet::from(ip.address.addr()), None) };
             Resource::Route { netns: Netns::Host, link: link.to_owned(), route }

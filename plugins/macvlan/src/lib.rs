@@ -7,8 +7,7 @@
 //! - `endpoint`: the container's interface.
 //! - `join`: the container's addresses and routes, from the IPAM plugin's result.
 //!
-//! The parameter `owner` holds the network name, the container id and the interface name. The *sandbox* is the
-//! container's network namespace.
+//! The *sandbox* is the container's network namespace.
 
 #![forbid(unsafe_code)]
 
@@ -20,8 +19,8 @@ pub use conf::Macvlan;
 use conf::Uplink;
 use model::interface::{announced_link_resources, assign_interface, leaves_network, sandbox_sysctl};
 use model::{
-    Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkLifetime, LinkSpec, Mac, Netns, Network, Owner,
-    OwnerTag, Parent, Resource, SharedResource, network_group,
+    AttachmentId, Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkLifetime, LinkSpec, Mac, Netns,
+    Network, OwnerTag, Parent, Resource, SharedResource, network_group,
 };
 
 /// Index of the container's interface in the result's `interfaces`.
@@ -94,7 +93,7 @@ Keys and values that the CNI reference plugin does not have:
         }
     }
 
-    fn endpoint(&self, owner: &Owner, mac: Mac) -> Endpoint {
+    fn endpoint(&self, attachment: &AttachmentId, mac: Mac) -> Endpoint {
         let Self { mode, broadcast_queue, broadcast_cutoff, .. } = *self;
         let kind = LinkKind::Macvlan { mode, broadcast_queue, broadcast_cutoff };
         let link = LinkSpec {
@@ -102,14 +101,14 @@ Keys and values that the CNI reference plugin does not have:
             parent: self.parent(),
             mtu: self.mtu,
             mac: Some(self.mac.unwrap_or(mac)),
-            group: network_group(&owner.network),
-            ..LinkSpec::new(&owner.ifname, kind)
+            group: network_group(&attachment.network),
+            ..LinkSpec::new(&attachment.ifname, kind)
         };
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
-        let link = &owner.ifname;
+    fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
+        let link = &attachment.ifname;
         let in_sandbox = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![in_sandbox], dns: self.dns.clone(), ..ipam_result };
         let mut join = Join::default();
@@ -132,7 +131,7 @@ Keys and values that the CNI reference plugin does not have:
                 host_access::add_addresses_and_routes(
                     &mut join,
                     &self.host_macvlan(),
-                    owner,
+                    attachment,
                     &self.host_addresses,
                     &result.ips,
                 )?;

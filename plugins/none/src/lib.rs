@@ -10,7 +10,7 @@
 #![forbid(unsafe_code)]
 
 use cni_protocol::{AddResult, Error, Request};
-use model::{Context, Driver, Endpoint, ExistingLinks, Join, Mac, Netns, Owner, Resource};
+use model::{AttachmentId, Context, Driver, Endpoint, ExistingLinks, Join, Mac, Netns, Resource};
 
 /// Implements the plugin `none`. Its configuration has no keys of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,12 +27,12 @@ It has no keys of its own.";
         Ok(Self)
     }
 
-    fn endpoint(&self, _owner: &Owner, _mac: Mac) -> Endpoint {
+    fn endpoint(&self, _attachment: &AttachmentId, _mac: Mac) -> Endpoint {
         let lo = Resource::Up { netns: Netns::Sandbox, link: "lo".into() };
         Endpoint { link: None, resources: vec![lo, Resource::OnlyLoopbackLink] }
     }
 
-    fn join(&self, _owner: &Owner, _sandbox: &str, _ipam_result: AddResult) -> Result<Join, Error> {
+    fn join(&self, _attachment: &AttachmentId, _sandbox: &str, _ipam_result: AddResult) -> Result<Join, Error> {
         Ok(Join { existing_links: Some(ExistingLinks::Loopback), ..Join::default() })
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! This crate changes nothing itself. It parses the configuration and describes the published ports, and the crate
 //! `netfilter` creates the rules. The method `adjust` returns what ADD must set up, and the method `cleanups` returns
-//! what DEL and GC must remove. Their parameter `owner` identifies the container's interface in this network.
+//! what DEL and GC must remove.
 
 #![forbid(unsafe_code)]
 
@@ -14,8 +14,9 @@ pub use conf::Portmap;
 use ipnet::IpNet;
 use model::interface::{addresses_of, is_default_route};
 use model::{
-    Adjustment, Backend, Chained, Cleanup, Context, Family, Hairpin, Host, IngressTarget, Intent, KeptRoutes, Need,
-    Netns, Owner, PluginRules, Publication, Resource, SharedResource, Source, SourceRouting, Sysctl, host_device,
+    Adjustment, AttachmentId, Backend, Chained, Cleanup, Context, Family, Hairpin, Host, IngressTarget, Intent,
+    KeptRoutes, Need, Netns, PluginRules, Publication, Resource, SharedResource, Source, SourceRouting, Sysctl,
+    host_device,
 };
 
 impl Chained for Portmap {
@@ -53,13 +54,14 @@ If two containers ask for the same host port, the second gets the port when the 
         Self::of_request(request, context)
     }
 
-    fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
+    fn adjust(&self, attachment: &AttachmentId, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
         if self.mappings.is_empty() {
             return Ok(Adjustment { result: previous, ..Adjustment::default() });
         }
-        let targets = targets(owner, &previous)?;
+        let targets = targets(attachment, &previous)?;
         if targets.is_empty() {
-            let msg = format!("prevResult.ips: {} has no IP address, so its ports cannot be published", owner.ifname);
+            let msg =
+                format!("prevResult.ips: {} has no IP address, so its ports cannot be published", attachment.ifname);
             let advice = "the plugin before portmap must give the container an address: see its \"ipam\"";
             // `report` normally prints only a warning, and ADD succeeds. It returns the error if the caller insists
             // that all ports are published, as `cnm connect` does.
@@ -69,7 +71,7 @@ If two containers ask for the same host port, the second gets the port when the 
 
         let ports = mappings::select(&self.mappings, &targets, self.on_unusable_port)?;
         // `device` is the host's interface that leads to the container, usually the bridge.
-        let device = host_device(&previous, owner, host).map_err(|error| Error::internal(error.to_string()))?;
+        let device = host_device(&previous, attachment, host).map_err(|error| Error::internal(error.to_string()))?;
 
         // `network` collects the objects that the network's containers share, and `endpoint` this container's own
         // objects.
@@ -104,12 +106,12 @@ If two containers ask for the same host port, the second gets the port when the 
         }
 
         if self.ingress {
-            endpoint.extend(ingress_resources(owner, &previous));
+            endpoint.extend(ingress_resources(attachment, &previous));
         }
         Ok(Adjustment { network, endpoint, result: previous })
     }
 
-    fn cleanups(&self, _owner: &Owner) -> Vec<Cleanup> {
+    fn cleanups(&self, _attachment: &AttachmentId) -> Vec<Cleanup> {
         let mut cleanups = vec![Cleanup::Firewall(PluginRules::Portmap)];
         if self.ingress {
             cleanups.extend([Cleanup::IngressTarget, Cleanup::SourceRouting]);
@@ -127,16 +129,16 @@ If two containers ask for the same host port, the second gets the port when the 
 /// When another host forwards a connection to this container, it DNATs the connection to an *ingress address*: a
 /// virtual address that stands for the container. So the container needs NAT rules that redirect such connections to
 /// its real address. It also needs routes for the replies.
-fn ingress_resources(owner: &Owner, previous: &AddResult) -> [Resource; 2] {
-    let ips = addresses_of(previous, &owner.ifname);
+fn ingress_resources(attachment: &AttachmentId, previous: &AddResult) -> [Resource; 2] {
+    let ips = addresses_of(previous, &attachment.ifname);
     let sources = ips.iter().map(|ip| Source { address: ip.address, gateway: ip.gateway }).collect();
     // The container's replies to the clients must leave through the overlay's interface, even if the default route
     // leads to another network. Source-based routing ensures that.
-    let routing = SourceRouting { link: owner.ifname.clone(), sources, table: None, kept: KeptRoutes::All };
+    let routing = SourceRouting { link: attachment.ifname.clone(), sources, table: None, kept: KeptRoutes::All };
 
     let first = |family: Family| ips.iter().map(|ip| ip.address.addr()).find(|address| Family::of(*address) == family);
     let addresses = Family::BOTH.into_iter().filter_map(first).collect();
-    let target = IngressTarget { link: owner.ifname.clone(), addresses };
+    let target = IngressTarget { link: attachment.ifname.clone(), addresses };
     [Resource::SourceRouting(routing), Resource::IngressTarget(target)]
 }
 
@@ -144,12 +146,12 @@ fn ingress_resources(owner: &Owner, previous: &AddResult) -> [Resource; 2] {
 ///
 /// Like the reference plugin, this ignores an address that `prevResult` assigns to another interface. An address that
 /// `prevResult` assigns to no interface counts as the container's.
-fn targets(owner: &Owner, previous: &AddResult) -> Result<Vec<IpNet>, Error> {
+fn targets(attachment: &AttachmentId, previous: &AddResult) -> Result<Vec<IpNet>, Error> {
     let mut targets: Vec<IpNet> = Vec::with_capacity(2);
     for (position, ip) in previous.ips.iter().enumerate() {
         let family = Family::of(ip.address.addr());
         let family_is_new = !targets.iter().any(|target| Family::of(target.addr()) == family);
-        if belongs_to(owner, previous, position, ip)? && family_is_new {
+        if belongs_to(attachment, previous, position, ip)? && family_is_new {
             targets.push(ip.address);
         }
     }
@@ -160,10 +162,10 @@ fn targets(owner: &Owner, previous: &AddResult) -> Result<Vec<IpNet>, Error> {
 
 /// Returns whether `ip` belongs to the container's interface. `position` is the address's index in `prevResult.ips`,
 /// for the error message.
-fn belongs_to(owner: &Owner, previous: &AddResult, position: usize, ip: &Ip) -> Result<bool, Error> {
+fn belongs_to(attachment: &AttachmentId, previous: &AddResult, position: usize, ip: &Ip) -> Result<bool, Error> {
     let Some(index) = ip.interface else { return Ok(true) };
     match previous.interface_of(ip) {
-        Some(interface) => Ok(interface.name == owner.ifname && !interface.sandbox.is_empty()),
+        Some(interface) => Ok(interface.name == attachment.ifname && !interface.sandbox.is_empty()),
         None => Err(Error::config(format!(
             "prevResult.ips[{position}].interface: there is no interface with index {index}; \
              prevResult.interfaces has length {}",

@@ -14,11 +14,11 @@ use ipnet::IpNet;
 use model::configuration::{ignore_error_on_delete, is_deleting, masquerade_backend, mtu};
 use model::interface::{Dad, assign_interface, first_address, has_family, link_resources};
 use model::{
-    Address, Backend, Context, Driver, Endpoint, EndpointLinks, Family, Intent, Join, LinkSpec, Mac, Need, Netns,
-    Network, Owner, Peer, Resource, Route, SharedResource, Sysctl, network_group,
+    Address, AttachmentId, Backend, Context, Driver, Endpoint, EndpointLinks, Family, Intent, Join, KernelNames,
+    LinkSpec, Mac, Need, Netns, Network, Peer, Resource, Route, SharedResource, Sysctl, network_group,
 };
 
-/// The wildcard with which firewall rules match all host-side veths. [`Owner::host_link`] generates their names.
+/// The wildcard with which firewall rules match all host-side veths. [`KernelNames::host_link`] generates their names.
 const HOST_LINK_PATTERN: &str = "veth*";
 /// `RT_SCOPE_LINK`: the destination is on-link.
 const SCOPE_LINK: u8 = 253;
@@ -81,22 +81,23 @@ Other keys: ipam (required), mtu, dns";
         Network { endpoint_links: EndpointLinks::OnHost { bridge: None }, ..Network::default() }
     }
 
-    fn endpoint(&self, owner: &Owner, mac: Mac) -> Endpoint {
-        let host_end = owner.host_link();
-        let peer = Peer { name: owner.ifname.clone(), netns: Netns::Sandbox, mac: Some(mac) };
+    fn endpoint(&self, attachment: &AttachmentId, mac: Mac) -> Endpoint {
+        let host_end = attachment.host_link();
+        let peer = Peer { name: attachment.ifname.clone(), netns: Netns::Sandbox, mac: Some(mac) };
         // Set `accept_ra` to 0 before the link is up, so that a container's router advertisements cannot configure the
         // host.
         let initial_sysctls = vec![(format!("net/ipv6/conf/{host_end}/accept_ra"), "0".to_owned())];
         // The link group (`ip link show group`) marks the veth as an endpoint of this network.
-        let group = network_group(&owner.network);
+        let group = network_group(&attachment.network);
         let link = LinkSpec { mtu: self.mtu, group, initial_sysctls, ..LinkSpec::veth(&host_end, peer) };
         Endpoint { link: Some(link), resources: vec![Resource::Up { netns: Netns::Host, link: host_end }] }
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
-        let host_end = owner.host_link();
+    fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
+        let host_end = attachment.host_link();
         let host = Interface { name: host_end.clone(), ..Interface::default() };
-        let in_sandbox = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
+        let in_sandbox =
+            Interface { name: attachment.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![host, in_sandbox], ..ipam_result };
         // In the result, assign all addresses to the container's end of the veth pair, which is `interfaces[1]`.
         assign_interface(&mut result, self.ipam.as_deref(), 1)?;
@@ -111,7 +112,7 @@ Other keys: ipam (required), mtu, dns";
         let families = Family::BOTH.into_iter().filter(|family| has_family(&result.ips, *family));
         let mut network = Vec::from_iter(families.map(|family| SharedResource::IpForwarding { family }));
         for subnet in &self.unreachable_subnets {
-            network.push(SharedResource::Unreachable(Route::unreachable(&owner.network, *subnet)));
+            network.push(SharedResource::Unreachable(Route::unreachable(&attachment.network, *subnet)));
         }
 
         let mut endpoint = Vec::new();
@@ -121,7 +122,7 @@ Other keys: ipam (required), mtu, dns";
             let key = format!("net/ipv6/conf/{host_end}/accept_dad");
             endpoint.push(Resource::Sysctl(Sysctl::optional(Netns::Host, &key, "0")));
         }
-        endpoint.extend(sandbox_resources(&owner.ifname, &result));
+        endpoint.extend(sandbox_resources(&attachment.ifname, &result));
         endpoint.extend(result.ips.iter().flat_map(|ip| host_resources(&host_end, ip)));
         if let Some(backend) = self.masquerade {
             endpoint.extend(result.ips.iter().map(|ip| {

@@ -3,7 +3,7 @@
 //!
 //! This crate changes nothing in the kernel itself. It parses the configuration, and implements the trait `Chained`:
 //! the method `adjust` describes the routing that ADD must set up, and `cleanups` lists what DEL must remove. The crate
-//! `lifecycle` makes these changes. The parameter `owner` identifies the container's interface in the network.
+//! `lifecycle` makes these changes.
 
 #![forbid(unsafe_code)]
 
@@ -13,7 +13,7 @@ use cni_protocol::json::Node;
 use cni_protocol::{AddResult, Error, Ip, Request};
 use model::configuration::ignore_error_on_delete;
 use model::interface::addresses_of;
-use model::{Adjustment, Chained, Cleanup, Context, Host, KeptRoutes, Owner, Resource, Source, SourceRouting};
+use model::{Adjustment, AttachmentId, Chained, Cleanup, Context, Host, KeptRoutes, Resource, Source, SourceRouting};
 
 /// The plugin `sbr`, with its parsed and validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,15 +53,15 @@ Keys:
         })
     }
 
-    fn adjust(&self, owner: &Owner, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
-        let ips = addresses_of(&previous, &owner.ifname);
+    fn adjust(&self, attachment: &AttachmentId, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
+        let ips = addresses_of(&previous, &attachment.ifname);
         if ips.is_empty() {
-            return Err(Error::config(format!("No IP addresses supplied on interface: {}", owner.ifname))
+            return Err(Error::config(format!("No IP addresses supplied on interface: {}", attachment.ifname))
                 .with_details("list sbr after a plugin that gives the interface an address"));
         }
 
         let routing = SourceRouting {
-            link: owner.ifname.clone(),
+            link: attachment.ifname.clone(),
             sources: ips
                 .iter()
                 .map(|ip| Source { address: ip.address, gateway: self.gateway(ip, &previous) })
@@ -72,7 +72,7 @@ Keys:
         Ok(Adjustment { network: Vec::new(), endpoint: vec![Resource::SourceRouting(routing)], result: previous })
     }
 
-    fn cleanups(&self, _owner: &Owner) -> Vec<Cleanup> {
+    fn cleanups(&self, _attachment: &AttachmentId) -> Vec<Cleanup> {
         vec![Cleanup::SourceRouting]
     }
 }

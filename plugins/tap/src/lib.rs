@@ -12,8 +12,8 @@ use cni_protocol::{AddResult, Dns, Error, Interface, Request};
 use model::configuration::{MacSource, ignore_error_on_delete, link_name, mtu, wanted_mac};
 use model::interface::{announced_link_resources, assign_interface};
 use model::{
-    Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkSpec, Mac, Netns, Network, Owner, Resource, Tap,
-    network_group,
+    AttachmentId, Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkSpec, Mac, Netns, Network, Resource,
+    Tap, network_group,
 };
 
 /// Where a request can specify the tap's MAC address. Later sources override earlier ones.
@@ -71,21 +71,21 @@ Other keys: multiQueue, mac, mtu, selinuxContext, ipam, dns";
         Network { endpoint_links: EndpointLinks::InSandboxes { kind: "tun" }, ..Network::default() }
     }
 
-    fn endpoint(&self, owner: &Owner, mac: Mac) -> Endpoint {
+    fn endpoint(&self, attachment: &AttachmentId, mac: Mac) -> Endpoint {
         let link = LinkSpec {
             netns: Netns::Sandbox,
             master: self.bridge.clone(),
             // Prefer the MAC address that the user has requested (`self.mac`). The parameter `mac` is only a default.
             mac: Some(self.mac.unwrap_or(mac)),
             mtu: self.mtu,
-            group: network_group(&owner.network),
-            ..LinkSpec::new(&owner.ifname, LinkKind::Tap(self.tap.clone()))
+            group: network_group(&attachment.network),
+            ..LinkSpec::new(&attachment.ifname, LinkKind::Tap(self.tap.clone()))
         };
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
-        let link = &owner.ifname;
+    fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
+        let link = &attachment.ifname;
         let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
         let resources = if self.ipam.is_some() {

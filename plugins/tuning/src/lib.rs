@@ -1,8 +1,8 @@
 //! The CNI plugin `tuning`: sets sysctls of a container and attributes of its interface, such as MAC and MTU.
 //!
 //! This crate parses the configuration, but does not change the kernel. The method `adjust` returns a description of
-//! what ADD must set up for the container's interface (`owner`), and `cleanups` lists what DEL and GC must undo. The
-//! crate `lifecycle` does that work: it saves the original attributes, changes them, and restores them on DEL.
+//! what ADD must set up for the container's interface, and `cleanups` lists what DEL and GC must undo. The crate
+//! `lifecycle` does that work: it saves the original attributes, changes them, and restores them on DEL.
 
 #![forbid(unsafe_code)]
 
@@ -12,7 +12,7 @@ mod sysctl;
 
 use cni_protocol::{AddResult, Error, Request};
 pub use conf::Tuner;
-use model::{Adjustment, Chained, Cleanup, Context, Host, Owner, Resource, Route, Tuning};
+use model::{Adjustment, AttachmentId, Chained, Cleanup, Context, Host, KernelNames, Resource, Route, Tuning};
 
 impl Chained for Tuner {
     const TYPE: &'static str = "tuning";
@@ -37,11 +37,12 @@ that may match any part of the name. To allow exactly one sysctl, use ^ and $: ^
         conf::parse(request)
     }
 
-    fn adjust(&self, owner: &Owner, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
+    fn adjust(&self, attachment: &AttachmentId, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
         let Self { sysctls, attributes, unreachable, directory } = self;
         let mut result = previous;
         // Update the container's interface in the result, so that it shows the new MAC address and MTU.
-        let is_tuned_link = |link: &&mut cni_protocol::Interface| link.name == owner.ifname && !link.sandbox.is_empty();
+        let is_tuned_link =
+            |link: &&mut cni_protocol::Interface| link.name == attachment.ifname && !link.sandbox.is_empty();
         for link in result.interfaces.iter_mut().filter(is_tuned_link) {
             if let Some(mac) = attributes.mac {
                 link.mac = mac.to_string();
@@ -49,7 +50,7 @@ that may match any part of the name. To allow exactly one sysctl, use ^ and $: ^
             link.mtu = attributes.mtu.unwrap_or(link.mtu);
         }
         let tuning = Tuning {
-            owner: owner.clone(),
+            attachment: attachment.clone(),
             variables: sysctls.clone(),
             attributes: *attributes,
             directory: directory.clone(),
@@ -58,12 +59,12 @@ that may match any part of the name. To allow exactly one sysctl, use ^ and $: ^
         // route, its metric is a hash of the container id and the interface name.
         let routes = unreachable
             .iter()
-            .map(|subnet| Route { priority: owner.route_metric(), ..Route::new(subnet.trunc(), None) });
+            .map(|subnet| Route { priority: attachment.route_metric(), ..Route::new(subnet.trunc(), None) });
         let endpoint = std::iter::once(Resource::Tuning(tuning)).chain(routes.map(Resource::Unreachable)).collect();
         Ok(Adjustment { network: Vec::new(), endpoint, result })
     }
 
-    fn cleanups(&self, _owner: &Owner) -> Vec<Cleanup> {
+    fn cleanups(&self, _attachment: &AttachmentId) -> Vec<Cleanup> {
         vec![Cleanup::Tuning(self.directory.clone())]
     }
 }

@@ -11,8 +11,8 @@ use cni_protocol::{AddResult, Dns, Error, Interface, Request};
 use model::configuration::{ignore_error_on_delete, is_deleting, link_name, mtu};
 use model::interface::{announced_link_resources, assign_interface};
 use model::{
-    Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkSpec, Mac, Netns, Network, Owner, Parent, Resource,
-    SharedResource, network_group,
+    AttachmentId, Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkSpec, Mac, Netns, Network, Parent,
+    Resource, SharedResource, network_group,
 };
 
 /// A parsed `vlan` configuration: one VLAN on a parent interface.
@@ -73,23 +73,22 @@ Keys: master (required), vlanId (0 to 4094), linkInContainer, mtu, ipam, dns";
         }
     }
 
-    /// Describes the VLAN interface in the container's network namespace (`Netns::Sandbox`). `owner` identifies the
-    /// attachment: its network, container and interface name.
-    fn endpoint(&self, owner: &Owner, _mac: Mac) -> Endpoint {
+    /// Describes the VLAN interface in the container's network namespace (`Netns::Sandbox`).
+    fn endpoint(&self, attachment: &AttachmentId, _mac: Mac) -> Endpoint {
         let link = LinkSpec {
             netns: Netns::Sandbox,
             parent: self.master.clone(),
             mtu: self.mtu,
-            group: network_group(&owner.network),
-            ..LinkSpec::new(&owner.ifname, LinkKind::Vlan { id: self.id })
+            group: network_group(&attachment.network),
+            ..LinkSpec::new(&attachment.ifname, LinkKind::Vlan { id: self.id })
         };
         Endpoint { link: Some(link), resources: Vec::new() }
     }
 
     /// Describes the container's addresses and routes, and the result of ADD. `sandbox` is the path of the container's
     /// network namespace.
-    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
-        let link = &owner.ifname;
+    fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
+        let link = &attachment.ifname;
         let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..ipam_result };
         let endpoint = if self.ipam.is_some() {

@@ -9,7 +9,7 @@
 use cni_protocol::{AddResult, Error, Request};
 use model::configuration::{ignore_error_on_delete, is_deleting, link_name};
 use model::interface::{Dad, addresses_of, link_resources};
-use model::{Adjustment, Chained, Cleanup, Context, Host, KernelFeature, Need, Owner, Resource, VrfPort};
+use model::{Adjustment, AttachmentId, Chained, Cleanup, Context, Host, KernelFeature, Need, Resource, VrfPort};
 
 /// The plugin `vrf`, with its parsed and validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,13 +43,13 @@ Keys:
         Ok(Self { name, table: table.filter(|&table| table != 0) })
     }
 
-    fn adjust(&self, owner: &Owner, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
+    fn adjust(&self, attachment: &AttachmentId, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
         // Collect the interface's addresses and routes from prevResult. The kernel deletes routes and IPv6 addresses
         // when an interface joins a VRF, so they must be restored afterwards.
-        let ipam_result = AddResult { ips: addresses_of(&previous, &owner.ifname), ..previous.clone() };
+        let ipam_result = AddResult { ips: addresses_of(&previous, &attachment.ifname), ..previous.clone() };
         let mut addresses = Vec::new();
         let mut routes = Vec::new();
-        for resource in link_resources(&owner.ifname, &ipam_result, Dad::Disabled) {
+        for resource in link_resources(&attachment.ifname, &ipam_result, Dad::Disabled) {
             match resource {
                 Resource::Address { address, .. } => addresses.push(address),
                 Resource::Route { route, .. } => routes.push(route),
@@ -59,14 +59,14 @@ Keys:
         let port = VrfPort {
             vrf: self.name.clone().unwrap_or_default(),
             table: self.table,
-            link: owner.ifname.clone(),
+            link: attachment.ifname.clone(),
             addresses,
             routes,
         };
         Ok(Adjustment { network: Vec::new(), endpoint: vec![Resource::VrfPort(port)], result: previous })
     }
 
-    fn cleanups(&self, _owner: &Owner) -> Vec<Cleanup> {
+    fn cleanups(&self, _attachment: &AttachmentId) -> Vec<Cleanup> {
         self.name.iter().cloned().map(Cleanup::VrfPort).collect()
     }
 

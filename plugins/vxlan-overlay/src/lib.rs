@@ -32,8 +32,9 @@ use cni_protocol::{AddResult, Error, Request};
 pub use conf::Overlay;
 use model::interface::has_family;
 use model::{
-    Backend, BridgeEntries, Context, ControlPlane, Driver, Endpoint, Family, FdbEntry, Intent, Join, LinkKind,
-    LinkLifetime, LinkSpec, Mac, Need, Network, Owner, PortFlags, Resource, SharedResource, Vxlan, VxlanSenders,
+    AttachmentId, Backend, BridgeEntries, Context, ControlPlane, Driver, Endpoint, Family, FdbEntry, Intent, Join,
+    KernelNames, LinkKind, LinkLifetime, LinkSpec, Mac, Need, Network, PortFlags, Resource, SharedResource, Vxlan,
+    VxlanSenders,
 };
 
 /// The configuration keys that `vxlan-overlay` has in addition to the keys of the plugin `bridge`.
@@ -181,10 +182,10 @@ With isGateway, each host is the gateway for its own containers, and takes the f
         }
     }
 
-    fn endpoint(&self, owner: &Owner, mac: Mac) -> Endpoint {
-        let mut endpoint = self.bridge.endpoint(owner, mac);
+    fn endpoint(&self, attachment: &AttachmentId, mac: Mac) -> Endpoint {
+        let mut endpoint = self.bridge.endpoint(attachment, mac);
         if self.peers.control_plane() == Some(ControlPlane::OverlayAgent) {
-            disable_learning(&mut endpoint.resources, &owner.host_link());
+            disable_learning(&mut endpoint.resources, &attachment.host_link());
         }
 
         let device = self.bridge.device().to_owned();
@@ -203,8 +204,8 @@ With isGateway, each host is the gateway for its own containers, and takes the f
         endpoint
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
-        let mut join = self.join_bridge(owner, sandbox, ipam_result)?;
+    fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
+        let mut join = self.join_bridge(attachment, sandbox, ipam_result)?;
         // With `skipIpForward`, do not enable `net.ipv4.ip_forward`. cnm passes this flag when it creates an overlay's
         // links by connecting a temporary, empty sandbox. That can happen before Docker starts. If Docker found
         // forwarding already enabled, it would not protect the host by setting the FORWARD chain's policy to DROP.
@@ -216,8 +217,8 @@ With isGateway, each host is the gateway for its own containers, and takes the f
             join.name.clone_from(&self.container_name);
             join.endpoint.push(Resource::BridgeEntries(BridgeEntries {
                 bridge: self.bridge.device().to_owned(),
-                port: owner.host_link(),
-                link: owner.ifname.clone(),
+                port: attachment.host_link(),
+                link: attachment.ifname.clone(),
                 addresses: join.result.ips.iter().map(|ip| ip.address.addr()).collect(),
             }));
         }
@@ -253,17 +254,17 @@ impl Overlay {
     ///
     /// With `ipv4Only`, the container gets no IPv6 addresses and routes. The bridge still gets its IPv6 gateway
     /// address, because the bridges of all hosts must have the same subnets.
-    fn join_bridge(&self, owner: &Owner, sandbox: &str, mut ipam_result: AddResult) -> Result<Join, Error> {
+    fn join_bridge(&self, attachment: &AttachmentId, sandbox: &str, mut ipam_result: AddResult) -> Result<Join, Error> {
         if !self.ipv4_only {
-            return self.bridge.join(owner, sandbox, ipam_result);
+            return self.bridge.join(attachment, sandbox, ipam_result);
         }
 
         // The bridge needs its IPv6 gateway address, so compute the network's shared resources from the whole IPAM
         // result. Compute the container's resources from the IPAM result's IPv4 addresses and routes only.
-        let network = self.bridge.join(owner, sandbox, ipam_result.clone())?.network;
+        let network = self.bridge.join(attachment, sandbox, ipam_result.clone())?.network;
         ipam_result.ips.retain(|ip| ip.address.addr().is_ipv4());
         ipam_result.routes.retain(|route| route.dst.addr().is_ipv4());
-        Ok(Join { network, ..self.bridge.join(owner, sandbox, ipam_result)? })
+        Ok(Join { network, ..self.bridge.join(attachment, sandbox, ipam_result)? })
     }
 
     /// Returns the static FDB entries of the VXLAN device.

@@ -102,10 +102,10 @@ impl RandomNames {
         }
     }
 
-    fn learn_mac(&mut self, mac: &str, owner: &str) {
+    fn learn_mac(&mut self, mac: &str, link_name: &str) {
         // In these tests, configured MAC addresses begin with 02:00:00.
         if !mac.starts_with("00:00:") && !mac.starts_with("02:00:00:") && !mac.is_empty() {
-            self.0.push((mac.to_owned(), format!("<mac of {owner}>")));
+            self.0.push((mac.to_owned(), format!("<mac of {link_name}>")));
         }
     }
 

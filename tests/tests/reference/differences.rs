@@ -32,7 +32,7 @@ pub(crate) const fn difference(key: &'static str, reason: &'static str) -> Diffe
 /// Accepted differences from all versions of the reference plugins. The VLAN differences are in the module `vm`.
 pub(crate) static DIFFERENCES: &[Difference] = &[
     // Marks by which DEL and GC find cnm's objects.
-    difference(": host link *.ifalias", "the alias has the owner, by which DEL and GC find the link"),
+    difference(": host link *.ifalias", "the alias has the attachment, by which DEL and GC find the link"),
     difference(": host link *.group$", "the group has the network, by which DEL and GC find the link"),
     difference("link *.txqlen", "the kernel's default queue length; the reference plugin's library sets 0"),
     difference("file */.*.idx", "host-local's index, a cache"),
@@ -91,7 +91,7 @@ pub(crate) static DIFFERENCES: &[Difference] = &[
     // The firewall plugin.
     difference(
         "firewall*: host iptables: *CNM-FORWARD",
-        "a comment with the owner, by which DEL works without prevResult",
+        "a comment with the attachment, by which DEL works without prevResult",
     ),
     difference(
         "firewall same-bridge, *: host iptables: *(ingressPolicy: same-bridge",
@@ -101,7 +101,10 @@ pub(crate) static DIFFERENCES: &[Difference] = &[
     difference("firewall unknown policy, deleted: host iptables", "the policy is checked before rules are created"),
     difference("firewall unknown policy, *DEL of ", "DEL ignores the invalid policy"),
     // The macvlan plugin.
-    difference("macvlan *: s* link *.ifalias", "a macvlan has no link on the host, so its own alias has the owner"),
+    difference(
+        "macvlan *: s* link *.ifalias",
+        "a macvlan has no link on the host, so its own alias has the attachment",
+    ),
     difference("macvlan *: s* link *.group$", "a macvlan has no link on the host, so its own group has the network"),
     difference("macvlan bad mac, ADD of *: result.msg", "the message names the key"),
     difference("macvlan unknown mode, ADD of *: result.msg", "the message names the key"),

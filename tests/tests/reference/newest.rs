@@ -9,7 +9,7 @@ use crate::{compare, keys, sbr, second_network};
 
 /// Accepted differences that only the newest plugins show.
 static NEWEST_DIFFERENCES: &[Difference] = &[
-    difference("tap *: s0 link *.ifalias", "a tap has no link on the host, so its own alias has the owner"),
+    difference("tap *: s0 link *.ifalias", "a tap has no link on the host, so its own alias has the attachment"),
     difference("tap *: s0 link *.group$", "a tap has no link on the host, so its own group has the network"),
     difference("tap of a user, ADD of s0: result.interfaces[0].mac", "the reference plugin ignores mac with an owner"),
     difference("tap of a user, added: s0 link eth0.address", "the reference plugin ignores mac with an owner"),
@@ -21,7 +21,7 @@ static NEWEST_DIFFERENCES: &[Difference] = &[
     difference("tuning *: file /run/cni/*.json content", "the saved values have the network, by which GC finds them"),
     difference("tuning *: file /run/cni/", "0700; the reference plugin creates directories that only root can enter"),
     difference("disableContainerInterface, CHECK of s0", "CHECK of the reference plugin fails without ipam"),
-    difference("host-device*, added: s0 link *.ifalias", "the alias has the owner, too"),
+    difference("host-device*, added: s0 link *.ifalias", "the alias has the attachment, too"),
     difference("host-device*, added: s0 link *.group$", "the group has the network"),
     difference("host-device*, *DEL of s0", "DEL succeeds without the interface, as the specification requires"),
     difference("host-device missing, ADD of s0: result.msg", "the message names the interface"),

@@ -40,7 +40,10 @@ fn vlans_match_the_reference_plugin() {
 
 /// Accepted differences of the plugin `vlan`.
 static INTERFACE_DIFFERENCES: &[Difference] = &[
-    difference("vlan *: s0 link eth0.ifalias", "the interface has no link on the host, so its own alias has the owner"),
+    difference(
+        "vlan *: s0 link eth0.ifalias",
+        "the interface has no link on the host, so its own alias has the attachment",
+    ),
     difference(
         "vlan *: s0 link eth0.group$",
         "the interface has no link on the host, so its own group has the network",

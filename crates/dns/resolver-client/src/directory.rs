@@ -341,13 +341,13 @@ pub(crate) fn in_new_directory(test: impl FnOnce(&Directory)) {
 
 #[cfg(test)]
 mod tests {
-    use model::{DnsEntry, Owner};
+    use model::{AttachmentId, DnsEntry};
 
     use super::*;
 
     fn network(container: &str, internal: bool) -> StoredNetwork {
         let entry = DnsEntry {
-            owner: Owner::new("web", container, "eth0"),
+            attachment: AttachmentId::new("web", container, "eth0"),
             names: vec!["db".into()],
             domain: None,
             addresses: vec!["10.1.0.2".parse().unwrap()],

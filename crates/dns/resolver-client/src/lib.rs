@@ -29,7 +29,7 @@ mod upgrade;
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use model::{DnsEntry, DnsServer, KernelError, Owner, OwnerTag};
+use model::{AttachmentId, DnsEntry, DnsServer, KernelError, KernelNames, OwnerTag};
 use netfilter::GatewayRedirection;
 
 pub use directory::{Directory, read as read_file};
@@ -77,7 +77,7 @@ impl DnsServer for HostDns {
     }
 
     fn add(&mut self, entry: &DnsEntry) -> Result<(), KernelError> {
-        let name = &entry.owner.network;
+        let name = &entry.attachment.network;
         let directory = Directory::lock()?;
         let mut file = directory.read(name)?.map(|network| network.file).unwrap_or_default();
         // podman's own `dnsname` plugin may have started a dnsmasq for this network. That dnsmasq is stopped below, so
@@ -88,7 +88,7 @@ impl DnsServer for HostDns {
         directory.write(name, &StoredNetwork { file, internal: entry.internal })?;
         dnsmasq::stop(name)?;
 
-        let tag = entry.owner.tag().to_string();
+        let tag = entry.attachment.tag().to_string();
         if let Some(path) = &self.sandbox {
             let sandbox = SandboxFile::new(path, self.netns_cookie, file_name(name));
             let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
@@ -108,16 +108,16 @@ impl DnsServer for HostDns {
     }
 
     fn compare(&mut self, entry: &DnsEntry) -> Result<Option<String>, KernelError> {
-        let DnsEntry { owner, names, .. } = entry;
+        let DnsEntry { attachment, names, .. } = entry;
         // The container may have been connected by podman's own `dnsname` plugin, which uses dnsmasq. As long as that
         // dnsmasq serves the container's names, cnm's DNS files need not list them.
-        if dnsmasq::serves(&owner.network, &entry.addresses)? {
+        if dnsmasq::serves(&attachment.network, &entry.addresses)? {
             return Ok(None);
         }
         let directory = Directory::unlocked();
-        let network = directory.read(&owner.network)?;
+        let network = directory.read(&attachment.network)?;
         if !network.is_some_and(|network| network.file.contains(entry)) {
-            let [path, _] = directory.network_paths(&file_name(&owner.network));
+            let [path, _] = directory.network_paths(&file_name(&attachment.network));
             return Ok(Some(format!(
                 "the container's DNS names ({}) are missing in {}",
                 names.join(", "),
@@ -125,7 +125,7 @@ impl DnsServer for HostDns {
             )));
         }
 
-        let tag = owner.tag().to_string();
+        let tag = attachment.tag().to_string();
         let has_sandbox_file = directory.read_sandbox(&tag)?.is_some();
         // If the attachment has a sandbox file, the resolver should be listening inside the container. The request
         // `check TAG` verifies that; `TAG` identifies the attachment. A plain `check` verifies only that the resolver
@@ -145,16 +145,16 @@ impl DnsServer for HostDns {
         })
     }
 
-    fn remove(&mut self, owner: &Owner, addresses: &[IpAddr]) -> Result<(), KernelError> {
-        let tag = owner.tag().to_string();
-        dnsmasq::remove(&owner.network, addresses)?;
+    fn remove(&mut self, attachment: &AttachmentId, addresses: &[IpAddr]) -> Result<(), KernelError> {
+        let tag = attachment.tag().to_string();
+        dnsmasq::remove(&attachment.network, addresses)?;
         let find_sandboxes =
             |directory: &Directory| Ok(if directory.has_sandbox(&tag)? { vec![tag] } else { Vec::new() });
-        remove_entries(&owner.network, |file| file.remove(owner, addresses), find_sandboxes)
+        remove_entries(&attachment.network, |file| file.remove(attachment, addresses), find_sandboxes)
     }
 
-    fn remove_invalid(&mut self, network: &str, valid: &[Owner]) -> Result<(), KernelError> {
-        let tags: Vec<String> = valid.iter().map(|owner| owner.tag().to_string()).collect();
+    fn remove_invalid(&mut self, network: &str, valid: &[AttachmentId]) -> Result<(), KernelError> {
+        let tags: Vec<String> = valid.iter().map(|attachment| attachment.tag().to_string()).collect();
         let hash = OwnerTag::network_hash(network);
         let is_invalid = |tag: &String| tag.starts_with(&hash) && !tags.contains(tag);
         let find_sandboxes =
@@ -166,40 +166,40 @@ impl DnsServer for HostDns {
 /// Points an attachment's DNS names at the address of its new DHCP lease. If the network's upstream servers are
 /// `old_servers`, replaces them with `new_servers`.
 pub fn follow_lease(
-    owner: &Owner,
+    attachment: &AttachmentId,
     address: Ipv4Addr,
     old_servers: &[IpAddr],
     new_servers: &[IpAddr],
 ) -> Result<(), KernelError> {
-    if Directory::unlocked().read(&owner.network)?.is_none() {
+    if Directory::unlocked().read(&attachment.network)?.is_none() {
         return Ok(());
     }
     let directory = Directory::lock()?;
-    let Some(old) = directory.read(&owner.network)? else { return Ok(()) };
+    let Some(old) = directory.read(&attachment.network)? else { return Ok(()) };
 
     let mut new = old.clone();
-    new.file.set_ipv4(owner, address);
+    new.file.set_ipv4(attachment, address);
     if old.file.upstream_servers == old_servers {
         new.file.upstream_servers = new_servers.to_vec();
     }
-    if new == old { Ok(()) } else { directory.write(&owner.network, &new) }
+    if new == old { Ok(()) } else { directory.write(&attachment.network, &new) }
 }
 
 /// Makes the resolver listen in a Docker container's final network namespace, which is at `path`.
 ///
 /// Docker before version 27 creates that namespace only after ADD, so ADD has opened the resolver's sockets in a
 /// temporary namespace. Does nothing if the sockets have already moved, or if the attachment has no DNS names.
-pub fn move_sandbox(owner: &Owner, path: &str) -> Result<(), KernelError> {
+pub fn move_sandbox(attachment: &AttachmentId, path: &str) -> Result<(), KernelError> {
     let directory = Directory::lock()?;
-    let tag = owner.tag().to_string();
+    let tag = attachment.tag().to_string();
     if directory.read_sandbox(&tag)?.is_some_and(|sandbox| sandbox.path == path)
-        || !directory.read(&owner.network)?.is_some_and(|network| network.file.has_attachment(owner))
+        || !directory.read(&attachment.network)?.is_some_and(|network| network.file.has_attachment(attachment))
     {
         return Ok(());
     }
 
     // `None`: the namespace's cookie is not known here.
-    let sandbox = SandboxFile::new(path, None, file_name(&owner.network));
+    let sandbox = SandboxFile::new(path, None, file_name(&attachment.network));
     let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
     directory.write_sandbox(&tag, &SandboxFile { has_own_resolver: true, ..sandbox })?;
     resolver::update(&directory, &tag)

@@ -18,7 +18,7 @@ use std::fmt::{self, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use model::{DnsEntry, Owner, is_domain_name};
+use model::{AttachmentId, DnsEntry, KernelNames, is_domain_name};
 
 /// The prefix that marks the id of a remote container. A real container id cannot begin with this character.
 const REMOTE_PREFIX: char = '@';
@@ -162,7 +162,7 @@ impl NetworkFile {
     /// Adds an attachment's line, or replaces it if it exists. Also stores the gateways and upstream servers that
     /// `entry` specifies.
     pub(crate) fn set(&mut self, entry: &DnsEntry) {
-        self.remove(&entry.owner, &entry.addresses);
+        self.remove(&entry.attachment, &entry.addresses);
         self.gateways.extend(&entry.servers);
         if let Some(forward) = &entry.forward {
             self.upstream_servers.clone_from(forward);
@@ -171,8 +171,8 @@ impl NetworkFile {
     }
 
     /// Replaces the IPv4 address in the entry of an attachment.
-    pub(crate) fn set_ipv4(&mut self, owner: &Owner, address: Ipv4Addr) {
-        let hash = owner.tag().endpoint;
+    pub(crate) fn set_ipv4(&mut self, attachment: &AttachmentId, address: Ipv4Addr) {
+        let hash = attachment.tag().endpoint;
         for line in self.local.iter_mut().filter(|line| endpoint_hash(line) == hash) {
             if let [id, _, rest] = line.splitn(3, ' ').collect::<Vec<_>>()[..] {
                 *line = format!("{id} {address} {rest}");
@@ -184,7 +184,7 @@ impl NetworkFile {
     /// gateways and upstream servers.
     pub(crate) fn contains(&self, entry: &DnsEntry) -> bool {
         let expected = local_line(entry);
-        let hash = entry.owner.tag().endpoint;
+        let hash = entry.attachment.tag().endpoint;
         // Compare only the start of the stored line, because further DNS names may follow the expected names. For
         // example, ADD stores a Nomad container's job name, but CHECK does not expect that name.
         let start = expected.strip_suffix(&hash).unwrap_or(&expected);
@@ -195,17 +195,17 @@ impl NetworkFile {
     }
 
     /// Whether an attachment has an entry.
-    pub(crate) fn has_attachment(&self, owner: &Owner) -> bool {
-        let hash = owner.tag().endpoint;
+    pub(crate) fn has_attachment(&self, attachment: &AttachmentId) -> bool {
+        let hash = attachment.tag().endpoint;
         self.local.iter().any(|line| endpoint_hash(line) == hash)
     }
 
-    /// Removes the line of the attachment `owner`.
+    /// Removes the line of `attachment`.
     ///
     /// Lines that were imported from podman's own `dnsname` plugin do not say which attachment they belong to. Such a
     /// line is removed if it has one of the container's `addresses`.
-    pub(crate) fn remove(&mut self, owner: &Owner, addresses: &[IpAddr]) {
-        let hash = owner.tag().endpoint;
+    pub(crate) fn remove(&mut self, attachment: &AttachmentId, addresses: &[IpAddr]) {
+        let hash = attachment.tag().endpoint;
         let has_address = |line: &str| {
             let address_fields = line.split(' ').skip(1).take(2);
             address_fields.filter_map(|ip| ip.parse().ok()).any(|ip| addresses.contains(&ip))
@@ -217,8 +217,8 @@ impl NetworkFile {
     }
 
     /// Removes the entries of all attachments except the `valid` ones.
-    pub(crate) fn retain(&mut self, valid: &[Owner]) {
-        let mut hashes: BTreeSet<String> = valid.iter().map(|owner| owner.tag().endpoint).collect();
+    pub(crate) fn retain(&mut self, valid: &[AttachmentId]) {
+        let mut hashes: BTreeSet<String> = valid.iter().map(|attachment| attachment.tag().endpoint).collect();
         if !valid.is_empty() {
             // Keep the lines that were imported from podman's `dnsname` plugin. Such a line does not say which
             // attachment it belongs to, so it may belong to one of the `valid` attachments.
@@ -258,9 +258,9 @@ fn endpoint_hash(line: &str) -> &str {
 /// Formats the line of a container on this host: `ID IPV4 IPV6 NAMES,HASH`. `HASH` is a hash of the container id and
 /// the interface name, by which DEL finds the line.
 fn local_line(entry: &DnsEntry) -> String {
-    let hash = entry.owner.tag().endpoint;
+    let hash = entry.attachment.tag().endpoint;
     let names: Vec<&str> = entry.names.iter().map(String::as_str).chain([hash.as_str()]).collect();
-    line(&entry.owner.container, &entry.addresses, &names)
+    line(&entry.attachment.container, &entry.addresses, &names)
 }
 
 /// Formats a container's line: `ID IPV4 IPV6 NAMES`.
@@ -294,7 +294,7 @@ mod tests {
 
     fn entry(container: &str, ifname: &str, addresses: &[&str]) -> DnsEntry {
         DnsEntry {
-            owner: Owner::new("web", container, ifname),
+            attachment: AttachmentId::new("web", container, ifname),
             names: vec!["db".into(), "db.dns.podman".into()],
             domain: Some("dns.podman".into()),
             addresses: addresses.iter().map(|ip| ip.parse().unwrap()).collect(),
@@ -321,10 +321,10 @@ mod tests {
         let mut file = NetworkFile::default();
         file.import_hosts_line("10.1.0.2 db");
         file.import_hosts_line("fd00::2 db");
-        let DnsEntry { owner, addresses, .. } = entry("c0ffee", "eth0", &["10.1.0.2", "fd00::2"]);
-        file.remove(&owner, &addresses[..1]);
+        let DnsEntry { attachment, addresses, .. } = entry("c0ffee", "eth0", &["10.1.0.2", "fd00::2"]);
+        file.remove(&attachment, &addresses[..1]);
         assert!(!file.is_unused());
-        file.remove(&owner, &addresses[1..]);
+        file.remove(&attachment, &addresses[1..]);
         assert!(file.is_unused());
     }
 
@@ -367,9 +367,9 @@ mod tests {
         file.set(&second);
         file.set(&second);
         assert!(file.contains(&first) && file.contains(&second) && file.to_string().lines().count() == 3, "{file}");
-        file.remove(&first.owner, &[]);
+        file.remove(&first.attachment, &[]);
         assert!(!file.contains(&first) && file.contains(&second), "{file}");
-        file.retain(&[first.owner]);
+        file.retain(&[first.attachment]);
         assert!(file.is_unused());
     }
 
@@ -381,11 +381,11 @@ mod tests {
         }
         assert_eq!(file.to_string(), "\n- 10.1.0.2  one,db,-\n- 10.1.0.3  two,-\n");
         assert_eq!(file.containers().next().unwrap().names, ["one", "db"]);
-        let owner = Owner::new("web", "c0ffee", "eth0");
-        file.retain(std::slice::from_ref(&owner));
-        file.remove(&owner, &[]);
+        let attachment = AttachmentId::new("web", "c0ffee", "eth0");
+        file.retain(std::slice::from_ref(&attachment));
+        file.remove(&attachment, &[]);
         assert_eq!(file.containers().count(), 2);
-        file.remove(&owner, &["10.1.0.3".parse().unwrap()]);
+        file.remove(&attachment, &["10.1.0.3".parse().unwrap()]);
         // Another container has got the address.
         file.set(&entry("beef", "eth0", &["10.1.0.2"]));
         assert_eq!(file.containers().count(), 1);

@@ -146,7 +146,7 @@ fn disconnect_stale_endpoint(runtime: &Runtime, network: &NetworkConfig, address
     // containers.
     if Locator::default().netns_state(&endpoint) != NetnsState::Deleted {
         let Some(info) = api::network(&network.metadata.id, api::TIMEOUT)? else { return Ok(()) };
-        if let Some(name) = info.container_name(&endpoint.container_id) {
+        if let Some(name) = info.container_name(&endpoint.id.container) {
             return Err(Error::config(format!("{address} belongs to the container {name}"))
                 .with_details("stop that container first, or request another address"));
         }

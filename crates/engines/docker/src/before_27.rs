@@ -11,7 +11,7 @@
 //!    its routes. The kernel resets these settings whenever an interface moves to another namespace.
 //!
 //! Docker calls a container's connection to a network an *endpoint*. cnm saves each endpoint as a `SavedResult`, whose
-//! `container_id` is the endpoint's id.
+//! container id is the endpoint's id.
 
 use std::io;
 use std::path::Path;
@@ -22,7 +22,7 @@ use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::Runtime;
 use linux::named_netns;
-use model::Owner;
+use model::AttachmentId;
 use networks::connect::attach::Connector;
 use networks::store::docker::START_TIMEOUT;
 use serde_json::Value;
@@ -42,7 +42,7 @@ const ENDPOINT_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) fn free_ifname(saved_results: &[SavedResult], netns: &str) -> String {
     let mut name = format!("cnm{IFNAME_SUFFIX}");
     let mut index = 0;
-    while saved_results.iter().any(|other| other.netns == netns && other.ifname == name) {
+    while saved_results.iter().any(|other| other.netns == netns && other.id.ifname == name) {
         index += 1;
         name = format!("cnm{index}{IFNAME_SUFFIX}");
     }
@@ -63,7 +63,7 @@ pub(crate) fn connect(
     network: &NetworkConfig,
     saved: &SavedResult,
 ) -> Result<Value, Error> {
-    let SavedResult { container_id, ifname, .. } = saved;
+    let AttachmentId { container: container_id, ifname, .. } = &saved.id;
     let prefix = ifname.strip_suffix(IFNAME_SUFFIX).ok_or_else(|| {
         Error::config(format!("the container's interface cannot have the name {ifname}")).with_details(
             "Docker before version 27 numbers the interfaces itself, so the name must end with 0, like eth0",
@@ -99,7 +99,7 @@ pub(crate) fn connect(
 /// Docker starts the container without waiting for this function. That works because moving the sockets is much faster
 /// than starting a container.
 pub(crate) fn move_dns_sockets(runtime: &Runtime, saved: &SavedResult) -> Result<(), Error> {
-    let SavedResult { network, container_id, ifname, netns, .. } = saved;
+    let SavedResult { id, netns, .. } = saved;
     let start = Instant::now();
     // Stop waiting if the saved result disappears: Docker deletes the endpoint of a container that cannot start.
     while start.elapsed() < START_TIMEOUT && runtime.cache.contains(saved) {
@@ -107,7 +107,7 @@ pub(crate) fn move_dns_sockets(runtime: &Runtime, saved: &SavedResult) -> Result
             Error::new(Code::InvalidNetns, format!("cannot wait for the network namespace {netns}: {error}"))
         })?;
         if is_created {
-            return Ok(resolver_client::move_sandbox(&Owner::new(network, container_id, ifname), netns)?);
+            return Ok(resolver_client::move_sandbox(id, netns)?);
         }
     }
     Ok(())
@@ -115,7 +115,7 @@ pub(crate) fn move_dns_sockets(runtime: &Runtime, saved: &SavedResult) -> Result
 
 /// Whether an attachment is still in its temporary namespace, which means that `Join` is running or was killed.
 pub(crate) fn is_unfinished(saved: &SavedResult) -> bool {
-    Path::new(&saved.netns) == named_netns::path(&temporary_name(&saved.container_id))
+    Path::new(&saved.netns) == named_netns::path(&temporary_name(&saved.id.container))
 }
 
 /// Removes the temporary namespace of an endpoint, if it exists.

@@ -93,7 +93,7 @@ pub(crate) fn disconnect_forgotten(
         return Ok(());
     }
     let is_unlisted =
-        |saved: &&SavedResult| info.container_name(&saved.container_id).is_none() && is_docker_endpoint(network, saved);
+        |saved: &&SavedResult| info.container_name(&saved.id.container).is_none() && is_docker_endpoint(network, saved);
     attached_to(saved_results, &network.name)
         .filter(is_unlisted)
         .try_for_each(|saved| disconnect(runtime, network, saved))
@@ -124,20 +124,21 @@ fn find_in_cache(
 
 /// Whether an attachment was created by Docker rather than by `cnm connect`.
 pub(crate) fn is_docker_endpoint(network: &NetworkConfig, saved: &SavedResult) -> bool {
-    docker_store::endpoint_path(&network.metadata.id, &saved.container_id).exists()
+    docker_store::endpoint_path(&network.metadata.id, &saved.id.container).exists()
 }
 
 /// Disconnects an endpoint for which Docker will not call the driver any more.
 pub(crate) fn disconnect(runtime: &Runtime, network: &NetworkConfig, saved: &SavedResult) -> Result<(), Error> {
     let _locks = (lock_network(&network.name, LockMode::Exclusive)?, lock(&saved.netns)?);
     // Another process may have disconnected the endpoint during the wait for the locks.
-    let is_same = |current: &SavedResult| current.network == saved.network && current.ifname == saved.ifname;
-    if let Some(current) = find_in_cache(runtime, &saved.container_id, is_same)? {
+    let is_same =
+        |current: &SavedResult| current.id.network == saved.id.network && current.id.ifname == saved.id.ifname;
+    if let Some(current) = find_in_cache(runtime, &saved.id.container, is_same)? {
         detach(runtime, &current)?;
     }
     // Delete the temporary namespace that `Join` uses with Docker before version 27.
-    before_27::remove_temporary_netns(&saved.container_id)?;
-    docker_store::delete(&docker_store::endpoint_path(&network.metadata.id, &saved.container_id))
+    before_27::remove_temporary_netns(&saved.id.container)?;
+    docker_store::delete(&docker_store::endpoint_path(&network.metadata.id, &saved.id.container))
 }
 
 /// Whether Docker's API confirms that the network does not exist. False if Docker does not respond.

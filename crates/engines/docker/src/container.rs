@@ -48,7 +48,7 @@ pub(crate) fn update_after_join(runtime: &Runtime, request: &EndpointRequest) ->
     let moved = before_27::move_dns_sockets(runtime, &saved);
     hand_over::wait_for_interface(runtime, &saved);
 
-    let is_selected = |saved: &SavedResult| saved.container_id == request.id;
+    let is_selected = |saved: &SavedResult| saved.id.container == request.id;
     update_attachments(runtime, &endpoint::read_network(runtime, request)?, is_selected, api::LONG_TIMEOUT).and(moved)
 }
 
@@ -110,7 +110,7 @@ fn update_attachment(
     network: &NetworkInfo,
     timeout: Duration,
 ) -> Result<(), Error> {
-    let Some(name) = network.container_name(&listed.container_id) else { return Ok(()) };
+    let Some(name) = network.container_name(&listed.id.container) else { return Ok(()) };
     let Some(container) = api::container(name, timeout)? else { return Ok(()) };
     match apply_container_info(runtime, listed, &container) {
         // Ignore the error if the container has already exited, because its interface may be gone.
@@ -126,9 +126,9 @@ fn apply_container_info(runtime: &Runtime, listed: &SavedResult, container: &Con
     // Keep Docker's request `DeleteEndpoint` from disconnecting the container during this update. Its handler takes the
     // same two locks. Lock the network as well as the network namespace, because the namespace cannot be locked if it
     // has already been deleted.
-    let _locks = (lock_network(&listed.network, LockMode::Shared)?, lock(&listed.netns)?);
+    let _locks = (lock_network(&listed.id.network, LockMode::Shared)?, lock(&listed.netns)?);
     // The container may have been disconnected while this process waited for the locks.
-    let Some(mut before) = find_saved_result(runtime, &listed.container_id)? else { return Ok(()) };
+    let Some(mut before) = find_saved_result(runtime, &listed.id.container)? else { return Ok(()) };
     let handed_over = hand_over::finish(runtime, &mut before);
     let mut saved = before.clone();
     copy_container_info(&mut saved, container);
@@ -137,7 +137,7 @@ fn apply_container_info(runtime: &Runtime, listed: &SavedResult, container: &Con
     // restart.
     let mut identity = Identity::new(&container.id, container.name.trim_start_matches('/'));
     identity.has_restart_policy = container.has_restart_policy();
-    let remembered = host_local::set_holder(&saved.network, saved.ips(), &identity);
+    let remembered = host_local::set_holder(&saved.id.network, saved.ips(), &identity);
     if saved == before {
         return handed_over.and(remembered);
     }
@@ -155,12 +155,12 @@ fn apply_container_info(runtime: &Runtime, listed: &SavedResult, container: &Con
 /// Adds the addresses from `docker run --link-local-ip` to the container's interface. Docker adds them, too, but an
 /// interface loses its IPv6 addresses if the driver must bring it down to rename it.
 fn add_link_local_addresses(saved: &SavedResult, container: &ContainerInfo) -> Result<(), Error> {
-    let endpoints = container.network_settings.networks.values().filter(|endpoint| endpoint.id == saved.container_id);
+    let endpoints = container.network_settings.networks.values().filter(|endpoint| endpoint.id == saved.id.container);
     let changes = endpoints.flat_map(|endpoint| &endpoint.requested.link_local).map(|address| {
         // The link-local subnets are 169.254.0.0/16 and fe80::/64.
         let net = IpNet::new_assert(*address, if address.is_ipv4() { 16 } else { 64 });
         let address = if address.is_ipv6() { Address::without_dad(net) } else { Address::with_dad(net) };
-        Change::AddAddress(LinkName::Name(saved.ifname.clone()), address)
+        Change::AddAddress(LinkName::Name(saved.id.ifname.clone()), address)
     });
     let changes: Vec<Change> = changes.collect();
     if changes.is_empty() {
@@ -182,7 +182,7 @@ pub(crate) fn copy_container_info(saved: &mut SavedResult, container: &Container
         .into();
 
     let settings = &container.network_settings;
-    let endpoints = settings.networks.values().filter(|endpoint| endpoint.id == saved.container_id);
+    let endpoints = settings.networks.values().filter(|endpoint| endpoint.id == saved.id.container);
     let names: Vec<&String> =
         endpoints.flat_map(|endpoint| endpoint.dns_names.iter().chain(&endpoint.aliases)).collect();
     let (cluster_ports, local_ports): (Vec<_>, Vec<_>) =
@@ -190,7 +190,7 @@ pub(crate) fn copy_container_info(saved: &mut SavedResult, container: &Container
 
     let capabilities = &mut saved.capabilities;
     capabilities.remove(STARTING_UNTIL);
-    capabilities.insert("aliases".into(), json!({&saved.network: names}));
+    capabilities.insert("aliases".into(), json!({&saved.id.network: names}));
     capabilities.insert(PORT_MAPPINGS.into(), json!(cluster_ports));
     // `local_ports` are the ports that cnm's routing mesh (`ingress`) cannot publish, such as UDP ports. Docker
     // publishes them itself, on this host only. They are saved only for `cnm graph` to show; no plugin receives them.

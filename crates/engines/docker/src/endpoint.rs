@@ -13,7 +13,7 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use cni_protocol::{Code, Error};
+use cni_protocol::{AttachmentId, Code, Error};
 use cni_runtime::cache::{Object, STARTING_UNTIL, SavedResult, unix_time};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::plugin_chain::detach;
@@ -92,7 +92,7 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
     // exclusively, so that no other container takes them in between.
     let mut connector = Connector::lock(runtime, &network.name, LockMode::Exclusive, netns)?;
     // `docker rm --link` makes all endpoints of a container leave and join again, without deleting them.
-    let earlier = connector.saved_results.iter().find(|saved| saved.container_id == request.id).cloned();
+    let earlier = connector.saved_results.iter().find(|saved| saved.id.container == request.id).cloned();
     if let Some(earlier) = earlier {
         connector.remove_stale(&earlier)?;
     }
@@ -106,9 +106,7 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
     };
     cni_protocol::validate_ifname(&ifname)?;
     let saved = SavedResult {
-        network: network.name.clone(),
-        container_id: request.id.clone(),
-        ifname,
+        id: AttachmentId::new(&network.name, &request.id, ifname),
         netns: netns.clone(),
         config: network.bytes.clone(),
         capabilities: Object::from_iter([
@@ -148,7 +146,7 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
 /// container's process. Earlier versions may omit the call, so `container::update_after_join` does the same work.
 pub(crate) fn finish_join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
     if let Some(listed) = find_saved_result(runtime, &request.id)?.filter(hand_over::is_pending) {
-        let _locks = (lock_network(&listed.network, LockMode::Shared)?, lock(&listed.netns)?);
+        let _locks = (lock_network(&listed.id.network, LockMode::Shared)?, lock(&listed.netns)?);
         // Another process may have changed the attachment during the wait for the locks.
         if let Some(mut saved) = find_saved_result(runtime, &request.id)? {
             hand_over::finish(runtime, &mut saved)?;

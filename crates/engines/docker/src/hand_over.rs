@@ -12,7 +12,7 @@ use std::path::Path;
 use std::slice;
 use std::time::Duration;
 
-use cni_protocol::{Code, Error};
+use cni_protocol::{AttachmentId, Code, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::Locator;
@@ -22,7 +22,7 @@ use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::Sandbox;
 use linux::named_netns;
 use model::errno::EBUSY;
-use model::{Change, Kernel, KernelError, Link, LinkName, Netns};
+use model::{Change, Kernel, KernelError, KernelNames, Link, LinkName, Netns};
 use networks::connect::attach::{Connector, order_gateways};
 use serde_json::{Value, json};
 use system::wait::wait_until;
@@ -45,7 +45,7 @@ pub(crate) fn free_ifname(saved_results: &[SavedResult], netns: &str) -> Result<
         let name = format!("{IFNAME_PREFIX}{number}");
         // An interface may still have the name that Docker has chosen.
         let is_promised =
-            saved_results.iter().any(|other| other.netns == netns && other.ifname == name && is_pending(other));
+            saved_results.iter().any(|other| other.netns == netns && other.id.ifname == name && is_pending(other));
         if !is_promised && !Sandbox::at(netns).has_interface(&name)? {
             return Ok(name);
         }
@@ -60,8 +60,8 @@ pub(crate) fn free_ifname(saved_results: &[SavedResult], netns: &str) -> Result<
 /// If any step fails. The completed steps are then undone.
 pub(crate) fn connect(connector: &Connector<'_>, network: &NetworkConfig, saved: &SavedResult) -> Result<Value, Error> {
     let others = connector.saved_results.iter().filter(|other| other.netns == saved.netns);
-    let other_names: Vec<&str> = others.map(|other| other.ifname.as_str()).collect();
-    let prefix = choose_prefix(&saved.ifname, &other_names);
+    let other_names: Vec<&str> = others.map(|other| other.id.ifname.as_str()).collect();
+    let prefix = choose_prefix(&saved.id.ifname, &other_names);
     connector.connect(network, saved, |_| move_to_host(saved, prefix))
 }
 
@@ -87,13 +87,13 @@ pub(crate) fn temporary_name(endpoint: &str) -> String {
 /// interface into the container, and give it a name that starts with `prefix`.
 pub(crate) fn move_to_host(saved: &SavedResult, prefix: &str) -> Result<Value, Error> {
     let mut kernel = Sandbox::at(&saved.netns).open()?;
-    let link = kernel.link(Netns::Sandbox, &LinkName::Name(saved.ifname.clone()))?;
+    let link = kernel.link(Netns::Sandbox, &LinkName::Name(saved.id.ifname.clone()))?;
     let link = link.ok_or_else(|| {
-        Error::internal(format!("the CNI plugins have not created the interface {}", saved.ifname))
+        Error::internal(format!("the CNI plugins have not created the interface {}", saved.id.ifname))
             .with_details("this is a bug in cnm, please report it")
     })?;
 
-    let name = temporary_name(&saved.container_id);
+    let name = temporary_name(&saved.id.container);
     kernel.move_link(Netns::Sandbox, link.index, &name)?;
     Ok(json!({"InterfaceName": {"SrcName": name, "DstPrefix": prefix}}))
 }
@@ -120,7 +120,7 @@ pub(crate) fn finish(runtime: &Runtime, saved: &mut SavedResult) -> Result<(), E
         return Ok(());
     }
     let Some(link) = find_interface(saved)? else { return Ok(()) };
-    if link.name != saved.ifname {
+    if link.name != saved.id.ifname {
         rename(saved, &link)?;
     }
 
@@ -138,7 +138,7 @@ pub(crate) fn finish(runtime: &Runtime, saved: &mut SavedResult) -> Result<(), E
 /// is Docker's last change.
 fn find_interface(saved: &SavedResult) -> Result<Option<Link>, Error> {
     let mut kernel = Sandbox::at(&saved.netns).open()?;
-    let Some(veth) = kernel.link(Netns::Host, &LinkName::Name(saved.owner().host_link()))? else {
+    let Some(veth) = kernel.link(Netns::Host, &LinkName::Name(saved.id.host_link()))? else {
         return Ok(None);
     };
     let link = kernel.link(Netns::Sandbox, &LinkName::Index(veth.parent))?;
@@ -148,7 +148,7 @@ fn find_interface(saved: &SavedResult) -> Result<Option<Link>, Error> {
 /// Gives the container's interface `link` the name in its attachment. The name that Docker has chosen stays as an
 /// altname, by which `docker stats` and `docker network disconnect` find the interface.
 fn rename(saved: &SavedResult, link: &Link) -> Result<(), Error> {
-    let SavedResult { netns, ifname, .. } = saved;
+    let SavedResult { netns, id: AttachmentId { ifname, .. }, .. } = saved;
     let mut kernel = Sandbox::at(netns).open()?;
     let mut apply =
         |changes: &[Change]| -> Result<(), KernelError> { kernel.apply(Netns::Sandbox, changes).into_iter().collect() };

@@ -57,7 +57,7 @@ fn a_container_has_the_names_and_ports_that_docker_reports() {
             },
         },
     });
-    let mut saved = SavedResult { network: "shop".into(), container_id: "2".into(), ..SavedResult::default() };
+    let mut saved = SavedResult { id: model::AttachmentId::new("shop", "2", ""), ..SavedResult::default() };
     container::copy_container_info(&mut saved, &super::parse(&container).unwrap());
     assert_eq!(cni_runtime::container::name(&saved), Some("web"));
     assert_eq!(cni_runtime::container::engine_id(&saved), Some("77f2a2"));

@@ -72,13 +72,13 @@ pub fn find_live_restore_risks(runtime: &Runtime) -> Result<Vec<Error>, Error> {
 fn examine_container(daemon: &api::DaemonInfo, endpoints: &[OldEndpoint<'_>]) -> Result<Option<Error>, Error> {
     let OldEndpoint { network, saved } = &endpoints[0];
     let Some(info) = api::network(&network.metadata.id, api::TIMEOUT)? else { return Ok(None) };
-    let Some(name) = info.container_name(&saved.container_id) else { return Ok(None) };
+    let Some(name) = info.container_name(&saved.id.container) else { return Ok(None) };
     let Some(container) = api::container(name, api::TIMEOUT)? else { return Ok(None) };
 
     // Docker knows none of a container's unnamed interfaces before a live restore, and one of them afterwards. It knows
     // all interfaces of a container that it has started before version 27.
     let interfaces = api::interfaces(&container.id)?;
-    let known_count = endpoints.iter().filter(|endpoint| interfaces.contains(&endpoint.saved.ifname)).count();
+    let known_count = endpoints.iter().filter(|endpoint| interfaces.contains(&endpoint.saved.id.ifname)).count();
     if known_count == endpoints.len() || (known_count == 0 && !daemon.live_restore_enabled) {
         return Ok(None);
     }

@@ -12,7 +12,7 @@ use cni_runtime::plugin_chain::{detach, parse_result};
 use cni_runtime::runtime::{Runtime, lock_network};
 use cni_runtime::sandbox::{Sandbox, lock};
 use linux::Linux;
-use model::{LockMode, Owner};
+use model::{AttachmentId, KernelNames, LockMode};
 use networks::connect::attach::Connector;
 use networks::engines::podman_copies::has_copy;
 use networks::ingress::has_ingress;
@@ -34,15 +34,18 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
     refuse_rootless_overlay(driver)?;
     let host_ifname = host_interface_name(request)?;
     let saved = build_saved_result(driver, netns, request)?;
-    let SavedResult { network: name, ifname, .. } = &saved;
+    let AttachmentId { network: name, ifname, .. } = &saved.id;
     let network = NetworkConfig::from_saved(&saved.config, &runtime.config_dir)?;
 
     let mut connector = Connector::lock_for(runtime, &saved)?;
     let sandbox = Sandbox::from_argument(netns)?;
     if sandbox.has_interface(ifname)? {
         let other_result =
-            connector.saved_results.iter().find(|other| other.ifname == *ifname && sandbox.is_at(&other.netns));
-        return Err(interface_exists_error(request, other_result.filter(|other| other.network != *name)));
+            connector.saved_results.iter().find(|other| other.id.ifname == *ifname && sandbox.is_at(&other.netns));
+        return Err(interface_exists_error(
+            request,
+            other_result.map(|other| &other.id.network).filter(|other| *other != name),
+        ));
     }
     // The interface does not exist, so a saved result for it is stale, for example after a crash of the host.
     if let Some(stale) = runtime.cache.read_again(&saved) {
@@ -82,14 +85,14 @@ fn append_host_search_domains(driver: Driver, search: &mut Vec<String>) {
 }
 
 /// Returns the error for an interface name that the container already uses. If the existing interface belongs to
-/// another network, `other_result` is the container's attachment to that network.
-fn interface_exists_error(request: &Request, other_result: Option<&SavedResult>) -> Error {
+/// another network, `other_network` is that network's name.
+fn interface_exists_error(request: &Request, other_network: Option<&String>) -> Error {
     let container = &request.container_name;
     let ifname = &request.network_options.interface_name;
-    let advice = match other_result {
+    let advice = match other_network {
         // After a failed `podman network connect`, podman still lists the container as connected. So the user must run
         // `podman network disconnect` before the other commands.
-        Some(SavedResult { network, .. }) => format!(
+        Some(network) => format!(
             "`cnm connect` has created {ifname}, so podman does not know that this interface name is taken; free \
              the name with these commands, then try again: \
              podman network disconnect {} {container} && \
@@ -122,8 +125,7 @@ fn host_interface_name(request: &Request) -> Result<Option<&str>, Error> {
 /// Adds `name` as an altname to the host's end of the veth pair. The primary name must stay, because the plugins find
 /// the link by that name.
 fn add_host_altname(saved: &SavedResult, result: &AddResult, name: &str) -> Result<(), Error> {
-    let SavedResult { network, container_id, ifname, .. } = saved;
-    let host_link = Owner::new(network, container_id, ifname).host_link();
+    let host_link = saved.id.host_link();
     if result.interfaces.iter().all(|link| link.name != host_link) {
         return Err(Error::config(format!(
             "option {HOST_INTERFACE_NAME}: containers of this network have no interface on the host"
@@ -151,10 +153,11 @@ pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: 
 ///
 /// An overlay with the option `ingress` normally keeps its links, because this host needs them to publish the ports of
 /// other hosts' containers.
-fn delete_unused_links(runtime: &Runtime, SavedResult { network, config, .. }: &SavedResult) -> Result<(), Error> {
+fn delete_unused_links(runtime: &Runtime, saved: &SavedResult) -> Result<(), Error> {
+    let network = &saved.id.network;
     // Keep the links of an `ingress` overlay only if `cnm repair` can delete them after `podman network rm`. To notice
     // that podman has removed a network, `cnm repair` needs cnm's saved copy of that network's configuration.
-    let keeps_links = has_copy(network) && has_ingress(&NetworkConfig::from_saved(config, &runtime.config_dir)?);
+    let keeps_links = has_copy(network) && has_ingress(&NetworkConfig::from_saved(&saved.config, &runtime.config_dir)?);
     if keeps_links || runtime.cache.has_attachment_to(network) {
         return Ok(());
     }
@@ -170,9 +173,7 @@ fn build_saved_result(driver: Driver, netns: &str, request: &Request) -> Result<
     cni_protocol::validate_container_id(container_id)?;
     cni_protocol::validate_ifname(&options.interface_name)?;
     Ok(SavedResult {
-        network: network.name.clone(),
-        container_id: container_id.clone(),
-        ifname: options.interface_name.clone(),
+        id: AttachmentId::new(&network.name, container_id, &options.interface_name),
         netns: netns.to_owned(),
         config: configuration(driver, network)?.to_bytes(),
         // Pass the container's name in `CNI_ARGS` as `K8S_POD_NAME`, as podman 4 does when it calls CNI plugins.

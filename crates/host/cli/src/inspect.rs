@@ -12,8 +12,8 @@ use cni_runtime::endpoint::{Locator, NetnsState};
 use cni_runtime::id::{hash, short_id};
 use cni_runtime::views::{AddressRange, StaticAddress};
 use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
-use model::Family;
 use model::interface::first_address;
+use model::{AttachmentId, Family};
 use networks::properties::{DEFAULT_IPAM, driver, has_family, ipam_driver, is_internal, scope};
 use serde_json::{Map, Value, json};
 
@@ -158,7 +158,7 @@ fn containers(endpoints: &[&SavedResult]) -> Value {
         let address = |family: Family| {
             endpoint.addresses().into_iter().find(|address| address.contains(':') == family.is_v6()).unwrap_or_default()
         };
-        containers.entry(container::engine_id(endpoint).unwrap_or(&endpoint.container_id)).or_insert_with(|| {
+        containers.entry(container::engine_id(endpoint).unwrap_or(&endpoint.id.container)).or_insert_with(|| {
             json!({
                 "Name": container::name_or_sandbox(endpoint),
                 "EndpointID": endpoint_id(endpoint),
@@ -174,7 +174,7 @@ fn containers(endpoints: &[&SavedResult]) -> Value {
 /// Returns the value for `EndpointID`. With Docker and Kubernetes, it is the attachment's `CNI_CONTAINERID`. With other
 /// runtimes, it is a hash of the network name, container id and interface name.
 fn endpoint_id(saved: &SavedResult) -> String {
-    let SavedResult { network, container_id, ifname, .. } = saved;
+    let AttachmentId { network, container: container_id, ifname } = &saved.id;
     // cnm's driver for Docker passes Docker's endpoint id as `CNI_CONTAINERID`, so return that id unchanged. To
     // recognise a Docker container, look for its container id in `CNI_ARGS` (`engine_id`). Kubernetes runtimes set the
     // same argument, so their pods are treated alike.
@@ -193,9 +193,9 @@ pub(crate) fn endpoints_json<'a>(saved_results: impl IntoIterator<Item = &'a Sav
 /// Returns the description of an attachment for `--json`.
 pub(crate) fn endpoint_json(locator: &Locator, saved: &SavedResult) -> Value {
     json!({
-        "network": saved.network,
-        "containerID": saved.container_id,
-        "ifname": saved.ifname,
+        "network": saved.id.network,
+        "containerID": saved.id.container,
+        "ifname": saved.id.ifname,
         "sandbox": saved.netns,
         "addresses": saved.addresses(),
         "alive": match locator.netns_state(saved) {

@@ -68,7 +68,7 @@ impl CacheContent {
     /// the real plugins. The runtime's copy counts as the duplicate. It is recognised by the plugin `multus` in its
     /// saved configuration.
     fn separate_delegated(mut self) -> Self {
-        let interface = |saved: &SavedResult| format!("{}:{}", saved.container_id, saved.ifname);
+        let interface = |saved: &SavedResult| format!("{}:{}", saved.id.container, saved.id.ifname);
         let mut seen = BTreeSet::new();
         let mut saved_twice = BTreeSet::new();
         for saved in &self.saved_results {
@@ -117,14 +117,14 @@ impl Cache {
         let prefix = format!("{network}-");
         let mut content = self.read_files(|name| name.starts_with(&prefix))?;
         // The file name alone is ambiguous: the prefix `web-` also matches the files of a network `web-2`.
-        content.saved_results.retain(|saved| saved.network == network);
+        content.saved_results.retain(|saved| saved.id.network == network);
         Ok(content.separate_delegated())
     }
 
     /// Reads the attachments of one container.
     pub fn read_container(&self, id: &str) -> Result<CacheContent, Error> {
         let mut content = self.read_files(|name| name.contains(id))?;
-        content.saved_results.retain(|saved| saved.container_id == id);
+        content.saved_results.retain(|saved| saved.id.container == id);
         Ok(content.separate_delegated())
     }
 
@@ -134,7 +134,7 @@ impl Cache {
     pub fn has_attachment_to(&self, network: &str) -> bool {
         let prefix = format!("{network}-");
         let is_attached = |file: PathBuf| match fs::read(file) {
-            Ok(bytes) => SavedResult::from_bytes(&bytes).is_ok_and(|saved| saved.network == network),
+            Ok(bytes) => SavedResult::from_bytes(&bytes).is_ok_and(|saved| saved.id.network == network),
             Err(error) => is_failed_read(&error),
         };
         self.result_directories().iter().any(|directory| match file::file_names(directory) {
@@ -282,7 +282,7 @@ impl Cache {
 /// Returns the name of an attachment's file. The three parts need no escaping, because valid network names, container
 /// ids and interface names contain no slash.
 fn file_name(saved: &SavedResult) -> String {
-    format!("{}-{}-{}", saved.network, saved.container_id, saved.ifname)
+    format!("{}-{}-{}", saved.id.network, saved.id.container, saved.id.ifname)
 }
 
 fn io_error(what: &str, error: &io::Error) -> Error {

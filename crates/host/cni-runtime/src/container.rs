@@ -55,8 +55,8 @@ pub fn name_or_sandbox(saved: &SavedResult) -> String {
 pub fn describe(saved: &SavedResult) -> String {
     let sandbox = short_name(&saved.netns);
     let is_named_netns = !sandbox.contains('/');
-    let fallback_name = if is_named_netns { sandbox } else { &saved.container_id };
-    format!("{} ({})", unique_name(saved).as_deref().unwrap_or(fallback_name), saved.ifname)
+    let fallback_name = if is_named_netns { sandbox } else { &saved.id.container };
+    format!("{} ({})", unique_name(saved).as_deref().unwrap_or(fallback_name), saved.id.ifname)
 }
 
 /// The MAC address of an attachment's interface, if its result has it.
@@ -66,7 +66,7 @@ pub fn mac(saved: &SavedResult) -> Option<&str> {
 
 /// Returns the ids that a user may type for an attachment's container.
 fn ids(saved: &SavedResult) -> impl Iterator<Item = &str> {
-    let id = saved.container_id.as_str();
+    let id = saved.id.container.as_str();
     // With ctr and nerdctl, `CNI_CONTAINERID` begins with the containerd namespace, as in `default-1f3870be…`. Accept
     // the id without that prefix, too.
     [id].into_iter().chain(id.split_once('-').map(|(_, hash)| hash)).chain(engine_id(saved))
@@ -97,7 +97,7 @@ pub fn find<'a>(saved_results: &'a [SavedResult], argument: &str) -> Result<Opti
     let candidates = if existing.is_empty() { deleted_or_unknown } else { existing };
 
     // A container has one attachment for each of its networks, so count the different ids and not the attachments.
-    let ids: BTreeSet<&str> = candidates.iter().map(|saved| engine_id(saved).unwrap_or(&saved.container_id)).collect();
+    let ids: BTreeSet<&str> = candidates.iter().map(|saved| engine_id(saved).unwrap_or(&saved.id.container)).collect();
     if ids.len() > 1 {
         let ids: Vec<&str> = ids.into_iter().collect();
         return Err(Error::new(Code::InvalidNetns, format!("several containers have {matched_by} {argument}"))
@@ -112,7 +112,12 @@ mod tests {
 
     fn saved_result(id: &str, name: &str, netns: &str) -> SavedResult {
         let args = vec![("K8S_POD_NAME".into(), name.into())];
-        SavedResult { container_id: id.into(), netns: netns.into(), args, ..SavedResult::default() }
+        SavedResult {
+            id: model::AttachmentId::new("", id, "eth0"),
+            netns: netns.into(),
+            args,
+            ..SavedResult::default()
+        }
     }
 
     #[test]
@@ -120,7 +125,7 @@ mod tests {
         let saved_results = ["ae8eb08d", "0b7c11f2"].map(|start| {
             let id = format!("{start}-e163-32a6-5efe-304938172ff4");
             let args = vec![("NOMAD_GROUP_NAME".into(), "web".into()), ("NOMAD_ALLOC_ID".into(), id.clone())];
-            SavedResult { args, ifname: "eth0".into(), ..saved_result(&id, "", "/gone") }
+            SavedResult { args, ..saved_result(&id, "", "/gone") }
         });
         for argument in ["ae8eb08d", "ae8e", "ae8eb08d-e1", "web-ae8eb08d"] {
             assert_eq!(find(&saved_results, argument).unwrap(), Some(&saved_results[0]), "{argument}");

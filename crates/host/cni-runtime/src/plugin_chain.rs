@@ -9,7 +9,8 @@ use std::path::Path;
 
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{
-    ALL_PROBLEMS, AddResult, Code, Command, Error, KEEP_NEXT_ADDRESS, STABLE_ADDRESSES, STRICT_PORTS, Version,
+    ALL_PROBLEMS, AddResult, AttachmentId, Code, Command, Error, KEEP_NEXT_ADDRESS, STABLE_ADDRESSES, STRICT_PORTS,
+    Version,
 };
 use linux::{Sandbox, SandboxError, named_netns};
 use plugin_process::delegate;
@@ -52,9 +53,9 @@ impl<'a> PluginChain<'a> {
             && matches!(Sandbox::open(&saved.netns), Err(SandboxError::NotANetns));
         let args: Vec<String> = saved.args.iter().map(|(key, value)| format!("{key}={value}")).collect();
         let variables = ContainerVariables {
-            container_id: saved.container_id.clone(),
+            container_id: saved.id.container.clone(),
             netns: if is_other_file { String::new() } else { saved.netns.clone() },
-            ifname: saved.ifname.clone(),
+            ifname: saved.id.ifname.clone(),
             args: args.join(";"),
         };
         Ok(Self { runtime, network, version: network.known_version()?, saved, variables })
@@ -282,14 +283,14 @@ pub fn detach(runtime: &Runtime, saved: &SavedResult) -> Result<(), Error> {
     if errors.is_empty() {
         return runtime.cache.remove(saved);
     }
-    let SavedResult { ifname, netns, network, .. } = saved;
+    let SavedResult { id: AttachmentId { network, ifname, .. }, netns, .. } = saved;
     let context = format!("{ifname} of {} is not completely disconnected from {network}", short_name(netns));
     Err(join_errors(&errors).context(context))
 }
 
 /// Returns the network configuration that was saved with an attachment, or else the network's current configuration.
 pub fn network_of(runtime: &Runtime, saved: &SavedResult) -> Result<NetworkConfig, Error> {
-    let SavedResult { network: name, config, .. } = saved;
+    let SavedResult { id: AttachmentId { network: name, .. }, config, .. } = saved;
     match NetworkConfig::from_saved(config, &runtime.config_dir) {
         Ok(network) if network.name == *name => return Ok(network),
         Err(error) if error.code == Code::Io => return Err(error),

@@ -76,7 +76,7 @@ pub fn repair(
     let mode = match (endpoint.netns_state, endpoint.link_state) {
         (NetnsState::Deleted, _) => return Err(Error::new(Code::InvalidNetns, "its network namespace was deleted")),
         (_, LinkState::Missing) => {
-            return Err(Error::new(Code::UnknownContainer, format!("its interface {} is missing", saved.ifname)));
+            return Err(Error::new(Code::UnknownContainer, format!("its interface {} is missing", saved.id.ifname)));
         }
         (_, LinkState::Leaving) => return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() }),
         // The container's end of the veth pair has left the namespace that ADD got in `CNI_NETNS`, and cnm cannot enter
@@ -100,7 +100,7 @@ pub fn repair(
     // If the container has renamed its interface, the plugins must not touch that interface. For a veth pair that cnm
     // has created, they can still check and repair the host's side. For any other renamed interface, skip the
     // container.
-    let is_renamed = endpoint.interface_name()?.is_some_and(|name| name != saved.ifname);
+    let is_renamed = endpoint.interface_name()?.is_some_and(|name| name != saved.id.ifname);
     let is_host_only = is_renamed || mode == RepairMode::HostOnly;
     // `endpoint.link` is in the host's namespace only for a veth pair. `Marked` means that cnm manages the link.
     let is_cnm_veth = endpoint.link_state == LinkState::Marked && matches!(endpoint.link, Some((Netns::Host, _)));
@@ -230,7 +230,7 @@ impl ChainRepair<'_> {
                     // Take the endpoint's lock before the first REPAIR. A concurrent DEL then waits for the repair, and
                     // afterwards removes what the repair has restored. But a DEL may have finished before the lock was
                     // taken. `is_unchanged` detects that, and the repair then stops.
-                    lock = Some(lock_endpoint(&saved.owner())?);
+                    lock = Some(lock_endpoint(&saved.id)?);
                     if !is_unchanged()? {
                         return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
                     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use cni_runtime::cache::SavedResult;
 use linux::{HostChange, HostMonitor, Linux};
-use model::{Kernel, Link, LinkKind, LinkName, Netns, Owner, OwnerTag, leaving_group};
+use model::{Kernel, Link, LinkKind, LinkName, Netns, OwnerTag, attachment_of_alias, leaving_group, network_of_alias};
 use netfilter::{FirewallChange, FirewallDamage, FirewallMonitor, SandboxChange, SandboxMonitor};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -178,7 +178,7 @@ impl EventSummary {
         let event_kind = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
         // DEL moves a link to the link group `leaving_group` before it deletes the link.
         let is_being_removed =
-            Owner::of_alias(&link.alias).is_some_and(|owner| link.group == leaving_group(&owner.network));
+            attachment_of_alias(&link.alias).is_some_and(|attachment| link.group == leaving_group(&attachment.network));
         self.links.retain(|known| known.index != link.index);
         if !is_being_removed {
             self.links.push(link);
@@ -199,13 +199,13 @@ fn is_cnm_program(name: &str) -> bool {
 pub(super) fn needs_link(saved: &SavedResult, link: &Link) -> bool {
     // An `OwnerTag` in the alias shows that a link belongs to one container, so such a link is not shared.
     saved.interfaces().any(|interface| interface.name == link.name && !interface.is_in_sandbox)
-        || (OwnerTag::read(&link.alias).is_none() && is_link_of_network(&saved.network, &saved.config, link))
+        || (OwnerTag::read(&link.alias).is_none() && is_link_of_network(&saved.id.network, &saved.config, link))
 }
 
 /// Whether `link` belongs to a network. It does if its alias shows that cnm has created it for that network, or if its
 /// name appears as a string in the network's JSON `configuration`.
 pub(super) fn is_link_of_network(network: &str, configuration: &[u8], link: &Link) -> bool {
-    Owner::network_of_alias(&link.alias) == Some(network)
+    network_of_alias(&link.alias) == Some(network)
         || String::from_utf8_lossy(configuration).contains(&format!("\"{}\"", link.name))
 }
 

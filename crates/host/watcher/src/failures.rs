@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use cni_protocol::Error;
-use model::Owner;
+use model::AttachmentId;
 use system::log;
 
 /// The pause before the first retry of a failed repair. The pause doubles each time that a retry fails.
@@ -18,7 +18,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum RepairTarget {
     /// One container's attachment to a network.
-    Endpoint(Owner),
+    Endpoint(AttachmentId),
     /// An overlay whose links and rules this host needs even if none of its containers is in the overlay. An example is
     /// an overlay with the option `ingress`, whose ports are published on every host.
     Ingress { network: String },

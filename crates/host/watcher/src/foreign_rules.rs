@@ -28,9 +28,9 @@ const PLUGINS_WITH_CHAINS: [&str; 3] = ["bridge", "portmap", "ptp"];
 /// That is the case if the container's network uses `bridge`, `portmap` or `ptp`, and the installed binary of that
 /// plugin is from another project. If the network's configuration cannot be found, all three plugins are checked.
 pub(super) fn may_belong_to_other_plugin(runtime: &Runtime, rule_owner: &RuleOwnerId) -> Result<bool, Error> {
-    let RuleOwnerId::Container(owner) = rule_owner else { return Ok(false) };
+    let RuleOwnerId::Container(attachment) = rule_owner else { return Ok(false) };
     let mut plugin_names = PLUGINS_WITH_CHAINS.to_vec();
-    if let Ok(network) = store::network(runtime, &owner.network) {
+    if let Ok(network) = store::network(runtime, &attachment.network) {
         plugin_names.retain(|name| network.has_plugin(PluginKind::from_name(name)));
     }
     for name in plugin_names {

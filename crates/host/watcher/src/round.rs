@@ -19,7 +19,7 @@ use cni_runtime::container;
 use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
 use cni_runtime::repair::RepairMode;
 use cni_runtime::runtime::Runtime;
-use model::Owner;
+use model::AttachmentId;
 use netfilter::HostFirewall;
 use system::log;
 
@@ -35,7 +35,7 @@ const MAX_NAMES_IN_LOG: usize = 5;
 
 /// The attachments that the previous round saw, each with the time at which its CNI result was saved. The next round
 /// uses them to recognise new and reconnected containers.
-pub(super) type KnownAttachments = HashSet<(Owner, Option<SystemTime>)>;
+pub(super) type KnownAttachments = HashSet<(AttachmentId, Option<SystemTime>)>;
 
 /// The inputs of one round of checks and repairs.
 pub(super) struct Round<'a> {
@@ -79,13 +79,13 @@ impl Round<'_> {
         let (mut selected, mut unchecked) = self.select_attachments(known_attachments);
         let samples =
             if self.summary.scope == CheckScope::Sample { self.choose_samples(&unchecked) } else { HashSet::new() };
-        selected.extend(unchecked.extract_if(.., |saved| samples.contains(&saved.owner())));
+        selected.extend(unchecked.extract_if(.., |saved| samples.contains(&saved.id)));
         let (mut repaired, damaged_networks) = self.repair(&selected);
 
         // A round that takes samples has so far skipped most containers. Check the skipped containers of each network
         // in which damage was found, because they may have the same damage.
         let has_sampled = !samples.is_empty();
-        unchecked.retain(|saved| has_sampled && damaged_networks.contains(&saved.network));
+        unchecked.retain(|saved| has_sampled && damaged_networks.contains(&saved.id.network));
         let (also_repaired, _) = self.repair(&unchecked);
         repaired.extend(also_repaired);
         repaired
@@ -152,12 +152,12 @@ impl Round<'_> {
         // A container that an earlier round could not list may have any damage.
         let checks_all = self.summary.scope == CheckScope::All || self.failures.contains(&RepairTarget::SavedResults);
         let mut saved_results = self.read_saved_results();
-        saved_results.retain(|saved| self.is_watched(&saved.network));
+        saved_results.retain(|saved| self.is_watched(&saved.id.network));
         let locator = Locator::default();
         let previous_attachments = std::mem::take(known_attachments);
         let EventSummary { links, sandboxes, has_new_results, .. } = &self.summary;
         for saved in saved_results {
-            let target = RepairTarget::Endpoint(saved.owner());
+            let target = RepairTarget::Endpoint(saved.id.clone());
             let endpoint = match locator.try_locate(&saved) {
                 Ok(endpoint) => endpoint,
                 Err(error) => {
@@ -175,7 +175,7 @@ impl Round<'_> {
                 continue;
             }
 
-            let version = (saved.owner(), self.runtime.cache.saved_at(&saved));
+            let version = (saved.id.clone(), self.runtime.cache.saved_at(&saved));
             let is_selected = checks_all
                 || self.failures.is_due(&target)
                 || (*has_new_results && !previous_attachments.contains(&version))
@@ -196,18 +196,18 @@ impl Round<'_> {
     ///
     /// Attachments without a failed repair are preferred. Among them, attachments with published ports are preferred,
     /// because they need the most firewall rules.
-    fn choose_samples(&self, saved_results: &[SavedResult]) -> HashSet<Owner> {
+    fn choose_samples(&self, saved_results: &[SavedResult]) -> HashSet<AttachmentId> {
         let mut candidates = Vec::from_iter(saved_results);
         candidates.sort_by_cached_key(|saved| {
             let has_ports = !saved.port_mappings().is_empty();
-            let has_no_failed_repair = !self.failures.contains(&RepairTarget::Endpoint(saved.owner()));
+            let has_no_failed_repair = !self.failures.contains(&RepairTarget::Endpoint(saved.id.clone()));
             (has_no_failed_repair, has_ports, saved.capabilities.len())
         });
         // Keep the best attachment for each pair of network and configuration. `candidates` is sorted from worst to
         // best, and a later entry overwrites an earlier entry with the same key.
         let samples: HashMap<_, _> =
-            candidates.into_iter().map(|saved| ((&saved.network, &saved.config), saved)).collect();
-        samples.into_values().map(SavedResult::owner).collect()
+            candidates.into_iter().map(|saved| ((&saved.id.network, &saved.config), saved)).collect();
+        samples.into_values().map(|saved| saved.id.clone()).collect()
     }
 
     /// Checks and repairs the attachments, and records the failures.
@@ -221,8 +221,8 @@ impl Round<'_> {
         let mut repaired = Vec::new();
         let mut damaged_networks = BTreeSet::new();
         for (saved, outcome) in saved_results.iter().zip(outcomes) {
-            let target = RepairTarget::Endpoint(saved.owner());
-            let network = &saved.network;
+            let target = RepairTarget::Endpoint(saved.id.clone());
+            let network = &saved.id.network;
             let name = describe(saved);
             let has_failed_before = self.failures.contains(&target);
             let is_expected = |error: &Error| self.is_expected(error) || is_interface_away(saved, error);
@@ -362,7 +362,7 @@ impl Round<'_> {
     /// Logs one line that summarises the repairs of this round.
     fn log_repairs(&self, repaired: &[RepairedAttachment]) {
         let Some(first_repair) = repaired.first() else { return };
-        let networks: BTreeSet<&str> = repaired.iter().map(|saved| saved.network.as_str()).collect();
+        let networks: BTreeSet<&str> = repaired.iter().map(|attachment| attachment.network.as_str()).collect();
         let mut names = system::message::short_list(&networks, MAX_NAMES_IN_LOG);
         if networks.len() > MAX_NAMES_IN_LOG {
             names += " networks";
@@ -379,10 +379,10 @@ impl Round<'_> {
 /// Whether a plugin's error says that the container's interface is not in its sandbox. That is normal for a moment
 /// while Docker connects or disconnects a container, because the interface passes through the host.
 fn is_interface_away(saved: &SavedResult, error: &Error) -> bool {
-    error.msg.contains(&format!("interface {} in the sandbox is missing", saved.ifname))
+    error.msg.contains(&format!("interface {} in the sandbox is missing", saved.id.ifname))
 }
 
 /// Describes an attachment for the log, like `web (eth0) in network shop`.
 fn describe(saved: &SavedResult) -> String {
-    format!("{} in network {}", container::describe(saved), saved.network)
+    format!("{} in network {}", container::describe(saved), saved.id.network)
 }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use model::{
-    Backend, Firewall, Hairpin, Intent, KernelError, Mac, Owner, PluginRules, Protocol, Publication, PublishedPort,
-    SetMark,
+    AttachmentId, Backend, Firewall, Hairpin, Intent, KernelError, Mac, PluginRules, Protocol, Publication,
+    PublishedPort, SetMark,
 };
 use netfilter::HostFirewall;
 use nix::sched::{CloneFlags, unshare};
@@ -32,12 +32,12 @@ fn among_networks(others: u32) -> Result<(), KernelError> {
     let mut firewall = HostFirewall::new(linux::is_own_address);
     let before = kernel_memory();
     for number in 0..others {
-        firewall.install(&owner(number), &masquerades(number))?;
+        firewall.install(&attachment(number), &masquerades(number))?;
     }
     let title = format!("{others} networks, {} KiB of the kernel's memory", kernel_memory().saturating_sub(before));
     heading(&title, &["install", "close", "remove", "close", "shared", "close"]);
-    let me = Owner::new("mine", "c1", "eth0");
-    let first = Owner::new("mine", "c0", "eth0");
+    let me = AttachmentId::new("mine", "c1", "eth0");
+    let first = AttachmentId::new("mine", "c0", "eth0");
     let v4 = &masquerades(others)[..1];
     let mut all = masquerades(others);
     all.push(Intent::Isolate { device: format!("br{others}"), internal: true, isolated: false });
@@ -59,7 +59,7 @@ fn among_networks(others: u32) -> Result<(), KernelError> {
         firewall.remove_shared("mine")?;
     }
     for number in 0..others {
-        firewall.remove_shared(&owner(number).network)?;
+        firewall.remove_shared(&attachment(number).network)?;
     }
     Ok(())
 }
@@ -72,7 +72,7 @@ fn among_endpoints(others: u32) -> Result<(), KernelError> {
         mac: Mac([2, 0, 0, 0, (number >> 8) as u8, number as u8]),
     };
     let before = kernel_memory();
-    let endpoint = |number: u32| Owner::new("net0", format!("other{number}"), "eth0");
+    let endpoint = |number: u32| AttachmentId::new("net0", format!("other{number}"), "eth0");
     for number in 0..others {
         let mut intents = masquerades(0);
         intents.push(spoof(number));
@@ -80,7 +80,7 @@ fn among_endpoints(others: u32) -> Result<(), KernelError> {
     }
     let title = format!("{others} endpoints, {} KiB of the kernel's memory", kernel_memory().saturating_sub(before));
     heading(&title, &["install", "close", "remove", "close"]);
-    let me = Owner::new("net0", "c1", "eth0");
+    let me = AttachmentId::new("net0", "c1", "eth0");
     let mut all = masquerades(0);
     for (what, rounds) in [("dual stack", 400), ("dual stack and address check", 40)] {
         let mut columns = Columns::default();
@@ -114,15 +114,15 @@ fn among_ports(others: u16) -> Result<(), KernelError> {
     };
     let mut firewall = HostFirewall::new(linux::is_own_address);
     let before = kernel_memory();
-    let other = |number: u16| Owner::new("net0", format!("other{number}"), "eth0");
+    let other = |number: u16| AttachmentId::new("net0", format!("other{number}"), "eth0");
     for number in 0..others {
         firewall.install(&other(number), &[publish(number, Protocol::Tcp)])?;
     }
     let title =
         format!("{others} published ports, {} KiB of the kernel's memory", kernel_memory().saturating_sub(before));
     heading(&title, &["install", "close", "remove", "close", "nothing", "close"]);
-    let me = Owner::new("net0", "c1", "eth0");
-    let without_ports = Owner::new("net0", "c2", "eth0");
+    let me = AttachmentId::new("net0", "c1", "eth0");
+    let without_ports = AttachmentId::new("net0", "c2", "eth0");
     for (what, protocol) in [("one more, TCP", Protocol::Tcp), ("one more, UDP", Protocol::Udp)] {
         let mut columns = Columns::default();
         for _ in 0..60 {
@@ -135,8 +135,8 @@ fn among_ports(others: u16) -> Result<(), KernelError> {
     firewall.remove_invalid(PluginRules::Portmap, "net0", &[])
 }
 
-fn owner(number: u32) -> Owner {
-    Owner::new(format!("net{number}"), "other", "eth0")
+fn attachment(number: u32) -> AttachmentId {
+    AttachmentId::new(format!("net{number}"), "other", "eth0")
 }
 
 fn masquerades(network: u32) -> Vec<Intent> {

@@ -15,7 +15,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use model::{KernelError, LockMode, Owner, network_group};
+use model::{AttachmentId, KernelError, KernelNames, LockMode, network_group};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use nix::sys::signal::{SaFlags, SigAction, SigEvent, SigHandler, SigSet, SigevNotify, Signal, sigaction};
@@ -184,9 +184,12 @@ pub fn lock_zone_member(name: &str) -> Result<File, KernelError> {
 ///
 /// # Errors
 /// If another process holds the lock for more than 30 seconds.
-pub fn lock_endpoint(owner: &Owner) -> Result<File, KernelError> {
+pub fn lock_endpoint(attachment: &AttachmentId) -> Result<File, KernelError> {
     // The name of the host-side veth identifies the endpoint. Its hash selects the byte to lock.
-    open_and_lock(HOST_LOCK, Lock::Byte(byte_offset(network_group(&owner.host_link()).into()), LockMode::Exclusive))
+    open_and_lock(
+        HOST_LOCK,
+        Lock::Byte(byte_offset(network_group(&attachment.host_link()).into()), LockMode::Exclusive),
+    )
 }
 
 /// Takes an exclusive flock(2) on a file. It is released when the file is closed.

@@ -12,7 +12,7 @@ use cnm_kubernetes::settings::Settings;
 use cnm_kubernetes::{files, network_file};
 use cnm_tests::{Host, Lan, eventually};
 use futures_util::FutureExt;
-use model::Problem;
+use model::{KernelNames, Problem};
 use pod_routes::{Node, Nodes, Update};
 use serde_json::{Value, json};
 
@@ -310,7 +310,7 @@ fn a_first_file_that_delegates_to_cnm_is_a_fault_only_if_its_pods_get_something_
     node.host.write_file("/var/lib/cni/results/multus-pod-eth0", saved.to_string());
     assert_unready(&node.run_round(), "new pods get the network of");
 
-    let veth = model::Owner::new(pod_routes::NETWORK, "pod", "eth0").host_link();
+    let veth = model::AttachmentId::new(pod_routes::NETWORK, "pod", "eth0").host_link();
     node.host.run(&format!("ip link add {veth} type veth peer name eth0 netns pod"));
     assert_eq!(node.run_round(), []);
 }

@@ -8,7 +8,7 @@
 
 use ipnet::IpNet;
 use linux::Linux;
-use model::{Change, HostLock, Intent, Kernel, Link, LinkName, LockMode, Owner};
+use model::{AttachmentId, Change, HostLock, Intent, Kernel, Link, LinkName, LockMode};
 
 use crate::device::{self, OWNER, VXLAN_DEVICE, WIREGUARD_DEVICE};
 use crate::pod_subnets::common_supernet;
@@ -54,13 +54,12 @@ pub(crate) fn aggregate(pod_cidrs: impl Iterator<Item = IpNet>) -> Vec<IpNet> {
 ///
 /// Returns the number of changes for the metrics: 1 if the rules had to be written, and 0 otherwise.
 pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) -> anyhow::Result<usize> {
-    // An `Owner` labels rules with a network, a container and an interface. These rules belong to no container, so only
-    // the network is set, to the pseudo name `OWNER`.
-    let owner = Owner::new(OWNER, "", "");
+    // These rules belong to no container, so only the network is set, to the pseudo name `OWNER`.
+    let attachment = AttachmentId::new(OWNER, "", "");
     let intents = Vec::from_iter(subnets.iter().copied().map(Intent::AcceptRouted));
     let mut alias = format!("{ALIAS_PREFIX}{}", Vec::from_iter(subnets.iter().map(IpNet::to_string)).join(" "));
     alias.truncate(MAX_ALIAS_BYTES);
-    if tunnel.alias == alias && kernel.firewall().compare(&owner, &intents)?.is_empty() {
+    if tunnel.alias == alias && kernel.firewall().compare(&attachment, &intents)?.is_empty() {
         return Ok(0);
     }
 
@@ -68,7 +67,7 @@ pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) 
     if tunnel.alias != alias {
         lock.kernel().firewall().remove_shared(OWNER)?;
     }
-    let installed = lock.kernel().firewall().install(&owner, &intents);
+    let installed = lock.kernel().firewall().install(&attachment, &intents);
     drop(lock);
     // Store the subnets even if `install` has failed, because some of their rules may exist.
     device::apply(kernel, &[Change::Alias(LinkName::Index(tunnel.index), alias)])?;

@@ -7,6 +7,7 @@
 
 pub mod address;
 mod args;
+mod attachment_id;
 mod convert;
 mod env;
 mod error;
@@ -22,9 +23,10 @@ mod version;
 mod version_check;
 
 pub use args::CniArgs;
+pub use attachment_id::AttachmentId;
 pub use error::{Code, Error};
 pub use names::{validate_container_id, validate_ifname, validate_network_name};
-pub use plugin::{Attachment, COMMON_KEYS, Command, Plugin, REPAIR, Request};
+pub use plugin::{COMMON_KEYS, Command, Plugin, REPAIR, Request};
 pub use protocol::{
     ALL_PROBLEMS, HOST_ONLY, KEEP_NEXT_ADDRESS, MAX_INPUT, OWN_IPAM_ONLY, OWN_VERSION, REFERENCE_VERSION, Reply,
     STABLE_ADDRESSES, STRICT_PORTS, respond,

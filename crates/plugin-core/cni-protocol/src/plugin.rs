@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::json::Json;
-use crate::{AddResult, Code, Error, Version};
+use crate::{AddResult, AttachmentId, Code, Error, Version};
 
 /// The value of `CNI_COMMAND` with which `cnm repair` calls [`Plugin::repair`].
 ///
@@ -56,15 +56,6 @@ impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
-}
-
-/// A container's interface in a network: an entry of `cni.dev/valid-attachments`.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Attachment {
-    /// The container's id (`containerID`).
-    pub container_id: String,
-    /// The interface name in the container (`ifname`).
-    pub ifname: String,
 }
 
 /// A call with valid environment variables and a valid configuration.
@@ -167,7 +158,7 @@ pub trait Plugin {
     ///
     /// # Errors
     /// Lists everything that could not be removed.
-    fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error>;
+    fn gc(&self, request: &Request, valid: &[AttachmentId]) -> Result<(), Error>;
 
     /// STATUS: checks whether the plugin can attach containers now.
     ///

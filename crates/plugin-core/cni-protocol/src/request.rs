@@ -8,9 +8,15 @@ use std::net::IpAddr;
 use crate::address::parse_ip_or_cidr;
 use crate::json::{Json, Node};
 use crate::protocol::{ALL_PROBLEMS, HOST_ONLY, OWN_IPAM_ONLY};
-use crate::{AddResult, Attachment, CniArgs, Code, Command, Dns, Error, Request};
+use crate::{AddResult, AttachmentId, CniArgs, Code, Command, Dns, Error, Request};
 
 impl Request {
+    /// Returns the attachment for which the plugin was called. For GC and STATUS, only its network is set.
+    #[must_use]
+    pub fn attachment(&self) -> AttachmentId {
+        AttachmentId::new(&self.network, &self.container_id, &self.ifname)
+    }
+
     /// Returns the configuration as a [`Node`], to read its keys.
     #[must_use]
     pub fn conf(&self) -> Node<'_> {
@@ -158,7 +164,7 @@ impl Request {
     /// # Errors
     /// `Code::Decoding` or `Code::InvalidConfig` if any entry is invalid. Skipping the entry would make GC remove an
     /// attachment that is in use.
-    pub fn valid_attachments(&self) -> Result<Vec<Attachment>, Error> {
+    pub fn valid_attachments(&self) -> Result<Vec<AttachmentId>, Error> {
         let root = self.conf();
         let entries = match root.get("cni.dev/valid-attachments")? {
             Some(list) => list.as_list()?,
@@ -167,10 +173,11 @@ impl Request {
         entries
             .iter()
             .map(|entry| {
-                Ok(Attachment {
-                    container_id: entry.required_text("containerID")?.to_owned(),
-                    ifname: entry.required_text("ifname")?.to_owned(),
-                })
+                Ok(AttachmentId::new(
+                    &self.network,
+                    entry.required_text("containerID")?,
+                    entry.required_text("ifname")?,
+                ))
             })
             .collect()
     }

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::io;
 
 use cni_protocol::{
-    AddResult, Attachment, Code, Command, Error, Interface, Plugin, REPAIR, Reply, Request, Version, respond,
+    AddResult, AttachmentId, Code, Command, Error, Interface, Plugin, REPAIR, Reply, Request, Version, respond,
 };
 use proptest::prelude::*;
 
@@ -64,8 +64,8 @@ impl Plugin for Fake {
         self.record(request, "")
     }
 
-    fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {
-        let valid: Vec<String> = valid.iter().map(|one| format!(" {}:{}", one.container_id, one.ifname)).collect();
+    fn gc(&self, request: &Request, valid: &[AttachmentId]) -> Result<(), Error> {
+        let valid: Vec<String> = valid.iter().map(|one| format!(" {}:{}", one.container, one.ifname)).collect();
         self.record(request, &valid.concat())
     }
 

@@ -3,21 +3,21 @@
 //!
 //! Commands such as `cnm network rm` and `cnm prune` need the list to see whether a network is in use.
 //!
-//! ADD writes the network name, container id and interface name (an `Owner`) into the alias of each endpoint's link.
-//! For a veth pair, that link is the end on the host. Other links, such as a macvlan, exist only in the container's
-//! network namespace. So this module searches both the host and the other namespaces.
+//! ADD writes the `AttachmentId` into the alias of each endpoint's link. For a veth pair, that link is the end on the
+//! host. Other links, such as a macvlan, exist only in the container's network namespace. So this module searches both
+//! the host and the other namespaces.
 
 use std::collections::HashSet;
 
 use cni_protocol::{Code, Error};
-use model::{Kernel, Link, LinkKind, Owner, SearchResult, network_group};
+use model::{AttachmentId, Kernel, KernelNames, Link, LinkKind, SearchResult, attachment_of_alias, network_group};
 
 /// Returns the container interfaces (endpoints) that are connected to `network`, or to any network if it is `None`.
 /// Omits an endpoint whose network namespace has been deleted.
 ///
 /// Endpoints are recognised by the aliases of their links. This also finds an endpoint whose ADD is still running: by
 /// the time ADD gives a link an address, it has set the alias.
-pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Result<Vec<Owner>, Error> {
+pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Result<Vec<AttachmentId>, Error> {
     // ADD puts each endpoint's link into a link group whose number is derived from the network's name.
     let group = network.map(network_group);
     let is_selected = |link: &Link| group.is_none_or(|group| link.group == group);
@@ -36,7 +36,8 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
         // creates on such a host: host-side veths, and the ifb devices of the plugin `bandwidth`.
         if is_selected(&other.link)
             && other.link.kind != LinkKind::Ifb
-            && Owner::of_alias(&other.link.alias).is_some_and(|owner| owner.host_link() != other.link.name)
+            && attachment_of_alias(&other.link.alias)
+                .is_some_and(|attachment| attachment.host_link() != other.link.name)
         {
             in_sandboxes.push(other.link.clone());
         }
@@ -50,8 +51,14 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
     // Keep only the host-side veths whose peer is in an existing namespace.
     links.retain(|link| link.parent_netns.is_some_and(|netns| existing_netns_ids.contains(&netns)));
     links.append(&mut in_sandboxes);
-    // Read the `Owner` from each link's alias. Ignore a link that is not in its network's link group: DEL moves a link
-    // to another group when it begins to remove the link.
-    let owner = |link: &Link| Owner::of_alias(&link.alias).filter(|owner| link.group == network_group(&owner.network));
-    Ok(links.iter().filter_map(owner).filter(|owner| network.is_none_or(|name| owner.network == name)).collect())
+    // Read the `AttachmentId` from each link's alias. Ignore a link that is not in its network's link group: DEL moves
+    // a link to another group when it begins to remove the link.
+    let attachment = |link: &Link| {
+        attachment_of_alias(&link.alias).filter(|attachment| link.group == network_group(&attachment.network))
+    };
+    Ok(links
+        .iter()
+        .filter_map(attachment)
+        .filter(|attachment| network.is_none_or(|name| attachment.network == name))
+        .collect())
 }

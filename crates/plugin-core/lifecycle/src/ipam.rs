@@ -1,6 +1,6 @@
 //! The interface through which ADD, DEL and the other CNI commands call an IPAM plugin.
 
-use cni_protocol::{AddResult, Attachment, Error};
+use cni_protocol::{AddResult, AttachmentId, Error};
 
 /// An IPAM plugin, bound to the current CNI request. Each method calls the plugin, and returns the plugin's error.
 pub trait Ipam {
@@ -21,7 +21,7 @@ pub trait Ipam {
     /// Checks whether the addresses are still reserved.
     fn check(&self) -> Result<(), Error>;
     /// Releases the addresses of all attachments that are not `valid`.
-    fn gc(&self, valid: &[Attachment]) -> Result<(), Error>;
+    fn gc(&self, valid: &[AttachmentId]) -> Result<(), Error>;
     /// Checks that the plugin can assign at least one more address.
     fn status(&self) -> Result<(), Error>;
 }

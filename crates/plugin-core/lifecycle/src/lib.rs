@@ -8,7 +8,6 @@
 //! - A *driver* is a plugin that creates the container's interface, such as `bridge`.
 //! - A *sandbox* is a container's network namespace.
 //! - An *endpoint* is the container's interface in one network.
-//! - An *owner* identifies an endpoint by network name, container id and interface name.
 //! - A *resource* is a kernel object or setting that a plugin asks for, such as an address, a route or a sysctl.
 //! - A firewall *intent* is a goal such as "masquerade this subnet", from which the firewall derives rules.
 //!

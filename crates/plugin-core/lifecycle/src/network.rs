@@ -15,7 +15,7 @@
 use cni_protocol::Error;
 use model::{
     ALL_LINKS, EndpointLinks, HostLock, Kernel, Link, LinkKind, LinkLifetime, LinkName, LockMode, LockableKernel,
-    Netns, Network, Owner, SearchResult, SharedResource, leaving_group, network_group, shared_group,
+    Netns, Network, SearchResult, SharedResource, leaving_group, network_alias, network_group, shared_group,
 };
 
 use crate::deletion::delete_links;
@@ -178,7 +178,7 @@ fn delete_with_ports(kernel: &mut dyn Kernel, name: &str, link: &Link) -> Result
 /// Returns a predicate for the links that cnm has created for the network. They are recognised by their alias, or by
 /// their link group if the process was killed before it set the alias.
 pub(crate) fn created_for(network: &str) -> impl Fn(&Link) -> bool + use<> {
-    let alias = Owner::network_alias(network);
+    let alias = network_alias(network);
     let group = shared_group(network);
     move |link| link.alias == alias || (link.alias.is_empty() && link.group == group)
 }

@@ -2,10 +2,10 @@
 //! DEL.
 //!
 //! From prevResult, these commands learn the container's interface, its MAC address, and its network namespace (the
-//! *sandbox*). The parameter `owner` identifies the container and the interface for which the plugin was called.
+//! *sandbox*).
 
 use cni_protocol::{AddResult, Code, Error, Interface};
-use model::{Driver, Isolation, Kernel, Mac, Netns, Owner, Resource};
+use model::{AttachmentId, Driver, Isolation, Kernel, Mac, Netns, Resource};
 
 /// Returns prevResult (`previous`), and fails if the runtime has not passed it.
 ///
@@ -13,24 +13,24 @@ use model::{Driver, Isolation, Kernel, Mac, Netns, Owner, Resource};
 /// of the error.
 pub(crate) fn require_prev_result<D: Driver>(
     driver: &D,
-    owner: &Owner,
+    attachment: &AttachmentId,
     previous: Option<&AddResult>,
 ) -> Result<AddResult, Error> {
     match previous {
         Some(previous) => Ok(previous.clone()),
         // The plugin creates no interface. Do not demand prevResult, because the reference plugin `loopback` also works
         // without it.
-        None if driver.endpoint(owner, Mac::PLACEHOLDER).link.is_none() => Ok(AddResult::default()),
+        None if driver.endpoint(attachment, Mac::PLACEHOLDER).link.is_none() => Ok(AddResult::default()),
         None => Err(Error::config("Required prevResult missing")
             .with_details("the container runtime must pass the result of ADD as prevResult")),
     }
 }
 
-/// Returns the container's interface (`owner.ifname`) in prevResult. Fails if prevResult names another sandbox, or if
-/// the sandbox does not exist any more.
+/// Returns the container's interface (`attachment.ifname`) in prevResult. Fails if prevResult names another sandbox, or
+/// if the sandbox does not exist any more.
 pub(crate) fn previous_interface<'a, D: Driver>(
     kernel: &dyn Kernel,
-    owner: &Owner,
+    attachment: &AttachmentId,
     sandbox: &str,
     previous: &'a AddResult,
 ) -> Result<Option<&'a Interface>, Error> {
@@ -39,7 +39,7 @@ pub(crate) fn previous_interface<'a, D: Driver>(
         return Err(Error::new(Code::InvalidNetns, format!("the network namespace {sandbox} is gone"))
             .with_details("the container has probably ended; `cnm prune NETWORK` removes its stale state"));
     }
-    match sandbox_interface(previous, owner) {
+    match sandbox_interface(previous, attachment) {
         Some(interface) if interface.sandbox != sandbox => Err(Error::config(format!(
             "Sandbox in prevResult {} doesn't match configured netns: {sandbox}",
             interface.sandbox
@@ -49,9 +49,9 @@ pub(crate) fn previous_interface<'a, D: Driver>(
     }
 }
 
-/// Returns the container's interface (`owner.ifname`) in a result of ADD.
-pub(crate) fn sandbox_interface<'a>(result: &'a AddResult, owner: &Owner) -> Option<&'a Interface> {
-    result.interfaces.iter().find(|link| link.name == owner.ifname && !link.sandbox.is_empty())
+/// Returns the container's interface (`attachment.ifname`) in a result of ADD.
+pub(crate) fn sandbox_interface<'a>(result: &'a AddResult, attachment: &AttachmentId) -> Option<&'a Interface> {
+    result.interfaces.iter().find(|link| link.name == attachment.ifname && !link.sandbox.is_empty())
 }
 
 /// Returns the MAC address that an interface had after ADD.

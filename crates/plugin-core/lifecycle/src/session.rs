@@ -6,7 +6,7 @@
 
 use cni_protocol::Error;
 use model::errno::{EAFNOSUPPORT, EEXIST, ENOENT, EOPNOTSUPP, EROFS};
-use model::{Change, Kernel, KernelError, Link, LinkKind, LinkName, LinkSpec, Mac, Netns, Owner, Sysctl};
+use model::{Change, Kernel, KernelError, Link, LinkKind, LinkName, LinkSpec, Mac, Netns, Sysctl, is_network_alias};
 
 use crate::advice::explain;
 
@@ -84,7 +84,7 @@ impl<'kernel> Session<'kernel> {
     pub(crate) fn final_link(&mut self, netns: Netns, name: &str) -> Result<Option<Link>, KernelError> {
         match self.link(netns, name)? {
             Some(Link { kind: LinkKind::Bridge { .. }, index, alias, .. })
-                if !Owner::is_network_alias(&alias) && !self.has_created(name) =>
+                if !is_network_alias(&alias) && !self.has_created(name) =>
             {
                 self.kernel.link(netns, &LinkName::Index(index))
             }

@@ -21,8 +21,8 @@ use std::net::IpAddr;
 
 use cni_protocol::Error;
 use model::{
-    HostLock, Kernel, Link, LinkKind, LockMode, LockableKernel, Netns, Owner, OwnerTag, RuleOwner, RuleOwnerId,
-    SearchResult, is_endpoint_group, is_shared_group, leaving_group, network_group, shared_group,
+    AttachmentId, HostLock, Kernel, Link, LinkKind, LockMode, LockableKernel, Netns, OwnerTag, RuleOwner, RuleOwnerId,
+    SearchResult, attachment_of_alias, is_endpoint_group, is_shared_group, leaving_group, network_group, shared_group,
 };
 
 use crate::errors::Failures;
@@ -203,8 +203,8 @@ fn may_be_alias_of(alias: &str, id: &RuleOwnerId) -> bool {
         RuleOwnerId::Endpoint { tag, .. } => {
             OwnerTag::read(alias).is_none_or(|link_tag| link_tag.endpoint == tag.endpoint)
         }
-        RuleOwnerId::Container(owner) => {
-            Owner::of_alias(alias).is_none_or(|link_owner| link_owner.container == owner.container)
+        RuleOwnerId::Container(attachment) => {
+            attachment_of_alias(alias).is_none_or(|of_link| of_link.container == attachment.container)
         }
         RuleOwnerId::Network(_) | RuleOwnerId::Subnet { .. } => false,
     }
@@ -238,7 +238,8 @@ impl LiveOwners {
             self.overlays.insert(link.group);
         }
         if let Some(tag) = OwnerTag::read(&link.alias) {
-            self.containers.insert((link.group, Owner::of_alias(&link.alias).map(|owner| owner.container)));
+            self.containers
+                .insert((link.group, attachment_of_alias(&link.alias).map(|attachment| attachment.container)));
             self.networks.insert(tag.network.clone());
             self.tags.insert(tag);
         }
@@ -254,7 +255,7 @@ impl LiveOwners {
                     || self.networks.contains(&OwnerTag::network_hash(name))
             }
             RuleOwnerId::Endpoint { tag, .. } => self.tags.contains(tag),
-            RuleOwnerId::Container(Owner { network, container, .. }) => {
+            RuleOwnerId::Container(AttachmentId { network, container, .. }) => {
                 let group = network_group(network);
                 // A link's alias holds at most 255 bytes, so the container id in it may be cut off. If the network has
                 // a link with a truncated alias, assume that the link belongs to this container.

@@ -5,7 +5,8 @@
 
 use cni_protocol::Error;
 use model::{
-    ALL_LINKS, HostLock, Kernel, Link, LinkKind, LockMode, LockableKernel, Netns, Owner, SearchResult, network_group,
+    ALL_LINKS, HostLock, Kernel, Link, LinkKind, LockMode, LockableKernel, Netns, SearchResult, network_group,
+    network_of_alias,
 };
 
 use crate::deletion::delete_links;
@@ -16,7 +17,7 @@ use crate::resources::routing::{rule, unreachable};
 /// links is listed several times.
 pub fn networks_with_links(kernel: &mut dyn Kernel) -> Result<Vec<String>, Error> {
     let links = kernel.links(Netns::Host, ALL_LINKS)?;
-    Ok(links.iter().filter_map(|link| Owner::network_of_alias(&link.alias)).map(str::to_owned).collect())
+    Ok(links.iter().filter_map(|link| network_of_alias(&link.alias)).map(str::to_owned).collect())
 }
 
 /// Returns the host links that cnm has created for `network`, such as its bridge, provided that all of them are unused.

@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use crate::{KernelError, Owner};
+use crate::{AttachmentId, KernelError};
 
 /// The longest domain name, in bytes (RFC 1035).
 const LONGEST_NAME: usize = 253;
@@ -14,7 +14,7 @@ const LONGEST_LABEL: usize = 63;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DnsEntry {
     /// The attachment that this entry belongs to.
-    pub owner: Owner,
+    pub attachment: AttachmentId,
     /// The container's DNS names, in lower case. [`is_domain_name`] accepts each of them.
     pub names: Vec<String>,
     /// The network's DNS domain. Queries for unknown names in this domain get NXDOMAIN.
@@ -81,14 +81,14 @@ pub trait DnsServer {
     ///
     /// # Errors
     /// If the entry cannot be removed, or the server cannot be stopped.
-    fn remove(&mut self, owner: &Owner, addresses: &[IpAddr]) -> Result<(), KernelError>;
+    fn remove(&mut self, attachment: &AttachmentId, addresses: &[IpAddr]) -> Result<(), KernelError>;
 
     /// Removes all entries of `network`, except the entries of the attachments in `valid`. The CNI command GC calls
     /// this method.
     ///
     /// # Errors
     /// Like [`DnsServer::remove`].
-    fn remove_invalid(&mut self, network: &str, valid: &[Owner]) -> Result<(), KernelError>;
+    fn remove_invalid(&mut self, network: &str, valid: &[AttachmentId]) -> Result<(), KernelError>;
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 //! The settings are saved as text on the link itself, in a new alias (`ip link set … alias`). That alias ends like
 //! this: `, device: enp3s0, group: 0, state: up, alias: uplink`.
 
-use crate::Owner;
-use crate::owner::tag::{MAX_ALIAS, truncate};
+use crate::kernel_names::tag::{MAX_ALIAS, truncate};
+use crate::{AttachmentId, KernelNames};
 
 /// The settings that a link had on the host before `host-device` moved it into a sandbox.
 ///
@@ -24,14 +24,14 @@ pub struct HostSettings {
 }
 
 impl HostSettings {
-    /// Returns the alias that the link has while the attachment `owner` uses it: [`Owner::alias`], followed by these
+    /// Returns the alias that the link has while `attachment` uses it: [`KernelNames::alias`], followed by these
     /// settings.
     #[must_use]
-    pub fn to_alias(&self, owner: &Owner) -> String {
+    pub fn to_alias(&self, attachment: &AttachmentId) -> String {
         let Self { name, group, up, alias } = self;
         let state = if *up { "up" } else { "down" };
         let settings = format!(", device: {name}, group: {group}, state: {state}");
-        let text = truncate(owner.alias(&[]), MAX_ALIAS - settings.len()) + &settings;
+        let text = truncate(attachment.alias(&[]), MAX_ALIAS - settings.len()) + &settings;
         let with_alias = format!("{text}, alias: {alias}");
         if alias.is_empty() || with_alias.len() > MAX_ALIAS { text } else { with_alias }
     }
@@ -50,16 +50,16 @@ impl HostSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::OwnerTag;
+    use crate::{OwnerTag, attachment_of_alias};
 
     #[test]
     fn the_settings_are_read_from_the_alias() {
         let settings = HostSettings { name: "enp3s0".into(), group: 7, up: true, alias: "uplink, 10G".into() };
-        let owner = Owner::new("lan", "c0ffee", "net1");
-        let alias = settings.to_alias(&owner);
+        let attachment = AttachmentId::new("lan", "c0ffee", "net1");
+        let alias = settings.to_alias(&attachment);
         assert_eq!(HostSettings::read(&alias), Some(settings.clone()));
-        assert_eq!((OwnerTag::read(&alias), Owner::of_alias(&alias)), (Some(owner.tag()), Some(owner)));
-        let long = Owner::new("n".repeat(100), "c".repeat(200), "net1");
+        assert_eq!((OwnerTag::read(&alias), attachment_of_alias(&alias)), (Some(attachment.tag()), Some(attachment)));
+        let long = AttachmentId::new("n".repeat(100), "c".repeat(200), "net1");
         let alias = settings.to_alias(&long);
         assert!(alias.len() <= MAX_ALIAS);
         assert_eq!(HostSettings::read(&alias), Some(HostSettings { alias: String::new(), ..settings }));

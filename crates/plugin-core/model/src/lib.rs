@@ -24,9 +24,9 @@ mod hash;
 mod host_settings;
 pub mod interface;
 mod kernel;
+mod kernel_names;
 mod link;
 mod overlay_agent;
-mod owner;
 pub mod pod_admission;
 pub mod pod_policy;
 mod problem;
@@ -39,6 +39,7 @@ pub use addressing::family::Family;
 pub use addressing::host_subnet::{default_host_prefix, other_host_subnets, preferred_host_subnet};
 pub use addressing::ingress::{IngressTarget, ingress_address, ingress_addresses, ingress_subnet, is_ingress_address};
 pub use addressing::mac::Mac;
+pub use cni_protocol::AttachmentId;
 pub use comparison::compare_link;
 pub use description::chained::{Adjustment, Chained, Cleanup};
 pub use description::driver::{
@@ -65,6 +66,12 @@ pub use kernel::state_files::StateFiles;
 pub use kernel::traits::{
     ALL_LINKS, DefaultRoute, HostLock, Kernel, LinkInOtherNetns, LockMode, LockableKernel, RouteLookup, SearchResult,
 };
+pub use kernel_names::link_group::{is_endpoint_group, is_shared_group, leaving_group, network_group, shared_group};
+pub use kernel_names::tag::OwnerTag;
+pub use kernel_names::{
+    KernelNames, attachment_of_alias, attachment_of_iptables_comment, is_network_alias, is_route_metric, network_alias,
+    network_of_alias,
+};
 pub use link::{
     CreatedLink, FdbEntry, Flood, IpvlanFlag, IpvlanMode, Link, LinkKind, LinkName, LinkSpec, MacvlanMode, Neighbour,
     Parent, Peer, PortFlags, PortVlan, Tap, VlanRange, Vxlan,
@@ -73,9 +80,6 @@ pub use overlay_agent::{
     ENCRYPTED_UNDERLAY, FIREWALL_LAYOUT, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_POD_SOCKET,
     OVERLAY_AGENT_SOCKET,
 };
-pub use owner::Owner;
-pub use owner::link_group::{is_endpoint_group, is_shared_group, leaving_group, network_group, shared_group};
-pub use owner::tag::OwnerTag;
 pub use problem::{Problem, Severity};
 pub use routing::route::{Address, Route};
 pub use routing::rule::{RoutingRule, RuleAction};

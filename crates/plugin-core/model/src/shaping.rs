@@ -14,7 +14,7 @@ use std::fmt;
 
 use ipnet::IpNet;
 
-use crate::Owner;
+use crate::AttachmentId;
 
 /// Ticks of the packet scheduler in 8 µs. A tick is 64 ns since Linux 2.6.31 (`/proc/net/psched`).
 const TICKS_IN_8_US: u64 = 125;
@@ -195,7 +195,7 @@ impl LimitedTraffic {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shaping {
     /// Identifies the container interface whose traffic is limited. It must be one end of a veth pair.
-    pub owner: Owner,
+    pub attachment: AttachmentId,
     /// The names of the host-side interfaces in `prevResult`. The plugin fails if the host's end of the container's
     /// veth pair is not among them.
     pub ports: Vec<String>,

@@ -7,7 +7,7 @@
 use cni_protocol::Error;
 use cni_protocol::json::{Json, Node};
 
-use crate::{Change, Link, LinkName, Mac, Owner, OwnerTag};
+use crate::{AttachmentId, Change, KernelNames, Link, LinkName, Mac, OwnerTag};
 
 /// The JSON key, in the file of saved settings, whose value identifies the attachment (`OwnerTag`).
 const TAG: &str = "cnm";
@@ -18,7 +18,7 @@ const LONGEST_NAME: usize = 255;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tuning {
     /// The names of the network, the container and the container's interface. That interface gets the settings.
-    pub owner: Owner,
+    pub attachment: AttachmentId,
     /// The sysctls to set in the container's network namespace, as pairs of a path below `/proc/sys` and a value.
     pub variables: Vec<(String, String)>,
     /// The new settings of the link.
@@ -122,11 +122,11 @@ pub struct SavedAttributes {
 impl SavedAttributes {
     /// Returns the name of the file with an attachment's saved settings: `CONTAINER_INTERFACE.json`, as in the
     /// reference plugin. If that is too long for a file name, the file is named after hashes of the network, container
-    /// and interface (`Owner::tag`).
+    /// and interface (`KernelNames::tag`).
     #[must_use]
-    pub fn file_name(owner: &Owner) -> String {
-        let name = format!("{}_{}.json", owner.container, owner.ifname);
-        if name.len() <= LONGEST_NAME { name } else { format!("{}.json", owner.tag()) }
+    pub fn file_name(attachment: &AttachmentId) -> String {
+        let name = format!("{}_{}.json", attachment.container, attachment.ifname);
+        if name.len() <= LONGEST_NAME { name } else { format!("{}.json", attachment.tag()) }
     }
 
     /// Serializes the saved settings in the reference plugin's file format.
@@ -182,9 +182,9 @@ mod tests {
     }
 
     #[test]
-    fn the_file_contains_the_tag_of_its_owner() {
-        let owner = Owner::new("web", "c0ffee", "eth0");
-        let saved = SavedAttributes { tag: Some(owner.tag()), ..SavedAttributes::default() };
+    fn the_file_contains_the_tag_of_its_attachment() {
+        let attachment = AttachmentId::new("web", "c0ffee", "eth0");
+        let saved = SavedAttributes { tag: Some(attachment.tag()), ..SavedAttributes::default() };
         assert_eq!(SavedAttributes::parse(&saved.to_json()), Ok(saved));
         for broken in ["", "[]", "{", "{\"mtu\": \"x\"}"] {
             assert!(SavedAttributes::parse(broken).is_err(), "{broken}");
@@ -193,9 +193,9 @@ mod tests {
 
     #[test]
     fn a_file_name_that_would_be_too_long_is_a_hash() {
-        assert_eq!(SavedAttributes::file_name(&Owner::new("web", "c0ffee", "eth0")), "c0ffee_eth0.json");
-        let long = SavedAttributes::file_name(&Owner::new("web", "x".repeat(255), "eth0"));
+        assert_eq!(SavedAttributes::file_name(&AttachmentId::new("web", "c0ffee", "eth0")), "c0ffee_eth0.json");
+        let long = SavedAttributes::file_name(&AttachmentId::new("web", "x".repeat(255), "eth0"));
         assert_eq!(long.len(), 38);
-        assert_ne!(long, SavedAttributes::file_name(&Owner::new("web", "x".repeat(255), "eth1")));
+        assert_ne!(long, SavedAttributes::file_name(&AttachmentId::new("web", "x".repeat(255), "eth1")));
     }
 }

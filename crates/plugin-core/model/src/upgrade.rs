@@ -4,7 +4,7 @@
 //! Those releases created fewer rules than the current release, so CHECK would report missing rules for their networks.
 //! The words tell CHECK not to report that.
 
-use crate::owner::tag::{MAX_COMMENT, OwnerTag, TAG_LENGTH, truncate};
+use crate::kernel_names::tag::{MAX_COMMENT, OwnerTag, TAG_LENGTH, truncate};
 
 /// The words that an upgrade inserts into the comment of an nftables object from 0.1.0-alpha or 0.1.0-beta.
 ///

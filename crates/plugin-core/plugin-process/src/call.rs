@@ -15,7 +15,7 @@ use cni_protocol::{Code, Error, Request};
 use lifecycle::{Failures, Problems, Scope};
 use linux::{Linux, Sandbox, SandboxError};
 use model::errno::is_temporary;
-use model::{Context, Isolation, Kernel, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET, Owner};
+use model::{Context, Isolation, Kernel, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET};
 use resolver_client::HostDns;
 use system::socket::{self, Framing};
 
@@ -70,11 +70,6 @@ pub fn ask_overlay_agent(request: &str) -> io::Result<String> {
 /// get it. Returns "the host" or "the host's router" for use in an error message, or `None` if neither has the address.
 pub fn find_lan_user(address: IpAddr) -> Result<Option<&'static str>, Error> {
     Ok(linux::find_lan_user(address)?)
-}
-
-/// Returns the identity of the request's attachment: network name, container id and interface name.
-pub(crate) fn owner(request: &Request) -> Owner {
-    Owner::new(request.network.as_str(), request.container_id.as_str(), request.ifname.as_str())
 }
 
 /// Opens the container's network namespace for ADD and CHECK. Returns `None` if the plugin attaches containers to the

@@ -6,7 +6,7 @@
 
 use std::marker::PhantomData;
 
-use cni_protocol::{AddResult, Attachment, Error, Plugin, Request};
+use cni_protocol::{AddResult, AttachmentId, Error, Plugin, Request};
 use lifecycle::{Failures, add_chained, check_chained, check_needs, del_chained, gc_chained, repair_chained};
 use linux::{Linux, Sandbox};
 use model::{Chained, Isolation};
@@ -65,7 +65,7 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
         // `CNI_NETNS` names the host's namespace.
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
-        add_chained(&plugin, &mut linux, &call::owner(request), previous)
+        add_chained(&plugin, &mut linux, &request.attachment(), previous)
     }
 
     fn del(&self, request: &Request) -> Result<(), Error> {
@@ -74,7 +74,7 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
         // An invalid prevResult must not prevent the cleanup.
         let previous = request.prev_result().unwrap_or_default();
-        failures.add(del_chained(&plugin, &mut linux, &call::owner(request), previous));
+        failures.add(del_chained(&plugin, &mut linux, &request.attachment(), previous));
         failures.into_result()
     }
 
@@ -82,24 +82,24 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
         let previous = required_prev_result::<C>(request)?;
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
-        check_chained(&plugin, &mut linux, &call::owner(request), previous, call::scope(request))
+        check_chained(&plugin, &mut linux, &request.attachment(), previous, call::scope(request))
     }
 
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let previous = required_prev_result::<C>(request)?;
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
-        let owner = call::owner(request);
+        let attachment = request.attachment();
         // Before restoring any objects, list them in a file. The main plugin, such as `bridge`, deletes the listed
         // objects in its DEL, which runs after the chained plugins' DEL.
         //
         // This matters if the container is being deleted during the repair. This chained plugin's DEL may already have
         // run, so without the file, the restored objects would never be deleted.
-        repaired::save_cleanups(&owner, &plugin.cleanups(&owner))?;
-        repair_chained(&plugin, &mut linux, &owner, previous, call::scope(request))
+        repaired::save_cleanups(&attachment, &plugin.cleanups(&attachment))?;
+        repair_chained(&plugin, &mut linux, &attachment, previous, call::scope(request))
     }
 
-    fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {
+    fn gc(&self, request: &Request, valid: &[AttachmentId]) -> Result<(), Error> {
         let (mut linux, plugin) = open::<C>(request, None)?;
         gc_chained(&plugin, &mut linux, &request.network, valid)
     }

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cni_protocol::json::{Json, Node};
-use cni_protocol::{AddResult, Attachment, Command, Error, Plugin, REPAIR, Request};
+use cni_protocol::{AddResult, AttachmentId, Command, Error, Plugin, REPAIR, Request};
 use lifecycle::Ipam;
 use model::plugin_kind::PluginKind;
 use system::file::copy_identity;
@@ -259,7 +259,7 @@ impl Ipam for Delegate<'_> {
 
     /// Calls the IPAM plugin's GC. `valid` lists the attachments that are still in use. It is passed only to a built-in
     /// plugin, because a child process reads the same list from the configuration on its stdin.
-    fn gc(&self, valid: &[Attachment]) -> Result<(), Error> {
+    fn gc(&self, valid: &[AttachmentId]) -> Result<(), Error> {
         self.call(Command::Gc, |plugin, request| plugin.gc(request, valid))
     }
 

@@ -1,14 +1,14 @@
 //! Turns a [`Driver`], such as `bridge`, into a complete CNI plugin. The driver only describes kernel objects; the
 //! crate `lifecycle` creates, checks and deletes them, through [`Verbs`].
 //!
-//! The *sandbox* is the container's network namespace. An *endpoint* is the container's interface in one network, and
-//! `owner` identifies it. Besides the CNI commands, the plugin handles cnm's own command REPAIR, which restores missing
-//! objects of a running container.
+//! The *sandbox* is the container's network namespace. An *endpoint* is the container's interface in one network.
+//! Besides the CNI commands, the plugin handles cnm's own command REPAIR, which restores missing objects of a running
+//! container.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
 
-use cni_protocol::{AddResult, Attachment, Code, Error, Plugin, Request};
+use cni_protocol::{AddResult, AttachmentId, Code, Error, Plugin, Request};
 use lifecycle::{Failures, Ipam, Verbs};
 use linux::{Linux, Sandbox};
 use model::{Driver, Mac};
@@ -72,7 +72,7 @@ impl<D: Driver> NetworkPlugin<D> {
         };
         let ipam = self.ipam(&driver, request)?;
         let path = request.netns.as_deref().unwrap_or_default();
-        verbs(&driver, ipam.as_ref()).with_request(request).add(linux, &call::owner(request), path)
+        verbs(&driver, ipam.as_ref()).with_request(request).add(linux, &request.attachment(), path)
     }
 }
 
@@ -111,20 +111,20 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         let (mut linux, driver) = open::<D>(request, sandbox)?;
         let ipam = self.ipam(&driver, request)?;
         let path = request.netns.as_deref().unwrap_or_default();
-        let owner = call::owner(request);
+        let attachment = request.attachment();
         let verbs = verbs(&driver, ipam.as_ref()).with_request(request);
 
         // A Kubernetes pod must not start before its NetworkPolicies apply. `pod` is `None` for other containers.
-        let pod = NewPod::prepare(request, &owner)?;
+        let pod = NewPod::prepare(request, &attachment)?;
         let result = verbs
-            .add(&mut linux, &owner, path)
+            .add(&mut linux, &attachment, path)
             .or_else(|error| self.add_with_new_ranges(&mut linux, &driver, request, error))?;
         if let Some(pod) = pod
             && let Err(error) = pod.admit()
         {
             // The pod's NetworkPolicies could not be applied, so disconnect the pod again. Ignore errors: the runtime
             // calls DEL after a failed ADD, and that DEL reports them.
-            let _ = verbs.del(&mut linux, &owner, Some(&result));
+            let _ = verbs.del(&mut linux, &attachment, Some(&result));
             return Err(error);
         }
         Ok(result)
@@ -135,24 +135,24 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         let sandbox = call::open_sandbox_for_del(request, D::ISOLATION, &mut failures)?;
         let (mut linux, driver) = open::<D>(request, sandbox)?;
 
-        let owner = call::owner(request);
-        let has_link = driver.endpoint(&owner, Mac::PLACEHOLDER).link.is_some();
+        let attachment = request.attachment();
+        let has_link = driver.endpoint(&attachment, Mac::PLACEHOLDER).link.is_some();
         // If this DEL deletes the container's link, take the endpoint's lock. A repair takes the same lock, so it
         // cannot restore objects while DEL deletes them. Continue even if the lock cannot be taken: a repair that hangs
         // must not block the removal of a container.
-        let _lock = has_link.then(|| lock_endpoint(&owner));
+        let _lock = has_link.then(|| lock_endpoint(&attachment));
         // The runtime calls DEL on chained plugins, like `portmap`, before it calls this plugin. A repair that ran
         // between those calls may have restored the chained plugins' rules. Delete such rules here.
-        failures.add(repaired::clean_up(&mut linux, &owner));
+        failures.add(repaired::clean_up(&mut linux, &attachment));
 
         let previous = request.prev_result().unwrap_or_default();
         // If the IPAM plugin cannot be found, do not fail yet. First delete everything else, and then report the error.
         let ipam = self.ipam(&driver, request);
         let usable = ipam.as_ref().ok().and_then(Option::as_ref);
-        failures.add(verbs(&driver, usable).del(&mut linux, &owner, previous.as_ref()));
+        failures.add(verbs(&driver, usable).del(&mut linux, &attachment, previous.as_ref()));
         failures.add(ipam.map(drop));
         failures.into_result()?;
-        pod_admission::forget(&owner)
+        pod_admission::forget(&attachment)
     }
 
     fn check(&self, request: &Request) -> Result<(), Error> {
@@ -161,7 +161,7 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         let ipam = self.permitted_ipam(&driver, request)?;
         let path = request.netns.as_deref().unwrap_or_default();
         let verbs = verbs(&driver, ipam.as_ref()).with_request(request).with_scope(call::scope(request));
-        verbs.check(&mut linux, &call::owner(request), path, request.prev_result()?.as_ref())
+        verbs.check(&mut linux, &request.attachment(), path, request.prev_result()?.as_ref())
     }
 
     fn repair(&self, request: &Request) -> Result<(), Error> {
@@ -171,10 +171,10 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         let ipam = self.ipam(&driver, request)?.filter(Delegate::is_cnm_plugin);
         let path = request.netns.as_deref().unwrap_or_default();
         let verbs = verbs(&driver, ipam.as_ref()).with_request(request).with_scope(call::scope(request));
-        verbs.repair(&mut linux, &call::owner(request), path, request.prev_result()?.as_ref())
+        verbs.repair(&mut linux, &request.attachment(), path, request.prev_result()?.as_ref())
     }
 
-    fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {
+    fn gc(&self, request: &Request, valid: &[AttachmentId]) -> Result<(), Error> {
         let (mut linux, driver) = open::<D>(request, None)?;
         let ipam = self.permitted_ipam(&driver, request)?;
         let mut failures = Failures::default();

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cni_protocol::{Code, Error, Request};
-use model::Owner;
 use model::pod_admission::{ADMIT, DONE, NAMESPACES, NETWORK, POD_FILE_PREFIX, POD_FILES, PREPARE, REFRESH, SOCKET};
+use model::{AttachmentId, KernelNames};
 use system::file::{self, Access, Durability};
 use system::socket::{self, Framing};
 use system::wait::wait_until;
@@ -37,8 +37,8 @@ impl NewPod {
     /// NetworkPolicy. Call this before the pod's interface is created.
     ///
     /// Returns `None` if the container is not a pod, or if the network is not the cluster's pod network.
-    pub(crate) fn prepare(request: &Request, owner: &Owner) -> Result<Option<Self>, Error> {
-        if owner.network != NETWORK {
+    pub(crate) fn prepare(request: &Request, attachment: &AttachmentId) -> Result<Option<Self>, Error> {
+        if attachment.network != NETWORK {
             return Ok(None);
         }
         // Ignore invalid `CNI_ARGS` here: the network driver reports them when it parses the request.
@@ -48,7 +48,7 @@ impl NewPod {
         };
         let name = arguments.get("K8S_POD_NAME").unwrap_or_default();
         let uid = arguments.get("K8S_POD_UID").unwrap_or_default();
-        let pod = Self { namespace: namespace.to_owned(), link: owner.host_link() };
+        let pod = Self { namespace: namespace.to_owned(), link: attachment.host_link() };
 
         // Write the pod's file before checking for a NetworkPolicy. This order avoids a race if the namespace
         // gets its first policy during this ADD.
@@ -103,9 +103,9 @@ impl NewPod {
 
 /// Deletes the file that maps a pod's host-side veth to the pod. Then notifies `cnm-kubernetes`,
 /// which deletes the pod's firewall rules. Call this after the pod's interface is deleted.
-pub(crate) fn forget(owner: &Owner) -> Result<(), Error> {
-    if owner.network == NETWORK {
-        let link = owner.host_link();
+pub(crate) fn forget(attachment: &AttachmentId) -> Result<(), Error> {
+    if attachment.network == NETWORK {
+        let link = attachment.host_link();
         let path = pod_file_path(&link);
         // Also delete the temporary file (`.new`), which remains if ADD was killed while it wrote the pod's file.
         for path in [path.with_extension("new"), path] {

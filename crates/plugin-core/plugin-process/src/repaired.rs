@@ -23,9 +23,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use cni_protocol::{Attachment, Error};
+use cni_protocol::Error;
 use lifecycle::Failures;
-use model::{Cleanup, Kernel, Owner, OwnerTag, PluginRules};
+use model::{AttachmentId, Cleanup, Kernel, KernelNames, OwnerTag, PluginRules};
 use system::file::{self, Access, Durability, file_names};
 use system::lock::HOST_LOCK;
 use system::user_namespace::run_path;
@@ -36,16 +36,16 @@ const DIRECTORIES: [&str; 2] = ["/run/cnm-repaired", "/var/lib/cni/repaired"];
 /// The extension of the temporary file that is written first, and then renamed to its final name.
 const TEMPORARY_EXTENSION: &str = "new";
 
-/// Makes sure that the objects which REPAIR is about to restore are deleted together with the endpoint `owner`.
+/// Makes sure that the objects which REPAIR is about to restore are deleted together with `attachment`.
 ///
 /// `cleanups` names the kinds of these objects, such as the rules of `portmap`. They are saved in the endpoint's
 /// cleanup file. The main plugin's DEL reads that file and removes the objects.
-pub(crate) fn save_cleanups(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
+pub(crate) fn save_cleanups(attachment: &AttachmentId, cleanups: &[Cleanup]) -> Result<(), Error> {
     let [preferred, fallback] = DIRECTORIES;
-    if has_host_run() && save_cleanups_in(preferred, owner, cleanups).is_ok() {
+    if has_host_run() && save_cleanups_in(preferred, attachment, cleanups).is_ok() {
         return Ok(());
     }
-    save_cleanups_in(fallback, owner, cleanups).map_err(|error| Error::io("write to", fallback, error))
+    save_cleanups_in(fallback, attachment, cleanups).map_err(|error| Error::io("write to", fallback, error))
 }
 
 /// Whether this process is known to see the host's `/run`, in which DEL looks for cleanup files.
@@ -59,18 +59,18 @@ fn has_host_run() -> bool {
     }
 }
 
-/// Adds `cleanups`, the kinds of objects that DEL must delete, to the cleanup file of the endpoint `owner` in
+/// Adds `cleanups`, the kinds of objects that DEL must delete, to the cleanup file of `attachment` in
 /// `directory`. Writes nothing if the file already lists them all.
-fn save_cleanups_in(directory: &str, owner: &Owner, cleanups: &[Cleanup]) -> io::Result<()> {
-    let path = run_path(directory).join(owner.tag().to_string());
-    let mut listed = read(&path)?.map(|(_, listed)| listed).unwrap_or_default();
+fn save_cleanups_in(directory: &str, attachment: &AttachmentId, cleanups: &[Cleanup]) -> io::Result<()> {
+    let path = run_path(directory).join(attachment.tag().to_string());
+    let mut listed = read(&attachment.network, &path)?.map(|(_, listed)| listed).unwrap_or_default();
     if cleanups.iter().all(|cleanup| listed.contains(cleanup)) {
         return Ok(());
     }
 
     listed.retain(|cleanup| !cleanups.contains(cleanup));
     let lines: String = cleanups.iter().chain(&listed).map(|cleanup| print(cleanup) + "\n").collect();
-    let text = format!("{} {}\n{lines}", owner.container, owner.ifname);
+    let text = format!("{} {}\n{lines}", attachment.container, attachment.ifname);
     file::replace(
         &path,
         &path.with_extension(TEMPORARY_EXTENSION),
@@ -80,15 +80,15 @@ fn save_cleanups_in(directory: &str, owner: &Owner, cleanups: &[Cleanup]) -> io:
     )
 }
 
-/// Removes the objects that REPAIR has listed for the endpoint `owner`, and then the file that lists them. Called by
+/// Removes the objects that REPAIR has listed for `attachment`, and then the file that lists them. Called by
 /// the main plugin's DEL.
 ///
 /// # Errors
 /// If some objects cannot be removed. The error names all of them, and the file is kept.
-pub(crate) fn clean_up(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
+pub(crate) fn clean_up(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<(), Error> {
     for directory in DIRECTORIES.map(run_path) {
         if !matches!(directory.try_exists(), Ok(false)) {
-            execute(kernel, &owner.network, &directory.join(owner.tag().to_string()), &[])?;
+            execute(kernel, &attachment.network, &directory.join(attachment.tag().to_string()), &[])?;
         }
     }
     Ok(())
@@ -99,7 +99,7 @@ pub(crate) fn clean_up(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Err
 ///
 /// # Errors
 /// If some objects cannot be removed. The error names all of them.
-pub(crate) fn clean_up_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[Attachment]) -> Result<(), Error> {
+pub(crate) fn clean_up_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[AttachmentId]) -> Result<(), Error> {
     let mut failures = Failures::default();
     for directory in DIRECTORIES.map(run_path) {
         let names = match file_names(&directory) {
@@ -127,12 +127,10 @@ fn is_out_of_reach(error: &io::Error) -> bool {
 
 /// Removes the objects that a cleanup file lists, and then deletes the file. Does nothing if the file belongs to one of
 /// the `valid` attachments.
-fn execute(kernel: &mut dyn Kernel, network: &str, path: &Path, valid: &[Attachment]) -> Result<(), Error> {
-    match read(path) {
+fn execute(kernel: &mut dyn Kernel, network: &str, path: &Path, valid: &[AttachmentId]) -> Result<(), Error> {
+    match read(network, path) {
         Ok(Some((attachment, _))) if valid.contains(&attachment) => return Ok(()),
-        Ok(Some((Attachment { container_id, ifname }, cleanups))) => {
-            lifecycle::clean_up(&cleanups, kernel, &Owner::new(network, container_id, ifname))?;
-        }
+        Ok(Some((attachment, cleanups))) => lifecycle::clean_up(&cleanups, kernel, &attachment)?,
         Ok(None) => {}
         Err(error) if is_out_of_reach(&error) => return Ok(()),
         Err(error) => return Err(Error::io("read", path, error)),
@@ -152,7 +150,7 @@ fn execute(kernel: &mut dyn Kernel, network: &str, path: &Path, valid: &[Attachm
 }
 
 /// Reads an endpoint's cleanup file. `None` if it is missing, or empty after a power failure.
-fn read(path: &Path) -> io::Result<Option<(Attachment, Vec<Cleanup>)>> {
+fn read(network: &str, path: &Path) -> io::Result<Option<(AttachmentId, Vec<Cleanup>)>> {
     let bytes = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         bytes => bytes?,
@@ -161,7 +159,7 @@ fn read(path: &Path) -> io::Result<Option<(Attachment, Vec<Cleanup>)>> {
     let text = String::from_utf8_lossy(&bytes);
     let mut lines = text.lines();
     let Some((container_id, ifname)) = lines.next().and_then(|line| line.split_once(' ')) else { return Ok(None) };
-    let attachment = Attachment { container_id: container_id.into(), ifname: ifname.into() };
+    let attachment = AttachmentId::new(network, container_id, ifname);
     Ok(Some((attachment, lines.filter_map(parse).collect())))
 }
 
@@ -212,11 +210,11 @@ mod tests {
     #[test]
     fn a_file_that_cannot_be_read_is_not_replaced() {
         let directory = tempfile::tempdir().unwrap();
-        let owner = Owner::new("web", "c0ffee", "eth0");
-        let path = directory.path().join(owner.tag().to_string());
+        let attachment = AttachmentId::new("web", "c0ffee", "eth0");
+        let path = directory.path().join(attachment.tag().to_string());
         // A link to itself cannot be read, but can be replaced.
         std::os::unix::fs::symlink(&path, &path).unwrap();
-        save_cleanups_in(directory.path().to_str().unwrap(), &owner, &[Cleanup::Dns]).unwrap_err();
+        save_cleanups_in(directory.path().to_str().unwrap(), &attachment, &[Cleanup::Dns]).unwrap_err();
         assert!(path.is_symlink());
     }
 }

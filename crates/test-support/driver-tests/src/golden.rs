@@ -26,7 +26,7 @@ use model::{
     Address, Chained, Change, Context, Driver, Host, Join, Kernel, LinkKind, LinkName, LinkSpec, Mac, Netns, Route,
 };
 
-use crate::request::{answer_of_agent, context, owner};
+use crate::request::{answer_of_agent, attachment, context};
 
 /// `CNI_CONTAINERID` of all cases.
 const CONTAINER_ID: &str = "c0ffee";
@@ -133,14 +133,14 @@ fn describe_driver<D: Driver>(case: &Path, host: &dyn Host) -> Result<String, cn
     let overlay_agent = |_: &str| fs::read_to_string(case.join("overlay-agent.json")).or_else(|_| answer_of_agent());
     let context = Context { overlay_agent: &overlay_agent, ..context(host) };
     let driver = D::parse(&request(case, Command::Add), &context)?;
-    let endpoint = driver.endpoint(&owner(CONTAINER_ID), Mac([2, 0, 0, 0, 0, 1]));
+    let endpoint = driver.endpoint(&attachment(CONTAINER_ID), Mac([2, 0, 0, 0, 0, 1]));
     let ipam_result = fs::read(case.join("ipam-result.json"))
         .map(|bytes| {
             let json = Json::parse(&bytes).unwrap();
             AddResult::parse(&Node::root(&json), Version::NEWEST).unwrap()
         })
         .unwrap_or_default();
-    let join = driver.join(&owner(CONTAINER_ID), NETNS, ipam_result)?;
+    let join = driver.join(&attachment(CONTAINER_ID), NETNS, ipam_result)?;
     let mut text = String::new();
     write_section(&mut text, "network", &driver.network().resources);
     write_section(&mut text, "endpoint's link", &[&endpoint.link]);
@@ -164,11 +164,11 @@ fn describe_chained_plugin<C: Chained>(case: &Path) -> Result<String, cni_protoc
     let mut kernel = host_after_previous_plugins(case, &prev_result);
     let host = &RefCell::new(&mut kernel);
     let plugin = C::parse(&request, &context(host))?;
-    let adjustment = plugin.adjust(&owner(CONTAINER_ID), prev_result.clone(), host)?;
+    let adjustment = plugin.adjust(&attachment(CONTAINER_ID), prev_result.clone(), host)?;
     let mut text = String::new();
     write_section(&mut text, "network", &adjustment.network);
     write_section(&mut text, "endpoint", &adjustment.endpoint);
-    writeln!(text, "cleanups {:?}", plugin.cleanups(&owner(CONTAINER_ID))).unwrap();
+    writeln!(text, "cleanups {:?}", plugin.cleanups(&attachment(CONTAINER_ID))).unwrap();
     writeln!(text, "needs {:?}", plugin.needs()).unwrap();
     if adjustment.result == prev_result {
         writeln!(text, "the result is the previous one").unwrap();
@@ -206,6 +206,8 @@ fn write_section<T: Debug>(text: &mut String, title: &str, resources: &[T]) {
     for resource in resources {
         // Omit rarely used fields while they have their default values, to keep the golden files short.
         let line = format!("{resource:?}").replace(" onlink: false,", "").replace(" source: None, link", " link");
+        // The golden files have a shorter label for the attachment.
+        let line = line.replace("attachment: AttachmentId", "owner: Owner");
         writeln!(text, "  {}", line.replace(" nf_call_iptables: false,", "")).unwrap();
     }
 }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 
-use cni_protocol::{AddResult, Attachment, Command, Error};
+use cni_protocol::{AddResult, AttachmentId, Command, Error};
 use fake_kernel::{FakeKernel, Fault, Faults, FaultyKernel, SandboxId};
 use lifecycle::Ipam;
 use model::{LockMode, LockableKernel};
@@ -17,7 +17,7 @@ use crate::case::Case;
 use crate::failures::Failures;
 use crate::ipam::ipam_result;
 use crate::plugin::{Call, TestedPlugin};
-use crate::request::owner;
+use crate::request::attachment;
 use crate::setup::TestSetup;
 use crate::test_host::TestHost;
 
@@ -161,7 +161,7 @@ impl Ipam for FixedIpam {
         Ok(())
     }
 
-    fn gc(&self, _: &[Attachment]) -> Result<(), Error> {
+    fn gc(&self, _: &[AttachmentId]) -> Result<(), Error> {
         Ok(())
     }
 
@@ -198,7 +198,7 @@ impl<P: TestedPlugin> Process<P> {
         let kernel = FaultyKernel::new(empty, faults.clone());
         let mut kernel = kernel.with_hook(Box::new(move |what, kernel| access.before_call(what, kernel)));
         let ipam = self.ipam.as_ref().map(|ipam| ipam as &dyn Ipam);
-        let call = Call { kernel: &mut kernel, ipam, owner: &owner(self.container) };
+        let call = Call { kernel: &mut kernel, ipam, attachment: &attachment(self.container) };
         let result = match self.operation {
             Operation::Add | Operation::AddWithIpamError => self.plugin.add(call, self.prev_result.clone()).map(Some),
             Operation::Del => self.plugin.del(call, None).map(|()| None),

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use cni_protocol::{AddResult, Attachment, Error, Ip, Route};
+use cni_protocol::{AddResult, AttachmentId, Error, Ip, Route};
 use fake_kernel::Faults;
 use lifecycle::Ipam;
 use model::KernelError;
@@ -78,8 +78,8 @@ impl Ipam for FakeIpam<'_> {
         Err(Error::internal(format!("no reservation for {}", self.container)))
     }
 
-    fn gc(&self, valid: &[Attachment]) -> Result<(), Error> {
-        let is_valid = |container: &String| valid.iter().any(|one| one.container_id == *container);
+    fn gc(&self, valid: &[AttachmentId]) -> Result<(), Error> {
+        let is_valid = |container: &String| valid.iter().any(|one| one.container == *container);
         self.call("GC", || self.reservations.borrow_mut().retain(|container, _| is_valid(container)))
     }
 

@@ -62,7 +62,7 @@ pub use kill_at_every_call::{
 pub use plugin::{Call, TestedChainedPlugin, TestedDriver, TestedPlugin};
 pub use repair::repair_restores_every_tamper;
 pub use repeat::{add_can_be_repeated, add_can_be_repeated_with_another_configuration, del_can_be_repeated};
-pub use request::{CONTAINER, context, owner, request};
+pub use request::{CONTAINER, attachment, context, request};
 pub use setup::TestSetup;
 pub use test_host::{DelInput, Outcome, TestHost, link_named, test_hosts};
 

@@ -3,10 +3,10 @@
 use std::fmt::Debug;
 use std::ops::Deref;
 
-use cni_protocol::{AddResult, Attachment, Command, Error, Interface, Request};
+use cni_protocol::{AddResult, Command, Error, Interface, Request};
 use fake_kernel::{FakeKernel, FaultyKernel};
 use lifecycle::Ipam;
-use model::{Chained, Context, Driver, Kernel, LinkKind, LinkSpec, Mac, Netns, Owner, Peer};
+use model::{AttachmentId, Chained, Context, Driver, Kernel, KernelNames, LinkKind, LinkSpec, Mac, Netns, Peer};
 
 use crate::case::Case;
 use crate::ipam::ipam_result;
@@ -19,12 +19,12 @@ pub struct Call<'a> {
     /// The IPAM plugin, if the configuration has one.
     pub ipam: Option<&'a dyn Ipam>,
     /// The attachment. GC uses only its network.
-    pub owner: &'a Owner,
+    pub attachment: &'a AttachmentId,
 }
 
 impl Call<'_> {
     fn netns_path(&self) -> String {
-        netns_path(&self.owner.container)
+        netns_path(&self.attachment.container)
     }
 }
 
@@ -43,7 +43,7 @@ pub trait TestedPlugin: Debug + Clone + Sync + Sized {
 
     /// Does what the previous plugins of the list do in ADD, and returns their result. The container's sandbox is
     /// selected, and its addresses end with `number`.
-    fn run_previous_plugins(case: &Case, kernel: &mut FakeKernel, owner: &Owner, number: u8) -> AddResult;
+    fn run_previous_plugins(case: &Case, kernel: &mut FakeKernel, attachment: &AttachmentId, number: u8) -> AddResult;
 
     /// Runs ADD.
     fn add(&self, call: Call<'_>, prev_result: AddResult) -> Result<AddResult, Error>;
@@ -58,7 +58,7 @@ pub trait TestedPlugin: Debug + Clone + Sync + Sized {
     fn repair(&self, call: Call<'_>, prev_result: &AddResult) -> Result<(), Error>;
 
     /// Runs GC.
-    fn gc(&self, call: Call<'_>, valid: &[Attachment]) -> Result<(), Error>;
+    fn gc(&self, call: Call<'_>, valid: &[AttachmentId]) -> Result<(), Error>;
 }
 
 /// A driver with its parsed configuration.
@@ -85,31 +85,36 @@ impl<D: Driver + Debug + Clone + Sync> TestedPlugin for TestedDriver<D> {
         self.ipam().is_some()
     }
 
-    fn run_previous_plugins(_case: &Case, _kernel: &mut FakeKernel, _owner: &Owner, _number: u8) -> AddResult {
+    fn run_previous_plugins(
+        _case: &Case,
+        _kernel: &mut FakeKernel,
+        _attachment: &AttachmentId,
+        _number: u8,
+    ) -> AddResult {
         AddResult::default()
     }
 
     fn add(&self, call: Call<'_>, _prev_result: AddResult) -> Result<AddResult, Error> {
         let netns = call.netns_path();
-        lifecycle::Verbs::new(&self.0, call.ipam).add(call.kernel, call.owner, &netns)
+        lifecycle::Verbs::new(&self.0, call.ipam).add(call.kernel, call.attachment, &netns)
     }
 
     fn del(&self, call: Call<'_>, prev_result: Option<&AddResult>) -> Result<(), Error> {
-        lifecycle::Verbs::new(&self.0, call.ipam).del(call.kernel, call.owner, prev_result)
+        lifecycle::Verbs::new(&self.0, call.ipam).del(call.kernel, call.attachment, prev_result)
     }
 
     fn check(&self, call: Call<'_>, prev_result: &AddResult) -> Result<(), Error> {
         let netns = call.netns_path();
-        lifecycle::Verbs::new(&self.0, call.ipam).check(call.kernel, call.owner, &netns, Some(prev_result))
+        lifecycle::Verbs::new(&self.0, call.ipam).check(call.kernel, call.attachment, &netns, Some(prev_result))
     }
 
     fn repair(&self, call: Call<'_>, prev_result: &AddResult) -> Result<(), Error> {
         let netns = call.netns_path();
-        lifecycle::Verbs::new(&self.0, call.ipam).repair(call.kernel, call.owner, &netns, Some(prev_result))
+        lifecycle::Verbs::new(&self.0, call.ipam).repair(call.kernel, call.attachment, &netns, Some(prev_result))
     }
 
-    fn gc(&self, call: Call<'_>, valid: &[Attachment]) -> Result<(), Error> {
-        lifecycle::Verbs::new(&self.0, call.ipam).gc(call.kernel, &call.owner.network, valid)
+    fn gc(&self, call: Call<'_>, valid: &[AttachmentId]) -> Result<(), Error> {
+        lifecycle::Verbs::new(&self.0, call.ipam).gc(call.kernel, &call.attachment.network, valid)
     }
 }
 
@@ -142,12 +147,12 @@ impl<C: Chained + Debug + Clone + Sync> TestedPlugin for TestedChainedPlugin<C> 
         false
     }
 
-    fn run_previous_plugins(case: &Case, kernel: &mut FakeKernel, owner: &Owner, number: u8) -> AddResult {
-        let host_end = if case.foreign_veth { format!("veth1a2b3c{number:02x}") } else { owner.host_link() };
+    fn run_previous_plugins(case: &Case, kernel: &mut FakeKernel, attachment: &AttachmentId, number: u8) -> AddResult {
+        let host_end = if case.foreign_veth { format!("veth1a2b3c{number:02x}") } else { attachment.host_link() };
         // Ignore EEXIST: an earlier container may have created the bridge.
         let _ = kernel.create(&LinkSpec::new("cni0", LinkKind::Bridge { vlan_filtering: false }));
         let mac = |side| Some(Mac([2, 0, 0, 0, side, number]));
-        let peer = Peer { name: owner.ifname.clone(), netns: Netns::Sandbox, mac: mac(1) };
+        let peer = Peer { name: attachment.ifname.clone(), netns: Netns::Sandbox, mac: mac(1) };
         let spec = LinkSpec { up: true, master: Some("cni0".into()), mac: mac(0), ..LinkSpec::veth(&host_end, peer) };
         kernel.create(&spec).unwrap();
         let interface = |name: &str, sandbox: String| Interface { name: name.into(), sandbox, ..Interface::default() };
@@ -155,29 +160,29 @@ impl<C: Chained + Debug + Clone + Sync> TestedPlugin for TestedChainedPlugin<C> 
         result.interfaces = vec![
             interface("cni0", String::new()),
             interface(&host_end, String::new()),
-            interface(&owner.ifname, netns_path(&owner.container)),
+            interface(&attachment.ifname, netns_path(&attachment.container)),
         ];
         result.ips.iter_mut().for_each(|ip| ip.interface = Some(2));
         result
     }
 
     fn add(&self, call: Call<'_>, prev_result: AddResult) -> Result<AddResult, Error> {
-        lifecycle::add_chained(&self.0, call.kernel, call.owner, prev_result)
+        lifecycle::add_chained(&self.0, call.kernel, call.attachment, prev_result)
     }
 
     fn del(&self, call: Call<'_>, prev_result: Option<&AddResult>) -> Result<(), Error> {
-        lifecycle::del_chained(&self.0, call.kernel, call.owner, prev_result.cloned())
+        lifecycle::del_chained(&self.0, call.kernel, call.attachment, prev_result.cloned())
     }
 
     fn check(&self, call: Call<'_>, prev_result: &AddResult) -> Result<(), Error> {
-        lifecycle::check_chained(&self.0, call.kernel, call.owner, prev_result.clone(), lifecycle::Scope::All)
+        lifecycle::check_chained(&self.0, call.kernel, call.attachment, prev_result.clone(), lifecycle::Scope::All)
     }
 
     fn repair(&self, call: Call<'_>, prev_result: &AddResult) -> Result<(), Error> {
-        lifecycle::repair_chained(&self.0, call.kernel, call.owner, prev_result.clone(), lifecycle::Scope::All)
+        lifecycle::repair_chained(&self.0, call.kernel, call.attachment, prev_result.clone(), lifecycle::Scope::All)
     }
 
-    fn gc(&self, call: Call<'_>, valid: &[Attachment]) -> Result<(), Error> {
-        lifecycle::gc_chained(&self.0, call.kernel, &call.owner.network, valid)
+    fn gc(&self, call: Call<'_>, valid: &[AttachmentId]) -> Result<(), Error> {
+        lifecycle::gc_chained(&self.0, call.kernel, &call.attachment.network, valid)
     }
 }

@@ -4,18 +4,18 @@ use std::io;
 
 use cni_protocol::json::Json;
 use cni_protocol::{Command, Request, Version};
-use model::{Backend, Context, FIREWALL_LAYOUT, Host, Owner};
+use model::{AttachmentId, Backend, Context, FIREWALL_LAYOUT, Host};
 
 /// `CNI_CONTAINERID` of the container whose attachment is tested.
 pub const CONTAINER: &str = "one";
 /// `CNI_IFNAME` of all requests.
-pub(crate) const IFNAME: &str = "eth0";
+const IFNAME: &str = "eth0";
 /// The name of the network in all configurations.
 pub(crate) const NETWORK: &str = "web";
 
 /// The attachment of a container to the network.
-pub fn owner(container: &str) -> Owner {
-    Owner::new(NETWORK, container, IFNAME)
+pub fn attachment(container: &str) -> AttachmentId {
+    AttachmentId::new(NETWORK, container, IFNAME)
 }
 
 /// `CNI_NETNS` for a container.

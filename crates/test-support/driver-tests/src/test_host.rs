@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::net::IpAddr;
 
-use cni_protocol::{AddResult, Attachment, Command, Error};
+use cni_protocol::{AddResult, AttachmentId, Command, Error};
 use fake_kernel::{FakeKernel, Fault, Faults, FaultyKernel, SandboxId};
 use lifecycle::Ipam;
 use model::{Change, Kernel, LinkName, LockableKernel, Netns};
@@ -13,7 +13,7 @@ use model::{Change, Kernel, LinkName, LockableKernel, Netns};
 use crate::case::Case;
 use crate::ipam::{FakeIpam, Reservations};
 use crate::plugin::{Call, TestedPlugin};
-use crate::request::{CONTAINER, IFNAME, NETWORK, context, owner, request};
+use crate::request::{CONTAINER, NETWORK, attachment, context, request};
 use crate::setup::TestSetup;
 
 /// The error that the tests inject: `EBUSY`, because no plugin treats it in a special way.
@@ -126,7 +126,7 @@ impl<S: TestSetup> TestHost<S> {
     pub fn add_sandbox(&mut self, container: &str) -> SandboxId {
         let sandbox = self.kernel.add_sandbox();
         let number = u8::try_from(self.containers.len()).unwrap() + 2;
-        let prev_result = S::Plugin::run_previous_plugins(self.case, &mut self.kernel, &owner(container), number);
+        let prev_result = S::Plugin::run_previous_plugins(self.case, &mut self.kernel, &attachment(container), number);
         S::prepare_sandbox(&mut self.kernel, &prev_result);
         self.containers
             .insert(container.to_owned(), Container { number, sandbox: Some(sandbox), prev_result, result: None });
@@ -239,7 +239,7 @@ impl<S: TestSetup> TestHost<S> {
             faults: faults.clone(),
         };
         let ipam = plugin.uses_ipam().then_some(&ipam as &dyn Ipam);
-        let result = run(plugin, Call { kernel: &mut kernel, ipam, owner: &owner(container) });
+        let result = run(plugin, Call { kernel: &mut kernel, ipam, attachment: &attachment(container) });
         self.kernel = kernel.into_inner();
         // The kernel releases the lock when the process ends.
         self.kernel.release_host_lock();
@@ -285,8 +285,7 @@ impl<S: TestSetup> TestHost<S> {
 
     /// Runs GC. `valid` are the containers that are still attached.
     pub fn gc(&mut self, valid: &[&str], fault: Fault) -> Outcome<()> {
-        let attachment = |id: &&str| Attachment { container_id: (*id).to_owned(), ifname: IFNAME.into() };
-        let valid: Vec<Attachment> = valid.iter().map(attachment).collect();
+        let valid: Vec<AttachmentId> = valid.iter().copied().map(attachment).collect();
         let plugin = self.parse_plugin(Command::Gc, "", "");
         self.call(&plugin, "", None, fault, |plugin, call| plugin.gc(call, &valid))
     }

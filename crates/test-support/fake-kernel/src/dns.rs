@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use model::{DnsEntry, DnsServer, KernelError, Owner};
+use model::{AttachmentId, DnsEntry, DnsServer, KernelError, KernelNames};
 
 /// The entries of the server, and whether it runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -28,8 +28,8 @@ impl FakeDnsServer {
     /// Returns one line for each entry, and one for the server, for a snapshot.
     pub(crate) fn lines(&self) -> impl Iterator<Item = String> {
         let entries = self.entries.values().map(|entry| {
-            let DnsEntry { owner, names, addresses, servers, forward, internal, .. } = entry;
-            let Owner { network, container, .. } = owner;
+            let DnsEntry { attachment, names, addresses, servers, forward, internal, .. } = entry;
+            let AttachmentId { network, container, .. } = attachment;
             format!(
                 "dns entry of {container} in {network}: {names:?} {addresses:?} at {servers:?}, forward {forward:?}, \
                  internal {internal}"
@@ -53,7 +53,7 @@ impl DnsServer for FakeDnsServer {
     }
 
     fn add(&mut self, entry: &DnsEntry) -> Result<(), KernelError> {
-        let tag = entry.owner.tag().to_string();
+        let tag = entry.attachment.tag().to_string();
         // Keep the stored upstream servers if the new entry does not specify them, as in a REPAIR.
         let known = self.entries.get(&tag).and_then(|entry| entry.forward.clone());
         let forward = Some(entry.forward.clone().or(known).unwrap_or_default());
@@ -64,9 +64,9 @@ impl DnsServer for FakeDnsServer {
     }
 
     fn compare(&mut self, entry: &DnsEntry) -> Result<Option<String>, KernelError> {
-        let stored = self.entries.get(&entry.owner.tag().to_string());
+        let stored = self.entries.get(&entry.attachment.tag().to_string());
         Ok(match stored {
-            None => Some(format!("the DNS server has no entry for {}", entry.owner.container)),
+            None => Some(format!("the DNS server has no entry for {}", entry.attachment.container)),
             Some(stored) if *stored != DnsEntry { forward: stored.forward.clone(), ..entry.clone() } => {
                 Some(format!("the DNS server has another entry: {stored:?}"))
             }
@@ -75,14 +75,14 @@ impl DnsServer for FakeDnsServer {
         })
     }
 
-    fn remove(&mut self, owner: &Owner, _addresses: &[IpAddr]) -> Result<(), KernelError> {
-        self.entries.remove(&owner.tag().to_string());
+    fn remove(&mut self, attachment: &AttachmentId, _addresses: &[IpAddr]) -> Result<(), KernelError> {
+        self.entries.remove(&attachment.tag().to_string());
         self.end_if_unused();
         Ok(())
     }
 
-    fn remove_invalid(&mut self, network: &str, valid: &[Owner]) -> Result<(), KernelError> {
-        self.entries.retain(|_, entry| entry.owner.network != network || valid.contains(&entry.owner));
+    fn remove_invalid(&mut self, network: &str, valid: &[AttachmentId]) -> Result<(), KernelError> {
+        self.entries.retain(|_, entry| entry.attachment.network != network || valid.contains(&entry.attachment));
         self.end_if_unused();
         Ok(())
     }

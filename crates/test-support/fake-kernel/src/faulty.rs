@@ -7,10 +7,10 @@ use std::rc::Rc;
 
 use ipnet::IpNet;
 use model::{
-    Backend, Change, CreatedLink, DefaultRoute, DnsEntry, DnsServer, FdbEntry, Firewall, ForwardingBackend,
-    IngressTarget, Intent, Kernel, KernelError, KernelFeature, Link, LinkInOtherNetns, LinkName, LinkSpec, LockMode,
-    LockableKernel, Mac, Neighbour, Netns, Owner, PluginRules, PortVlan, Qdiscs, Route, RouteLookup, RoutingRule,
-    SearchResult, SourceRule, StateFiles,
+    AttachmentId, Backend, Change, CreatedLink, DefaultRoute, DnsEntry, DnsServer, FdbEntry, Firewall,
+    ForwardingBackend, IngressTarget, Intent, Kernel, KernelError, KernelFeature, Link, LinkInOtherNetns, LinkName,
+    LinkSpec, LockMode, LockableKernel, Mac, Neighbour, Netns, PluginRules, PortVlan, Qdiscs, Route, RouteLookup,
+    RoutingRule, SearchResult, SourceRule, StateFiles,
 };
 
 use crate::EIO;
@@ -367,19 +367,24 @@ impl<K: Kernel> Firewall for FaultyKernel<K> {
         self.inner.firewall().needs_exclusive_lock(intents)
     }
 
-    fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
-        let what = format!("install {} firewall rules of {}", intents.len(), owner.container);
-        self.call(what, |inner| inner.firewall().install(owner, intents))
+    fn install(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError> {
+        let what = format!("install {} firewall rules of {}", intents.len(), attachment.container);
+        self.call(what, |inner| inner.firewall().install(attachment, intents))
     }
 
-    fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
-        let what = format!("compare the firewall rules of {}", owner.container);
-        self.call(what, |inner| inner.firewall().compare(owner, intents))
+    fn compare(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
+        let what = format!("compare the firewall rules of {}", attachment.container);
+        self.call(what, |inner| inner.firewall().compare(attachment, intents))
     }
 
-    fn remove(&mut self, plugin: PluginRules, owner: &Owner, known: Option<&[Intent]>) -> Result<(), KernelError> {
-        let what = format!("remove the firewall rules of {} ({plugin:?})", owner.container);
-        self.call(what, |inner| inner.firewall().remove(plugin, owner, known))
+    fn remove(
+        &mut self,
+        plugin: PluginRules,
+        attachment: &AttachmentId,
+        known: Option<&[Intent]>,
+    ) -> Result<(), KernelError> {
+        let what = format!("remove the firewall rules of {} ({plugin:?})", attachment.container);
+        self.call(what, |inner| inner.firewall().remove(plugin, attachment, known))
     }
 
     fn remove_shared(&mut self, network: &str) -> Result<(), KernelError> {
@@ -387,7 +392,12 @@ impl<K: Kernel> Firewall for FaultyKernel<K> {
         self.call(what, |inner| inner.firewall().remove_shared(network))
     }
 
-    fn remove_invalid(&mut self, plugin: PluginRules, network: &str, valid: &[Owner]) -> Result<(), KernelError> {
+    fn remove_invalid(
+        &mut self,
+        plugin: PluginRules,
+        network: &str,
+        valid: &[AttachmentId],
+    ) -> Result<(), KernelError> {
         let what = format!("collect the firewall rules of {network} ({plugin:?})");
         self.call(what, |inner| inner.firewall().remove_invalid(plugin, network, valid))
     }
@@ -399,21 +409,21 @@ impl<K: Kernel> DnsServer for FaultyKernel<K> {
     }
 
     fn add(&mut self, entry: &DnsEntry) -> Result<(), KernelError> {
-        let what = format!("add the DNS entry of {}", entry.owner.container);
+        let what = format!("add the DNS entry of {}", entry.attachment.container);
         self.call(what, |inner| inner.dns_server()?.add(entry))
     }
 
     fn compare(&mut self, entry: &DnsEntry) -> Result<Option<String>, KernelError> {
-        let what = format!("compare the DNS entry of {}", entry.owner.container);
+        let what = format!("compare the DNS entry of {}", entry.attachment.container);
         self.call(what, |inner| inner.dns_server()?.compare(entry))
     }
 
-    fn remove(&mut self, owner: &Owner, addresses: &[IpAddr]) -> Result<(), KernelError> {
-        let what = format!("remove the DNS entry of {}", owner.container);
-        self.call(what, |inner| inner.dns_server()?.remove(owner, addresses))
+    fn remove(&mut self, attachment: &AttachmentId, addresses: &[IpAddr]) -> Result<(), KernelError> {
+        let what = format!("remove the DNS entry of {}", attachment.container);
+        self.call(what, |inner| inner.dns_server()?.remove(attachment, addresses))
     }
 
-    fn remove_invalid(&mut self, network: &str, valid: &[Owner]) -> Result<(), KernelError> {
+    fn remove_invalid(&mut self, network: &str, valid: &[AttachmentId]) -> Result<(), KernelError> {
         self.call(format!("collect the DNS entries of {network}"), |inner| {
             inner.dns_server()?.remove_invalid(network, valid)
         })

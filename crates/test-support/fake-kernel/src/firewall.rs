@@ -5,8 +5,8 @@ use std::rc::Rc;
 
 use ipnet::IpNet;
 use model::{
-    Backend, Family, Firewall, Forwarding, ForwardingBackend, Intent, KernelError, LockMode, Mac, Owner, OwnerTag,
-    PluginRules, Publication,
+    AttachmentId, Backend, Family, Firewall, Forwarding, ForwardingBackend, Intent, KernelError, KernelNames, LockMode,
+    Mac, OwnerTag, PluginRules, Publication,
 };
 
 use crate::published_ports::PublishedPorts;
@@ -149,31 +149,35 @@ impl FakeFirewall {
     }
 
     /// Deletes the rules of one intent, as an administrator could with `nft`. Returns whether there were any.
-    pub fn tamper(&mut self, owner: &Owner, intent: &Intent) -> bool {
+    pub fn tamper(&mut self, attachment: &AttachmentId, intent: &Intent) -> bool {
         let before = self.clone();
         match storage_of(intent) {
-            Storage::Network(shared) => delete_intents(&mut self.shared, &owner.network, |other| *other == shared),
-            Storage::Endpoint => delete_intents(&mut self.owned, &owner.tag().to_string(), |other| other == intent),
-            Storage::Container(address) => self.delete_addresses(owner, |other| *other != address),
-            Storage::Ports(publication) => self.ports.delete(owner, publication),
+            Storage::Network(shared) => delete_intents(&mut self.shared, &attachment.network, |other| *other == shared),
+            Storage::Endpoint => {
+                delete_intents(&mut self.owned, &attachment.tag().to_string(), |other| other == intent)
+            }
+            Storage::Container(address) => self.delete_addresses(attachment, |other| *other != address),
+            Storage::Ports(publication) => self.ports.delete(attachment, publication),
             Storage::Nothing => {}
         }
         *self != before
     }
 
-    fn delete_addresses(&mut self, owner: &Owner, keep: impl Fn(&IpNet) -> bool) {
-        if let Some(addresses) = self.chains.get_mut(&chain_key(owner)) {
+    fn delete_addresses(&mut self, attachment: &AttachmentId, keep: impl Fn(&IpNet) -> bool) {
+        if let Some(addresses) = self.chains.get_mut(&chain_key(attachment)) {
             addresses.retain(keep);
         }
         self.chains.retain(|_, addresses| !addresses.is_empty());
     }
 
-    fn has(&self, owner: &Owner, intent: &Intent) -> bool {
+    fn has(&self, attachment: &AttachmentId, intent: &Intent) -> bool {
         match storage_of(intent) {
-            Storage::Network(shared) => self.shared.get(&owner.network).is_some_and(|all| all.contains(&shared)),
-            Storage::Endpoint => self.owned.get(&owner.tag().to_string()).is_some_and(|all| all.contains(intent)),
-            Storage::Container(address) => self.chains.get(&chain_key(owner)).is_some_and(|all| all.contains(&address)),
-            Storage::Ports(publication) => self.ports.has(owner, publication),
+            Storage::Network(shared) => self.shared.get(&attachment.network).is_some_and(|all| all.contains(&shared)),
+            Storage::Endpoint => self.owned.get(&attachment.tag().to_string()).is_some_and(|all| all.contains(intent)),
+            Storage::Container(address) => {
+                self.chains.get(&chain_key(attachment)).is_some_and(|all| all.contains(&address))
+            }
+            Storage::Ports(publication) => self.ports.has(attachment, publication),
             Storage::Nothing => true,
         }
     }
@@ -211,8 +215,8 @@ fn add_once(all: &mut Vec<Intent>, intent: &Intent) {
 }
 
 /// Returns the key of a container's iptables chain.
-fn chain_key(owner: &Owner) -> (String, String) {
-    (owner.network.clone(), owner.container.clone())
+fn chain_key(attachment: &AttachmentId) -> (String, String) {
+    (attachment.network.clone(), attachment.container.clone())
 }
 
 impl Firewall for FakeFirewall {
@@ -232,32 +236,32 @@ impl Firewall for FakeFirewall {
     }
 
     /// Installs the nftables elements first, because they are one transaction.
-    fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
+    fn install(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError> {
         if self.lock.is_none() {
             return Err(KernelError::other("install firewall elements", "the caller does not hold the host lock"));
         }
-        self.outdated.remove(&owner.network);
+        self.outdated.remove(&attachment.network);
         for by_iptables in [false, true] {
             for intent in intents {
                 match storage_of(intent) {
                     Storage::Container(address) if by_iptables => {
                         self.usable(Backend::Iptables)?;
-                        self.chains.entry(chain_key(owner)).or_default().insert(address);
+                        self.chains.entry(chain_key(attachment)).or_default().insert(address);
                     }
                     Storage::Network(shared) if !by_iptables => {
                         self.usable(Backend::Nftables)?;
-                        let all = self.shared.entry(owner.network.clone()).or_default();
+                        let all = self.shared.entry(attachment.network.clone()).or_default();
                         // A new list of VXLAN senders replaces the old one.
                         all.retain(|one| !matches!((one, &shared), (Intent::Vxlan { .. }, Intent::Vxlan { .. })));
                         add_once(all, &shared);
                     }
                     Storage::Endpoint if !by_iptables => {
                         self.usable(Backend::Nftables)?;
-                        add_once(self.owned.entry(owner.tag().to_string()).or_default(), intent);
+                        add_once(self.owned.entry(attachment.tag().to_string()).or_default(), intent);
                     }
                     Storage::Ports(publication) if by_iptables == (publication.backend == Backend::Iptables) => {
                         self.usable(publication.backend)?;
-                        self.ports.publish(owner, publication)?;
+                        self.ports.publish(attachment, publication)?;
                     }
                     Storage::Container(_)
                     | Storage::Network(_)
@@ -270,19 +274,24 @@ impl Firewall for FakeFirewall {
         Ok(())
     }
 
-    fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
-        if self.outdated.contains(&owner.network) {
+    fn compare(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
+        if self.outdated.contains(&attachment.network) {
             return Ok(Vec::new());
         }
-        let missing = intents.iter().filter(|intent| !self.has(owner, intent));
+        let missing = intents.iter().filter(|intent| !self.has(attachment, intent));
         Ok(missing.map(|intent| format!("{} is missing", describe(intent, |mac| mac.to_string()))).collect())
     }
 
-    fn remove(&mut self, plugin: PluginRules, owner: &Owner, known: Option<&[Intent]>) -> Result<(), KernelError> {
+    fn remove(
+        &mut self,
+        plugin: PluginRules,
+        attachment: &AttachmentId,
+        known: Option<&[Intent]>,
+    ) -> Result<(), KernelError> {
         // Like the real backends, this deletes only those rules of a driver that the caller knows.
         let is_known =
             |intent: &Intent| plugin != PluginRules::Driver || known.is_none_or(|known| known.contains(intent));
-        delete_intents(&mut self.owned, &owner.tag().to_string(), |one| plugin_of(one) == plugin && is_known(one));
+        delete_intents(&mut self.owned, &attachment.tag().to_string(), |one| plugin_of(one) == plugin && is_known(one));
         match plugin {
             PluginRules::Driver => {
                 // Delete the iptables addresses whatever the configured backend is: it may have changed since ADD.
@@ -292,12 +301,12 @@ impl Firewall for FakeFirewall {
                     let of_family = |address: &&IpNet| Family::of(address.addr()) == family;
                     let known: Vec<&IpNet> = addresses.iter().filter(of_family).collect();
                     // If the caller knows no address, the whole chain of the container is deleted.
-                    self.delete_addresses(owner, |one| {
+                    self.delete_addresses(attachment, |one| {
                         !of_family(&one) || (!known.is_empty() && !known.contains(&one))
                     });
                 }
             }
-            PluginRules::Portmap => self.ports.delete_all(owner),
+            PluginRules::Portmap => self.ports.delete_all(attachment),
             PluginRules::Firewall => {}
         }
         Ok(())
@@ -314,8 +323,13 @@ impl Firewall for FakeFirewall {
         Ok(())
     }
 
-    fn remove_invalid(&mut self, plugin: PluginRules, network: &str, valid: &[Owner]) -> Result<(), KernelError> {
-        let tags: Vec<OwnerTag> = valid.iter().map(Owner::tag).collect();
+    fn remove_invalid(
+        &mut self,
+        plugin: PluginRules,
+        network: &str,
+        valid: &[AttachmentId],
+    ) -> Result<(), KernelError> {
+        let tags: Vec<OwnerTag> = valid.iter().map(AttachmentId::tag).collect();
         let is_valid = |tag: &str| {
             OwnerTag::read(tag).is_none_or(|tag| tag.network != OwnerTag::network_hash(network) || tags.contains(&tag))
         };
@@ -324,9 +338,9 @@ impl Firewall for FakeFirewall {
         }
         self.owned.retain(|_, intents| !intents.is_empty());
         match plugin {
-            PluginRules::Driver => self
-                .chains
-                .retain(|(of, container), _| of != network || valid.iter().any(|owner| owner.container == *container)),
+            PluginRules::Driver => self.chains.retain(|(of, container), _| {
+                of != network || valid.iter().any(|attachment| attachment.container == *container)
+            }),
             PluginRules::Portmap => self.ports.remove_invalid(network, valid),
             PluginRules::Firewall => {}
         }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use model::{Backend, Family, KernelError, Owner, Publication, PublishedPort};
+use model::{AttachmentId, Backend, Family, KernelError, KernelNames, Publication, PublishedPort};
 
 /// All publications, by backend (`true` is iptables) and owner tag.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct PublishedPorts(BTreeMap<(bool, String), (Owner, Vec<Publication>)>);
+pub(crate) struct PublishedPorts(BTreeMap<(bool, String), (AttachmentId, Vec<Publication>)>);
 
-fn key(owner: &Owner, publication: &Publication) -> (bool, String) {
-    (publication.backend == Backend::Iptables, owner.tag().to_string())
+fn key(attachment: &AttachmentId, publication: &Publication) -> (bool, String) {
+    (publication.backend == Backend::Iptables, attachment.tag().to_string())
 }
 
 /// Returns what the kernel stores of a publication.
@@ -36,9 +36,9 @@ impl PublishedPorts {
     }
 
     /// Publishes ports, or returns `EADDRINUSE` if another container has one of them.
-    pub(crate) fn publish(&mut self, owner: &Owner, publication: &Publication) -> Result<(), KernelError> {
+    pub(crate) fn publish(&mut self, attachment: &AttachmentId, publication: &Publication) -> Result<(), KernelError> {
         let family = Family::of(publication.target.addr());
-        let others = self.0.values().filter(|(other, _)| other.container != owner.container);
+        let others = self.0.values().filter(|(other, _)| other.container != attachment.container);
         for (other, publications) in others {
             let can_share = |existing: &&Publication| match (publication.ingress, existing.ingress) {
                 (true, true) => existing.device == publication.device,
@@ -54,44 +54,44 @@ impl PublishedPorts {
                 }
             }
         }
-        let entry = self.0.entry(key(owner, publication)).or_insert_with(|| (owner.clone(), Vec::new()));
+        let entry = self.0.entry(key(attachment, publication)).or_insert_with(|| (attachment.clone(), Vec::new()));
         // An attachment has one publication for each IP version. A new one replaces it.
         entry.1.retain(|existing| Family::of(existing.target.addr()) != family);
         entry.1.push(stored(publication));
         Ok(())
     }
 
-    pub(crate) fn has(&self, owner: &Owner, publication: &Publication) -> bool {
+    pub(crate) fn has(&self, attachment: &AttachmentId, publication: &Publication) -> bool {
         self.0
-            .get(&key(owner, publication))
+            .get(&key(attachment, publication))
             .is_some_and(|(_, publications)| publications.contains(&stored(publication)))
     }
 
-    pub(crate) fn delete(&mut self, owner: &Owner, publication: &Publication) {
-        if let Some((_, publications)) = self.0.get_mut(&key(owner, publication)) {
+    pub(crate) fn delete(&mut self, attachment: &AttachmentId, publication: &Publication) {
+        if let Some((_, publications)) = self.0.get_mut(&key(attachment, publication)) {
             publications.retain(|other| *other != stored(publication));
         }
         self.0.retain(|_, (_, publications)| !publications.is_empty());
     }
 
-    pub(crate) fn delete_all(&mut self, owner: &Owner) {
-        let tag = owner.tag().to_string();
+    pub(crate) fn delete_all(&mut self, attachment: &AttachmentId) {
+        let tag = attachment.tag().to_string();
         self.0.retain(|(_, other), _| *other != tag);
     }
 
-    pub(crate) fn remove_invalid(&mut self, network: &str, valid: &[Owner]) {
-        self.0.retain(|_, (owner, _)| owner.network != network || valid.contains(owner));
+    pub(crate) fn remove_invalid(&mut self, network: &str, valid: &[AttachmentId]) {
+        self.0.retain(|_, (attachment, _)| attachment.network != network || valid.contains(attachment));
     }
 
     /// Returns one line for each port, for a snapshot.
     pub(crate) fn lines(&self) -> impl Iterator<Item = String> {
-        self.0.values().flat_map(|(owner, publications)| {
+        self.0.values().flat_map(|(attachment, publications)| {
             publications.iter().flat_map(move |publication| {
                 ports(publication).map(move |port| {
                     let Publication { target, backend, .. } = publication;
                     format!(
                         "port {port} of {} leads to {} port {} ({backend:?})",
-                        owner.tag(),
+                        attachment.tag(),
                         target,
                         port.target_port
                     )

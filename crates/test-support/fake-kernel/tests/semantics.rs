@@ -6,8 +6,8 @@ use fake_kernel::{
     FakeKernel, Fault, Faults, FaultyKernel,
 };
 use model::{
-    Address, Backend, Change, Intent, Kernel, KernelError, LinkKind, LinkName, LinkSpec, LockMode, LockableKernel, Mac,
-    Netns, Owner, Peer, PluginRules, PortFlags, Route, VlanRange,
+    Address, AttachmentId, Backend, Change, Intent, Kernel, KernelError, LinkKind, LinkName, LinkSpec, LockMode,
+    LockableKernel, Mac, Netns, Peer, PluginRules, PortFlags, Route, VlanRange,
 };
 
 const HOST: Netns = Netns::Host;
@@ -230,7 +230,7 @@ fn shared_firewall_rules_stay_until_they_are_removed() {
         backend: Backend::Nftables,
     };
     let check = Intent::SpoofCheck { port: "v0".into(), mac: Mac([2, 0, 0, 0, 0, 1]) };
-    let (one, two) = (Owner::new("web", "one", "eth0"), Owner::new("web", "two", "eth0"));
+    let (one, two) = (AttachmentId::new("web", "one", "eth0"), AttachmentId::new("web", "two", "eth0"));
     assert!(memory.firewall().install(&one, &[masquerade(2)]).is_err(), "without the lock");
     memory.acquire_host_lock(LockMode::Shared).unwrap();
     memory.firewall().install(&one, &[masquerade(2), check.clone()]).unwrap();

@@ -3,11 +3,12 @@
 use std::fs;
 use std::path::Path;
 
+use cni_protocol::AttachmentId;
+
 use super::faulty_files::{Fault, FaultyFiles};
 use super::{is_index_used, reservations, store};
 use crate::allocate::{NextSearch, Preferences, allocate};
 use crate::file_system::{FileSystem, HostFiles};
-use crate::owner::Owner;
 use crate::range::{RangeConf, RangeSet};
 use crate::store::Store;
 
@@ -30,16 +31,16 @@ fn add<F: FileSystem>(store: &Store<F>, container: &str) -> Result<usize, cni_pr
         &[],
         NextSearch::AfterRequested,
         &Preferences::default(),
-        &Owner::new(container, "eth0"),
+        &AttachmentId::new("net", container, "eth0"),
     )
     .map(|ips| ips.len())
 }
 
 fn del<F: FileSystem>(store: &Store<F>, container: &str) -> Result<(), cni_protocol::Error> {
     let Some(mut store) = store.lock_existing()? else { return Ok(()) };
-    let owner = Owner::new(container, "eth0");
-    let owned = store.owned_by(&owner)?;
-    owned.with_ifname.into_iter().for_each(|address| store.release(address, &owner));
+    let attachment = AttachmentId::new("net", container, "eth0");
+    let owned = store.owned_by(&attachment)?;
+    owned.with_ifname.into_iter().for_each(|address| store.release(address, &attachment));
     crate::combine(&store.errors)
 }
 
@@ -82,8 +83,8 @@ fn prepare(data: &Path, before: Before) {
 /// not used.
 fn assert_usable(data: &Path, context: &str) {
     for (name, content) in reservations(data) {
-        let owners = ["one\r\neth0", "two\r\neth0", "new\r\neth0", "", "\0\0\0"];
-        assert!(owners.contains(&content.as_str()), "{context}: {name} holds {content:?}");
+        let contents = ["one\r\neth0", "two\r\neth0", "new\r\neth0", "", "\0\0\0"];
+        assert!(contents.contains(&content.as_str()), "{context}: {name} holds {content:?}");
     }
     is_index_used(data);
     let store = store(data, HostFiles);
@@ -121,8 +122,8 @@ fn at_every_call(verb: &str, fault: Fault, act: impl Fn(&Path, &Store<FaultyFile
 }
 
 /// Counts the reservations with this content.
-fn count_owned(data: &Path, owner: &str) -> usize {
-    reservations(data).values().filter(|content| *content == owner).count()
+fn count_owned(data: &Path, expected: &str) -> usize {
+    reservations(data).values().filter(|content| *content == expected).count()
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
+use cni_protocol::AttachmentId;
 use proptest::prelude::*;
 
 use super::{is_index_used, reservations, store};
@@ -11,8 +12,8 @@ use crate::address::Address;
 use crate::allocate::{NextSearch, Preferences, allocate};
 use crate::error::Error;
 use crate::file_system::HostFiles;
-use crate::owner::{Owner, Reservation};
 use crate::range::{self, RangeConf, RangeSet};
+use crate::reservation::{Reservation, file_content};
 
 /// A change of the directory. Containers and addresses are numbers.
 #[derive(Debug, Clone)]
@@ -23,7 +24,7 @@ enum Step {
     Del(u8),
     /// GC with these containers as valid attachments.
     Gc(BTreeSet<u8>),
-    /// Another program writes a reservation's file: with an owner, with a container id alone, or empty.
+    /// Another program writes a reservation's file: with an interface name, with a container id alone, or empty.
     Write(u16, Option<(u8, bool)>),
     /// Another program deletes a reservation's file.
     Remove(u16),
@@ -42,7 +43,7 @@ fn step() -> impl Strategy<Value = Step> {
         6 => container.clone().prop_map(Step::Del),
         1 => prop::collection::btree_set(container.clone(), 10..40).prop_map(Step::Gc),
         2 => (address.clone(), prop::option::of((container, any::<bool>())))
-            .prop_map(|(at, owner)| Step::Write(at, owner)),
+            .prop_map(|(at, content)| Step::Write(at, content)),
         1 => address.clone().prop_map(Step::Remove),
         1 => prop::option::of(address).prop_map(Step::LastReserved),
         1 => prop::option::of(any::<u16>()).prop_map(Step::Index),
@@ -73,8 +74,8 @@ fn address(number: u16) -> Address {
     Address::from(text.parse::<std::net::IpAddr>().expect("an address"))
 }
 
-fn owner(container: u8) -> Owner {
-    Owner::new(&format!("c{container}"), "eth0")
+fn attachment(container: u8) -> AttachmentId {
+    AttachmentId::new("net", format!("c{container}"), "eth0")
 }
 
 /// What the directory should contain.
@@ -104,8 +105,8 @@ impl Model {
     }
 
     fn add(&mut self, container: u8, requested: Option<Address>) -> Option<Vec<Address>> {
-        let owner = owner(container);
-        let owned = [self.owned_by(&owner.content()), self.owned_by(&owner.container)].concat();
+        let attachment = attachment(container);
+        let owned = [self.owned_by(&file_content(&attachment)), self.owned_by(&attachment.container)].concat();
         let sets = sets();
         let mut given = Vec::new();
         for (index, set) in sets.iter().enumerate() {
@@ -120,16 +121,16 @@ impl Model {
             given.push((index, address?));
         }
         for (index, address) in &given {
-            self.files.insert(*address, owner.content());
+            self.files.insert(*address, file_content(&attachment));
             self.last.insert(*index, *address);
         }
         Some(given.into_iter().map(|(_, address)| address).collect())
     }
 
     fn del(&mut self, container: u8) {
-        let owner = owner(container);
-        let with_ifname = self.owned_by(&owner.content());
-        let gone = if with_ifname.is_empty() { self.owned_by(&owner.container) } else { with_ifname };
+        let attachment = attachment(container);
+        let with_ifname = self.owned_by(&file_content(&attachment));
+        let gone = if with_ifname.is_empty() { self.owned_by(&attachment.container) } else { with_ifname };
         self.files.retain(|address, _| !gone.contains(address));
     }
 
@@ -141,7 +142,7 @@ impl Model {
 /// Whether a reservation belongs to a valid container.
 fn is_valid(reservation: Reservation<'_>, valid: &BTreeSet<u8>) -> bool {
     match reservation {
-        Reservation::Container { id, .. } => valid.iter().any(|container| owner(*container).container == id),
+        Reservation::Container { id, .. } => valid.iter().any(|container| attachment(*container).container == id),
         Reservation::Incomplete | Reservation::Other => false,
     }
 }
@@ -157,7 +158,7 @@ fn run_step(data: &Path, model: &mut Model, step: &Step) -> Result<(), TestCaseE
             requested.as_slice(),
             NextSearch::AfterRequested,
             &Preferences::default(),
-            &owner(container),
+            &attachment(container),
         );
         Ok(given.ok().map(|given| given.iter().map(|ip| Address::from(ip.address.addr())).collect()))
     };
@@ -172,9 +173,9 @@ fn run_step(data: &Path, model: &mut Model, step: &Step) -> Result<(), TestCaseE
         Step::Del(container) => {
             model.del(*container);
             if let Some(mut store) = store.lock_existing().expect("a store") {
-                let owned = store.owned_by(&owner(*container)).expect("readable");
+                let owned = store.owned_by(&attachment(*container)).expect("readable");
                 let addresses = if owned.with_ifname.is_empty() { owned.without_ifname } else { owned.with_ifname };
-                addresses.into_iter().for_each(|address| store.release(address, &owner(*container)));
+                addresses.into_iter().for_each(|address| store.release(address, &attachment(*container)));
             }
         }
         Step::Gc(valid) => {
@@ -186,8 +187,8 @@ fn run_step(data: &Path, model: &mut Model, step: &Step) -> Result<(), TestCaseE
         Step::Write(at, container) => {
             fs::create_dir_all(directory).expect("a directory");
             let content = match container {
-                Some((container, true)) => owner(*container).content(),
-                Some((container, false)) => owner(*container).container,
+                Some((container, true)) => file_content(&attachment(*container)),
+                Some((container, false)) => attachment(*container).container,
                 None => String::new(),
             };
             // Like the reference plugin, write only if the file is missing. The index cannot notice an overwritten

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use cni_protocol::{Attachment, Code, Command, Error, Plugin};
+use cni_protocol::{AttachmentId, Code, Command, Error, Plugin};
 
 use super::add_tests::{DUAL, V4, add, addresses, conf, del};
 use super::{request, reservations};
@@ -18,8 +18,8 @@ fn status(conf: &str) -> Result<(), Error> {
     HostLocal.status(&super::status_request(conf))
 }
 
-fn attachment(container: &str, ifname: &str) -> Attachment {
-    Attachment { container_id: container.into(), ifname: ifname.into() }
+fn attachment(container: &str, ifname: &str) -> AttachmentId {
+    AttachmentId::new("net", container, ifname)
 }
 
 /// Backdates a reservation to before the boot. As after a real boot, the existing index is not used.

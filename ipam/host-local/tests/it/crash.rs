@@ -30,8 +30,8 @@ fn after_kills_at_random_moments_all_addresses_can_be_reserved() {
         }
     });
     for (name, content) in reservations(data.path()) {
-        let owner = content.strip_suffix("\r\neth0");
-        assert!(owner.is_some_and(|id| id.starts_with('w') && id.contains('c')), "{name} holds {content:?}");
+        let container = content.strip_suffix("\r\neth0");
+        assert!(container.is_some_and(|id| id.starts_with('w') && id.contains('c')), "{name} holds {content:?}");
     }
     for worker in 0..4 {
         for number in 0..30 {

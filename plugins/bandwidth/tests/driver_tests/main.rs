@@ -5,14 +5,17 @@
 mod golden;
 
 use bandwidth::Limiter;
-use cni_protocol::{AddResult, Attachment, Command};
+use cni_protocol::{AddResult, Command};
 use driver_tests::{
-    CONTAINER, Case, DUAL, FOREIGN_VETH, Tamper, TestSetup, TestedChainedPlugin, TestedPlugin,
-    check_reports_every_tamper, link_named, owner, repair_restores_every_tamper, test_hosts,
+    CONTAINER, Case, DUAL, FOREIGN_VETH, Tamper, TestSetup, TestedChainedPlugin, TestedPlugin, attachment,
+    check_reports_every_tamper, link_named, repair_restores_every_tamper, test_hosts,
 };
 use fake_kernel::{FakeKernel, Fault};
 use lifecycle::{Problems, check_needs};
-use model::{Chained, Change, Kernel, KernelFeature, LinkName, Netns, Owner, QdiscChange, RootQdisc, TokenBucket};
+use model::{
+    AttachmentId, Chained, Change, Kernel, KernelFeature, KernelNames, LinkName, Netns, QdiscChange, RootQdisc,
+    TokenBucket,
+};
 
 #[derive(Debug, Clone)]
 struct BandwidthSetup;
@@ -63,7 +66,7 @@ fn change_host_end(host: &mut TestHost, result: &AddResult, traffic: QdiscChange
 
 /// The ifb device, if traffic from the container is limited.
 fn ifb(host: &TestHost) -> Option<LinkName> {
-    host.conf_contains("egress").then(|| link_named(&owner(CONTAINER).ifb_name()))
+    host.conf_contains("egress").then(|| link_named(&attachment(CONTAINER).ifb_name()))
 }
 
 fn change_ifb(host: &mut TestHost, change: fn(LinkName) -> Change) -> bool {
@@ -98,7 +101,7 @@ const TAMPERS: &[Tamper<BandwidthSetup>] = &[
     },
     Tamper {
         name: "the queue of the ifb device is shortened",
-        apply: |host, _| change_limit(host, &owner(CONTAINER).ifb_name(), |bucket| bucket.limit = 1000),
+        apply: |host, _| change_limit(host, &attachment(CONTAINER).ifb_name(), |bucket| bucket.limit = 1000),
         error: "has a queue limit of 1000 bytes, not ",
     },
     Tamper {
@@ -150,26 +153,26 @@ fn each_interface_of_a_container_has_its_own_ifb_device() {
     let limiter = host.plugin(Command::Check, CONTAINER, true);
     let one = host.add(CONTAINER, Fault::Never).result.unwrap();
     // A second interface of the same container, created by another plugin.
-    let second = Owner { ifname: "eth1".into(), ..owner(CONTAINER) };
+    let second = AttachmentId { ifname: "eth1".into(), ..attachment(CONTAINER) };
     let prev_result = TestedChainedPlugin::<Limiter>::run_previous_plugins(host.case(), &mut host.kernel, &second, 9);
     let kernel = &mut host.kernel;
     let two = lifecycle::add_chained(&*limiter, kernel, &second, prev_result).unwrap();
     let name = |result: &AddResult| result.interfaces.last().unwrap().name.clone();
-    assert_eq!((name(&one), name(&two)), (owner(CONTAINER).ifb_name(), second.second_ifb_name()));
-    let check = |kernel: &mut FakeKernel, attachment: &Owner, result: &AddResult| {
+    assert_eq!((name(&one), name(&two)), (attachment(CONTAINER).ifb_name(), second.second_ifb_name()));
+    let check = |kernel: &mut FakeKernel, attachment: &AttachmentId, result: &AddResult| {
         lifecycle::check_chained(&*limiter, kernel, attachment, result.clone(), lifecycle::Scope::All)
     };
     check(kernel, &second, &two).unwrap();
     // GC keeps the device of the interface that is still valid.
     let mut collected = kernel.clone();
-    let valid = [Attachment { container_id: CONTAINER.into(), ifname: "eth1".into() }];
+    let valid = [second.clone()];
     lifecycle::gc_chained(&*limiter, &mut collected, "web", &valid).unwrap();
     check(&mut collected, &second, &two).unwrap();
-    assert!(check(&mut collected, &owner(CONTAINER), &one).unwrap_err().msg.contains("is missing"));
+    assert!(check(&mut collected, &attachment(CONTAINER), &one).unwrap_err().msg.contains("is missing"));
     // DEL of one interface keeps the device of the other.
     lifecycle::del_chained(&*limiter, kernel, &second, None).unwrap();
-    check(kernel, &owner(CONTAINER), &one).unwrap();
-    lifecycle::del_chained(&*limiter, kernel, &owner(CONTAINER), None).unwrap();
+    check(kernel, &attachment(CONTAINER), &one).unwrap();
+    lifecycle::del_chained(&*limiter, kernel, &attachment(CONTAINER), None).unwrap();
     assert!(!kernel.snapshot().lines().any(|line| line.contains("bwp")));
 }
 

@@ -2,10 +2,11 @@
 
 use cni_protocol::{AddResult, Command};
 use driver_tests::{
-    CONTAINER, Case, Tamper, check_reports_every_tamper, link_named, owner, repair_restores_every_tamper,
+    CONTAINER, Case, Tamper, attachment, check_reports_every_tamper, link_named, repair_restores_every_tamper,
 };
 use model::{
-    Address, Change, Driver, Intent, Kernel, LinkKind, LinkName, LinkSpec, Mac, Netns, PortFlags, Resource, VlanRange,
+    Address, Change, Driver, Intent, Kernel, KernelNames, LinkKind, LinkName, LinkSpec, Mac, Netns, PortFlags,
+    Resource, VlanRange,
 };
 
 use crate::{BridgeSetup, TestHost};
@@ -33,7 +34,7 @@ const TAMPERS: &[Tamper<BridgeSetup>] = &[
     },
     Tamper {
         name: "the host's end gets the alias of another attachment",
-        apply: |host, _| host.change(Netns::Host, Change::Alias(host_end(), owner("other").alias(&[]))),
+        apply: |host, _| host.change(Netns::Host, Change::Alias(host_end(), attachment("other").alias(&[]))),
         error: "belongs to another container or network",
     },
     Tamper {
@@ -181,7 +182,7 @@ const TAMPERS: &[Tamper<BridgeSetup>] = &[
 
 /// The host's end of the first container's veth pair.
 fn host_end() -> LinkName {
-    link_named(&owner(CONTAINER).host_link())
+    link_named(&attachment(CONTAINER).host_link())
 }
 
 /// Removes the addresses of a link that begin with `prefix`. Returns whether there was one.
@@ -201,8 +202,8 @@ fn intents(host: &mut TestHost, result: &AddResult) -> Vec<Intent> {
     let mac = result.interfaces[2].mac.parse().unwrap();
     let ipam_result = AddResult { interfaces: Vec::new(), ..result.clone() };
     let bridge = host.plugin(Command::Add, CONTAINER, true);
-    let join = bridge.join(&owner(CONTAINER), "/run/netns/one", ipam_result).unwrap();
-    let resources = bridge.endpoint(&owner(CONTAINER), mac).resources.into_iter().chain(join.endpoint);
+    let join = bridge.join(&attachment(CONTAINER), "/run/netns/one", ipam_result).unwrap();
+    let resources = bridge.endpoint(&attachment(CONTAINER), mac).resources.into_iter().chain(join.endpoint);
     let intent = |resource| if let Resource::Firewall(intent) = resource { Some(intent) } else { None };
     resources.filter_map(intent).collect()
 }
@@ -210,7 +211,7 @@ fn intents(host: &mut TestHost, result: &AddResult) -> Vec<Intent> {
 /// Deletes the rules for the first intent that `which` selects. Returns whether there was one.
 fn delete_rules(host: &mut TestHost, result: &AddResult, which: fn(&Intent) -> bool) -> bool {
     let all = intents(host, result);
-    all.iter().any(|intent| which(intent) && host.kernel.firewall_state_mut().tamper(&owner(CONTAINER), intent))
+    all.iter().any(|intent| which(intent) && host.kernel.firewall_state_mut().tamper(&attachment(CONTAINER), intent))
 }
 
 /// Whether the configuration of the case sets VLANs.

@@ -10,7 +10,7 @@ mod golden;
 use bridge::Bridge;
 use driver_tests::{Case, TestSetup, TestedDriver};
 use fake_kernel::FakeKernel;
-use model::{Change, Kernel, LinkName, Mac, Netns, Owner};
+use model::{AttachmentId, Change, Kernel, KernelNames, LinkName, Mac, Netns};
 
 #[derive(Debug, Clone)]
 struct BridgeSetup;
@@ -31,7 +31,7 @@ impl TestSetup for BridgeSetup {
 
     /// The bridge, its sysctls, forwarding and the gateway of a VLAN stay after the last DEL.
     fn may_remain(case: &Case, line: &str) -> bool {
-        let gateway = Owner::new("cni0", "gateway", gateway_device(case)).host_link();
+        let gateway = AttachmentId::new("cni0", "gateway", gateway_device(case)).host_link();
         line.starts_with("host link cni0")
             || line.starts_with(&format!("host link {gateway}"))
             || (line.starts_with("host ") && (line.ends_with(" on cni0") || line.contains(" on cni0.")))

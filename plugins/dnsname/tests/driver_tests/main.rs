@@ -6,8 +6,8 @@ mod golden;
 
 use dnsname::DnsName;
 use driver_tests::{
-    CONTAINER, Case, DUAL, FOREIGN_VETH, Tamper, TestSetup, TestedChainedPlugin, V4, V6, check_reports_every_tamper,
-    link_named, owner, repair_restores_every_tamper,
+    CONTAINER, Case, DUAL, FOREIGN_VETH, Tamper, TestSetup, TestedChainedPlugin, V4, V6, attachment,
+    check_reports_every_tamper, link_named, repair_restores_every_tamper,
 };
 use fake_kernel::{FakeKernel, Fault};
 use model::{Address, Change, Kernel, LinkKind, LinkSpec, Netns};
@@ -45,7 +45,7 @@ driver_tests::test_chained_plugin!(DnsSetup, concurrent: &["IPv4", "dual stack"]
 const TAMPERS: &[Tamper<DnsSetup>] = &[
     Tamper {
         name: "the entry is removed",
-        apply: |host, _| host.kernel.dns_server().and_then(|dns| dns.remove(&owner(CONTAINER), &[])).is_ok(),
+        apply: |host, _| host.kernel.dns_server().and_then(|dns| dns.remove(&attachment(CONTAINER), &[])).is_ok(),
         error: "no entry for one",
     },
     Tamper {

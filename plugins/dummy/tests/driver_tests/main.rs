@@ -3,11 +3,11 @@
 mod golden;
 
 use driver_tests::{
-    CONTAINER, Case, DUAL, Tamper, TestSetup, TestedDriver, V4, V6, check_reports_every_tamper, link_named, owner,
+    CONTAINER, Case, DUAL, Tamper, TestSetup, TestedDriver, V4, V6, attachment, check_reports_every_tamper, link_named,
     repair_restores_every_tamper,
 };
 use dummy::Dummy;
-use model::{Change, LinkName, Netns};
+use model::{Change, KernelNames, LinkName, Netns};
 
 #[derive(Debug, Clone)]
 struct DummySetup;
@@ -37,7 +37,7 @@ const TAMPERS: &[Tamper<DummySetup>] = &[
     },
     Tamper {
         name: "the link gets the alias of another attachment",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Alias(eth0(), owner("other").alias(&[]))),
+        apply: |host, _| host.change(Netns::Sandbox, Change::Alias(eth0(), attachment("other").alias(&[]))),
         error: "belongs to another container or network",
     },
     Tamper {

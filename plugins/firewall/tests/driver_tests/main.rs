@@ -8,12 +8,12 @@ use std::cell::RefCell;
 
 use cni_protocol::Command;
 use driver_tests::{
-    CONTAINER, Case, DUAL, FOREIGN_VETH, Tamper, TestSetup, TestedChainedPlugin, check_reports_every_tamper,
-    link_named, owner, repair_restores_every_tamper, test_hosts,
+    CONTAINER, Case, DUAL, FOREIGN_VETH, Tamper, TestSetup, TestedChainedPlugin, attachment,
+    check_reports_every_tamper, link_named, repair_restores_every_tamper, test_hosts,
 };
 use fake_kernel::Fault;
 use firewall::Firewall;
-use model::{Chained, Change, Intent, Netns, PortFlags, Resource};
+use model::{Chained, Change, Intent, KernelNames, Netns, PortFlags, Resource};
 
 #[derive(Debug, Clone)]
 struct FirewallSetup;
@@ -48,11 +48,13 @@ const TAMPERS: &[Tamper<FirewallSetup>] = &[
         name: "the accept rules are removed",
         apply: |host, result| {
             let plugin = host.plugin(Command::Check, CONTAINER, true);
-            let all =
-                plugin.adjust(&owner(CONTAINER), result.clone(), &RefCell::new(&mut host.kernel)).unwrap().endpoint;
+            let all = plugin
+                .adjust(&attachment(CONTAINER), result.clone(), &RefCell::new(&mut host.kernel))
+                .unwrap()
+                .endpoint;
             all.iter().any(|resource| match resource {
                 Resource::Firewall(intent @ Intent::Forward(_)) => {
-                    host.kernel.firewall_state_mut().tamper(&owner(CONTAINER), intent)
+                    host.kernel.firewall_state_mut().tamper(&attachment(CONTAINER), intent)
                 }
                 _ => false,
             })
@@ -62,7 +64,7 @@ const TAMPERS: &[Tamper<FirewallSetup>] = &[
     Tamper {
         name: "the bridge port is no longer isolated",
         apply: |host, _| {
-            let port = Change::Port(link_named(&owner(CONTAINER).host_link()), PortFlags::default());
+            let port = Change::Port(link_named(&attachment(CONTAINER).host_link()), PortFlags::default());
             host.conf_contains("isolated") && host.change(Netns::Host, port)
         },
         error: "on the host is not isolated",

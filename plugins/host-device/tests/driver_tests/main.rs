@@ -5,12 +5,12 @@
 mod golden;
 
 use driver_tests::{
-    CONTAINER, Case, DUAL, DelInput, L2, Tamper, TestSetup, TestedDriver, V4, check_reports_every_tamper, link_named,
-    owner, repair_restores_every_tamper,
+    CONTAINER, Case, DUAL, DelInput, L2, Tamper, TestSetup, TestedDriver, V4, attachment, check_reports_every_tamper,
+    link_named, repair_restores_every_tamper,
 };
 use fake_kernel::{FakeKernel, Fault};
 use host_device::HostDevice;
-use model::{Change, Kernel, LinkKind, LinkName, LinkSpec, Mac, Netns};
+use model::{Change, Kernel, KernelNames, LinkKind, LinkName, LinkSpec, Mac, Netns};
 
 #[derive(Debug, Clone)]
 struct HostDeviceSetup;
@@ -127,7 +127,7 @@ const TAMPERS: &[Tamper<HostDeviceSetup>] = &[
     },
     Tamper {
         name: "the device gets the alias of another attachment",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Alias(eth0(), owner("other").alias(&[]))),
+        apply: |host, _| host.change(Netns::Sandbox, Change::Alias(eth0(), attachment("other").alias(&[]))),
         error: "belongs to another container or network",
     },
 ];

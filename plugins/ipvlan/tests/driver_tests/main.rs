@@ -5,14 +5,14 @@
 mod golden;
 
 use driver_tests::{
-    CONTAINER, Case, DUAL, Tamper, TestSetup, TestedDriver, V4, V6, check_reports_every_tamper, link_named, owner,
+    CONTAINER, Case, DUAL, Tamper, TestSetup, TestedDriver, V4, V6, attachment, check_reports_every_tamper, link_named,
     repair_restores_every_tamper,
 };
 use fake_kernel::{FakeKernel, Fault};
 use ipvlan::Ipvlan;
 use model::{
-    Address, Change, IpvlanFlag, IpvlanMode, Kernel, LinkKind, LinkName, LinkSpec, Mac, MacvlanMode, Netns, Parent,
-    Route,
+    Address, Change, IpvlanFlag, IpvlanMode, Kernel, KernelNames, LinkKind, LinkName, LinkSpec, Mac, MacvlanMode,
+    Netns, Parent, Route,
 };
 
 #[derive(Debug, Clone)]
@@ -63,7 +63,7 @@ const TAMPERS: &[Tamper<IpvlanSetup>] = &[
     Tamper { name: "the link has another mode", apply: |host, _| change_mode(host), error: "has mode l2, not l3" },
     Tamper {
         name: "the link gets the alias of another attachment",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Alias(link_named("eth0"), owner("other").alias(&[]))),
+        apply: |host, _| host.change(Netns::Sandbox, Change::Alias(link_named("eth0"), attachment("other").alias(&[]))),
         error: "belongs to another container or network",
     },
     Tamper {

@@ -1,7 +1,9 @@
 //! CHECK after another program has changed something: its error must name the object.
 
-use driver_tests::{CONTAINER, Tamper, check_reports_every_tamper, link_named, owner, repair_restores_every_tamper};
-use model::{Address, Change, Kernel, LinkKind, LinkName, LinkSpec, Mac, MacvlanMode, Netns};
+use driver_tests::{
+    CONTAINER, Tamper, attachment, check_reports_every_tamper, link_named, repair_restores_every_tamper,
+};
+use model::{Address, Change, Kernel, KernelNames, LinkKind, LinkName, LinkSpec, Mac, MacvlanMode, Netns};
 
 use crate::{MacvlanSetup, TestHost, name_on_host, parent_on_host};
 
@@ -32,7 +34,7 @@ const TAMPERS: &[Tamper<MacvlanSetup>] = &[
     },
     Tamper {
         name: "the link gets the alias of another attachment",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Alias(link_named("eth0"), owner("other").alias(&[]))),
+        apply: |host, _| host.change(Netns::Sandbox, Change::Alias(link_named("eth0"), attachment("other").alias(&[]))),
         error: "belongs to another container or network",
     },
     Tamper {
@@ -102,7 +104,7 @@ const TAMPERS: &[Tamper<MacvlanSetup>] = &[
         apply: |host, _| {
             let Some(link) = host.kernel.link(Netns::Host, &name_on_host("mv")).unwrap() else { return false };
             let routes = host.kernel.routes(Netns::Host, link.index).unwrap();
-            let ours = routes.into_iter().find(|route| route.priority == owner(CONTAINER).route_metric());
+            let ours = routes.into_iter().find(|route| route.priority == attachment(CONTAINER).route_metric());
             ours.is_some_and(|route| host.change(Netns::Host, Change::DeleteRoute(route)))
         },
         error: "route ",

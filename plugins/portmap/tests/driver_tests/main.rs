@@ -8,7 +8,7 @@ use std::cell::RefCell;
 
 use cni_protocol::{AddResult, Command};
 use driver_tests::{
-    CONTAINER, Case, DUAL, Tamper, TestSetup, TestedChainedPlugin, check_reports_every_tamper, link_named, owner,
+    CONTAINER, Case, DUAL, Tamper, TestSetup, TestedChainedPlugin, attachment, check_reports_every_tamper, link_named,
     repair_restores_every_tamper, test_hosts,
 };
 use fake_kernel::{FakeKernel, Fault};
@@ -71,12 +71,12 @@ driver_tests::test_chained_plugin!(PortmapSetup, concurrent: &["nftables", "ipta
 /// Deletes the published ports of one address family.
 fn delete_ports(host: &mut TestHost, result: &AddResult, family: Family) -> bool {
     let plugin = host.plugin(Command::Check, CONTAINER, true);
-    let all = plugin.adjust(&owner(CONTAINER), result.clone(), &RefCell::new(&mut host.kernel)).unwrap().endpoint;
+    let all = plugin.adjust(&attachment(CONTAINER), result.clone(), &RefCell::new(&mut host.kernel)).unwrap().endpoint;
     all.iter().any(|resource| match resource {
         Resource::Firewall(intent @ model::Intent::Publish(published))
             if Family::of(published.target.addr()) == family =>
         {
-            host.kernel.firewall_state_mut().tamper(&owner(CONTAINER), intent)
+            host.kernel.firewall_state_mut().tamper(&attachment(CONTAINER), intent)
         }
         _ => false,
     })
@@ -143,7 +143,7 @@ fn add_succeeds_if_another_container_has_the_port() {
         host.add(CONTAINER, Fault::Never).result.unwrap();
         let with_the_same_ports = host.plugin(Command::Check, CONTAINER, true);
         host.add_sandbox("two");
-        let (two, prev_result) = (owner("two"), host.prev_result("two"));
+        let (two, prev_result) = (attachment("two"), host.prev_result("two"));
         let added = lifecycle::add_chained(&*with_the_same_ports, &mut host.kernel, &two, prev_result);
         assert!(added.is_ok(), "{name}: {added:?}");
     }

@@ -5,11 +5,11 @@
 mod golden;
 
 use driver_tests::{
-    CONTAINER, Case, DUAL, DelInput, Tamper, TestSetup, TestedDriver, V4, V6, check_reports_every_tamper, link_named,
-    owner, repair_restores_every_tamper,
+    CONTAINER, Case, DUAL, DelInput, Tamper, TestSetup, TestedDriver, V4, V6, attachment, check_reports_every_tamper,
+    link_named, repair_restores_every_tamper,
 };
 use fake_kernel::Fault;
-use model::{Change, Kernel, LinkName, Netns};
+use model::{Change, Kernel, KernelNames, LinkName, Netns};
 use ptp::Ptp;
 
 #[derive(Debug, Clone)]
@@ -37,7 +37,7 @@ driver_tests::test_driver!(PtpSetup, concurrent: &["v4", "masquerade"]);
 
 /// The host's end of the veth pair.
 fn host_end() -> LinkName {
-    link_named(&owner(CONTAINER).host_link())
+    link_named(&attachment(CONTAINER).host_link())
 }
 
 /// Deletes the host's route to the container.

@@ -3,10 +3,10 @@
 mod golden;
 
 use driver_tests::{
-    Case, DUAL, L2, Tamper, TestSetup, TestedDriver, V4, check_reports_every_tamper, link_named, owner,
+    Case, DUAL, L2, Tamper, TestSetup, TestedDriver, V4, attachment, check_reports_every_tamper, link_named,
     repair_restores_every_tamper,
 };
-use model::{Change, Kernel, LinkKind, LinkName, LinkSpec, Netns, Tap};
+use model::{Change, Kernel, KernelNames, LinkKind, LinkName, LinkSpec, Netns, Tap};
 use tap::TapNetwork;
 
 #[derive(Debug, Clone)]
@@ -49,7 +49,7 @@ const TAMPERS: &[Tamper<TapSetup>] = &[
     },
     Tamper {
         name: "the link gets the alias of another attachment",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Alias(eth0(), owner("other").alias(&[]))),
+        apply: |host, _| host.change(Netns::Sandbox, Change::Alias(eth0(), attachment("other").alias(&[]))),
         error: "belongs to another container or network",
     },
 ];

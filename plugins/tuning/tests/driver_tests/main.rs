@@ -2,7 +2,7 @@
 
 mod golden;
 
-use cni_protocol::{AddResult, Attachment, Command};
+use cni_protocol::{AddResult, AttachmentId, Command};
 use driver_tests::{
     CONTAINER, Case, DUAL, Tamper, TestSetup, TestedChainedPlugin, check_reports_every_tamper, link_named,
     repair_restores_every_tamper,
@@ -119,7 +119,7 @@ fn gc_removes_saved_attributes_of_deleted_containers_of_its_network() {
     let _: AddResult = host.add(CONTAINER, Fault::Never).result.unwrap();
     let tuner = host.plugin(Command::Gc, CONTAINER, false);
     let gc = |kernel: &mut FakeKernel, network: &str, valid: &str| {
-        let valid = [Attachment { container_id: valid.into(), ifname: "eth0".into() }];
+        let valid = [AttachmentId::new(network, valid, "eth0")];
         lifecycle::gc_chained(&*tuner, kernel, network, &valid).unwrap();
         let lines = kernel.snapshot();
         lines.lines().filter(|line| line.starts_with("state file ")).map(str::to_owned).collect::<Vec<_>>()

@@ -5,11 +5,11 @@
 mod golden;
 
 use driver_tests::{
-    CONTAINER, Case, DUAL, L2, Tamper, TestSetup, TestedDriver, V4, V6, check_reports_every_tamper, link_named, owner,
-    repair_restores_every_tamper,
+    CONTAINER, Case, DUAL, L2, Tamper, TestSetup, TestedDriver, V4, V6, attachment, check_reports_every_tamper,
+    link_named, repair_restores_every_tamper,
 };
 use fake_kernel::{FakeKernel, Fault};
-use model::{Change, Kernel, LinkKind, LinkName, LinkSpec, Mac, Netns, Parent};
+use model::{Change, Kernel, KernelNames, LinkKind, LinkName, LinkSpec, Mac, Netns, Parent};
 use vlan::Vlan;
 
 #[derive(Debug, Clone)]
@@ -70,7 +70,7 @@ const TAMPERS: &[Tamper<VlanSetup>] = &[
     },
     Tamper {
         name: "the link gets the alias of another attachment",
-        apply: |host, _| host.change(Netns::Sandbox, Change::Alias(eth0(), owner("other").alias(&[]))),
+        apply: |host, _| host.change(Netns::Sandbox, Change::Alias(eth0(), attachment("other").alias(&[]))),
         error: "belongs to another container or network",
     },
 ];

@@ -6,7 +6,10 @@ use driver_tests::{
     test_hosts,
 };
 use fake_kernel::Fault;
-use model::{Address, Change, FdbEntry, Kernel, LinkKind, LinkName, LinkSpec, Mac, Neighbour, Netns, PortFlags, Vxlan};
+use model::{
+    Address, Change, FdbEntry, Kernel, KernelNames, LinkKind, LinkName, LinkSpec, Mac, Neighbour, Netns, PortFlags,
+    Vxlan,
+};
 
 use crate::{OverlaySetup, TestHost};
 
@@ -137,7 +140,7 @@ const TAMPERS: &[Tamper<OverlaySetup>] = &[
     Tamper {
         name: "the forwarding entry of the container is deleted",
         apply: |host, _| {
-            let port = driver_tests::owner(CONTAINER).host_link();
+            let port = driver_tests::attachment(CONTAINER).host_link();
             let entry = FdbEntry { mac: Mac::of_ip("10.1.0.2".parse().unwrap()), vtep: None };
             host.change(Netns::Host, Change::DeleteFdb(link_named(&port), entry))
         },
@@ -169,7 +172,7 @@ const TAMPERS: &[Tamper<OverlaySetup>] = &[
         apply: |host, _| {
             let device = if host.conf_contains("br-blue") { "br-blue" } else { "ov42" };
             let intent = model::Intent::SeparateOverlays { device: device.into() };
-            host.kernel.firewall_state_mut().tamper(&driver_tests::owner(CONTAINER), &intent)
+            host.kernel.firewall_state_mut().tamper(&driver_tests::attachment(CONTAINER), &intent)
         },
         error: "from other overlays is missing",
     },

@@ -1,7 +1,7 @@
 //! `cnm connect`, `cnm disconnect` and `cnm check`, which run the CNI commands ADD, DEL and CHECK for a sandbox (a
 //! network namespace). `networks::connect` calls the plugins; this file passes the arguments and formats the output.
 
-use cni_protocol::{AddResult, Error};
+use cni_protocol::{AddResult, AttachmentId, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::plugin_chain::parse_result;
@@ -42,7 +42,7 @@ pub(crate) fn connect(runtime: &Runtime, arguments: ConnectArguments, style: Sty
         ports += &ufw_advice_for(std::slice::from_ref(&saved)).unwrap_or_default();
     }
     let result = saved.result.unwrap_or_default();
-    let heading = format!("{} of {sandbox} is connected to {} ({})", saved.ifname, network.name, driver(&network));
+    let heading = format!("{} of {sandbox} is connected to {} ({})", saved.id.ifname, network.name, driver(&network));
     let text = result_text(style, &heading, &saved.netns, &parse_result(&result, network.known_version()?)?);
     Ok(Output::new(text + &ports, Value::Object(result)))
 }
@@ -69,7 +69,7 @@ fn run_disconnect(
     let Disconnected { saved, is_saved } = connect::disconnect(runtime, selector, options)
         .map_err(|error| mistakes::explain(runtime, selector, "disconnect", error))?;
 
-    let SavedResult { network, ifname, .. } = &saved;
+    let AttachmentId { network, ifname, .. } = &saved.id;
     let sandbox = &selector.sandbox;
     // `is_saved` is false if cnm has found no saved result, which means that the sandbox was not connected. DEL
     // runs in that case too, to remove stale state.
@@ -88,7 +88,7 @@ pub(crate) fn check(runtime: &Runtime, arguments: AttachmentArguments, style: St
     let selector = arguments.into();
     let Checked { saved, is_checked } =
         connect::check(runtime, &selector).map_err(|error| mistakes::explain(runtime, &selector, "check", error))?;
-    let SavedResult { network, ifname, netns, .. } = saved;
+    let SavedResult { id: AttachmentId { network, ifname, .. }, netns, .. } = saved;
 
     let text = if is_checked {
         style.green(&format!("{ifname} of {} is connected to {network}, and passes all checks", selector.sandbox))

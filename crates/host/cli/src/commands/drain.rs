@@ -10,7 +10,7 @@ use cni_runtime::container;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::runtime::Runtime;
 use cni_runtime::sandbox::Sandbox;
-use model::Owner;
+use model::KernelNames;
 use networks::cluster::agent;
 use serde::Deserialize;
 use serde_json::json;
@@ -56,14 +56,12 @@ fn host_links(saved_results: &[SavedResult], argument: &str) -> Result<Vec<Strin
                 .with_details("run the command on the container's host; `cnm overlay` shows which one that is")
         })?;
         sandbox = Sandbox::at(&Locator::default().path(container));
-        id = Some(&container.container_id);
+        id = Some(&container.id.container);
     }
 
     // Select the attachments by namespace path or container id.
-    let connected = saved_results.iter().filter(|saved| sandbox.is_at(&saved.netns) || id == Some(&saved.container_id));
-    // The veths need not be looked up: `Owner::host_link` computes a veth's name from the attachment's network,
+    let connected = saved_results.iter().filter(|saved| sandbox.is_at(&saved.netns) || id == Some(&saved.id.container));
+    // The veths need not be looked up: `KernelNames::host_link` computes a veth's name from the attachment's network,
     // container id and interface name.
-    let owners =
-        connected.map(|saved| Owner::new(saved.network.as_str(), saved.container_id.as_str(), saved.ifname.as_str()));
-    Ok(owners.map(|owner| owner.host_link()).collect())
+    Ok(connected.map(|saved| saved.id.host_link()).collect())
 }

@@ -85,7 +85,7 @@ fn select_networks(
     let user_defined = configurations.iter().filter(|network| !network.is_built_in());
     let mut names: BTreeSet<String> = user_defined.map(|network| network.name.clone()).collect();
     let visible_results = saved_results.iter().filter(|saved| !saved.is_loopback());
-    names.extend(visible_results.map(|saved| saved.network.clone()));
+    names.extend(visible_results.map(|saved| saved.id.network.clone()));
     if let Some(kernel) = kernel {
         names.extend(lifecycle::networks_with_links(kernel)?);
     }
@@ -124,13 +124,13 @@ fn describe_containers<'a>(
     network_names: &BTreeSet<String>,
 ) -> BTreeMap<&'a str, Vec<(&'a SavedResult, Container)>> {
     let saved_results: Vec<&SavedResult> =
-        saved_results.iter().filter(|saved| network_names.contains(&saved.network)).collect();
+        saved_results.iter().filter(|saved| network_names.contains(&saved.id.network)).collect();
     let containers =
         parallel::visit(runtime, &saved_results, |runtime, saved| describe_container(runtime, locator, saved));
 
     let mut by_network: BTreeMap<&str, Vec<_>> = BTreeMap::new();
     for (saved, container) in saved_results.into_iter().zip(containers) {
-        by_network.entry(&saved.network).or_default().push((saved, container));
+        by_network.entry(&saved.id.network).or_default().push((saved, container));
     }
     by_network
 }
@@ -196,7 +196,7 @@ fn describe_container(runtime: &Runtime, locator: &Locator, saved: &SavedResult)
     let without_prefix_length = |address: &str| address.split('/').next().unwrap_or_default().to_owned();
     Container {
         name: container::name_or_sandbox(saved),
-        ifname: saved.ifname.clone(),
+        ifname: saved.id.ifname.clone(),
         addresses: saved.addresses().into_iter().map(without_prefix_length).collect(),
         ports: published_ports(runtime, saved),
         problems: find_container_problems(runtime, locator, saved),
@@ -230,7 +230,7 @@ fn describe_mapping(PortMapping { host_port, container_port, protocol, host_ip }
 /// Returns a container's problems: a deleted network namespace, or the differences that CHECK finds.
 fn find_container_problems(runtime: &Runtime, locator: &Locator, saved: &SavedResult) -> Vec<String> {
     if locator.netns_state(saved) == NetnsState::Deleted {
-        let command = format!("cnm prune {}", saved.network);
+        let command = format!("cnm prune {}", saved.id.network);
         return vec![format!("its network namespace was deleted: remove what is left with `{command}`")];
     }
     if !is_root() {

@@ -301,7 +301,7 @@ fn endpoints_of<'a>(
     if !is_manageable_here(network) {
         return None;
     }
-    Some(saved_results.filter(|saved| saved.network == network.name).collect())
+    Some(saved_results.filter(|saved| saved.id.network == network.name).collect())
 }
 
 /// Returns the text that `inspect --pretty` prints for a network.
@@ -348,7 +348,7 @@ fn endpoint_row(locator: &Locator, saved: &SavedResult) -> [String; 5] {
         NetnsState::Deleted => "sandbox deleted",
         NetnsState::Unknown => "unknown",
     };
-    let id = short_id(&saved.container_id).to_owned();
+    let id = short_id(&saved.id.container).to_owned();
     let addresses = saved.addresses().join(", ");
-    [short_name(&saved.netns).to_owned(), saved.ifname.clone(), addresses, state.to_owned(), id]
+    [short_name(&saved.netns).to_owned(), saved.id.ifname.clone(), addresses, state.to_owned(), id]
 }

@@ -1,7 +1,7 @@
 //! `cnm prune`: removes the links, firewall rules and address reservations of deleted containers. Also removes the
 //! networks that no container uses.
 
-use cni_protocol::Error;
+use cni_protocol::{AttachmentId, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::runtime::Runtime;
@@ -81,8 +81,8 @@ fn report_text(report: &Report, options: &PruneOptions, style: Style) -> String 
     }
 
     let mut text = format!("{}: {} {disconnected}, {} kept\n", report.network, report.removed.len(), report.kept.len());
-    for SavedResult { ifname, netns, container_id, .. } in &report.removed {
-        text.push_str(&format!("  {} {ifname} of {} ({container_id})\n", style.bold("-"), short_name(netns)));
+    for SavedResult { id: AttachmentId { container, ifname, .. }, netns, .. } in &report.removed {
+        text.push_str(&format!("  {} {ifname} of {} ({container})\n", style.bold("-"), short_name(netns)));
     }
     if !report.links.is_empty() {
         text.push_str(&format!("  {deleted}: {}\n", report.links.join(", ")));

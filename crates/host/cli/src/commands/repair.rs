@@ -4,7 +4,7 @@
 //! `networks::repair` checks and repairs each attachment (a container's connection to one network). This module calls
 //! it and formats the outcomes. In the output, an attachment is called a "connection".
 
-use cni_protocol::{Code, Error};
+use cni_protocol::{AttachmentId, Code, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::container;
 use cni_runtime::endpoint::Locator;
@@ -131,7 +131,7 @@ fn describe_outcomes(outcomes: &[(SavedResult, Outcome)], mode: RepairMode, styl
                 ("cannot be repaired", errors.iter().map(ToString::to_string).chain([remedy]).collect())
             }
         };
-        let SavedResult { network, ifname, .. } = saved;
+        let AttachmentId { network, ifname, .. } = &saved.id;
         let name = escape_control_characters(&container::name_or_sandbox(saved));
         text.push_str(&format!("{}: {ifname} of {name} {state}\n", style.bold(network)));
         reasons.iter().for_each(|reason| text.push_str(&format!("  {}\n", escape_control_characters(reason))));

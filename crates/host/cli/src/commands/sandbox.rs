@@ -4,7 +4,7 @@
 
 use std::io;
 
-use cni_protocol::{Code, Error};
+use cni_protocol::{AttachmentId, Code, Error};
 use linux::named_netns;
 use networks::connect::name_files;
 use networks::remove::IfInUse;
@@ -56,7 +56,7 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: S
     let mut connected = runtime.saved_results()?;
     connected.retain(|saved| sandbox.is_at(&saved.netns));
     if if_in_use == IfInUse::Refuse
-        && let Some(SavedResult { network, ifname, .. }) = connected.first()
+        && let Some(SavedResult { id: AttachmentId { network, ifname, .. }, .. }) = connected.first()
     {
         let msg = format!("sandbox {name} is still connected: {}", networks_text(&connected));
         return Err(Error::new(Code::InvalidNetns, msg).with_details(format!(
@@ -109,6 +109,6 @@ pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
 /// Lists a sandbox's networks and interfaces, like `bridge (eth0), lan (eth1)`.
 fn networks_text(saved_results: &[SavedResult]) -> String {
     let networks: Vec<String> =
-        saved_results.iter().map(|saved| format!("{} ({})", saved.network, saved.ifname)).collect();
+        saved_results.iter().map(|saved| format!("{} ({})", saved.id.network, saved.id.ifname)).collect();
     networks.join(", ")
 }

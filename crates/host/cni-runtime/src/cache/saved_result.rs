@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ipnet::IpNet;
-use model::{Mac, Owner};
+use model::{AttachmentId, Mac};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -24,12 +24,8 @@ pub type Object = Map<String, Value>;
 /// What a runtime saves about an attachment: the inputs and the result of its ADD.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct SavedResult {
-    /// Name of the network.
-    pub network: String,
-    /// `CNI_CONTAINERID`.
-    pub container_id: String,
-    /// `CNI_IFNAME`.
-    pub ifname: String,
+    /// The attachment that ADD has created.
+    pub id: AttachmentId,
     /// The path of the container's network namespace, or empty if it is unknown. The namespace may not exist any more.
     pub netns: String,
     /// The network configuration that ADD used.
@@ -84,10 +80,10 @@ impl SavedResult {
     pub(super) fn to_bytes(&self) -> Result<Vec<u8>, serde_json::Error> {
         let content = FileContent {
             kind: KIND.into(),
-            container_id: self.container_id.clone(),
+            container_id: self.id.container.clone(),
             config: Some(BASE64.encode(&self.config)),
-            if_name: self.ifname.clone(),
-            network_name: self.network.clone(),
+            if_name: self.id.ifname.clone(),
+            network_name: self.id.network.clone(),
             netns: Some(self.netns.clone()).filter(|netns| !netns.is_empty()),
             cni_args: Some(self.args.clone()).filter(|args| !args.is_empty()),
             capability_args: Some(self.capabilities.clone()).filter(|capabilities| !capabilities.is_empty()),
@@ -117,21 +113,13 @@ impl SavedResult {
         // contain that path in `sandbox`.
         let netns = content.netns.or_else(|| netns_of_result(content.result.as_ref()?)).unwrap_or_default();
         Ok(Self {
-            network: content.network_name,
-            container_id: content.container_id,
-            ifname: content.if_name,
+            id: AttachmentId::new(content.network_name, content.container_id, content.if_name),
             netns,
             config,
             args: content.cni_args.unwrap_or_default(),
             capabilities: content.capability_args.unwrap_or_default(),
             result: content.result,
         })
-    }
-
-    /// Returns the attachment's identity: network name, container id and interface name. cnm stores this identity in
-    /// link aliases and firewall rules, to find them again.
-    pub fn owner(&self) -> Owner {
-        Owner::new(&self.network, &self.container_id, &self.ifname)
     }
 
     /// Returns the interfaces that the result of ADD lists.
@@ -146,7 +134,7 @@ impl SavedResult {
 
     /// Returns the container's interface (`ifname`), if the result of ADD lists it.
     pub fn sandbox_interface(&self) -> Option<SavedInterface<'_>> {
-        self.interfaces().find(|interface| interface.name == self.ifname && interface.is_in_sandbox)
+        self.interfaces().find(|interface| interface.name == self.id.ifname && interface.is_in_sandbox)
     }
 
     /// Returns a copy of the attachment with `path` as its network namespace. The result's `sandbox` fields are
@@ -163,7 +151,7 @@ impl SavedResult {
 
     /// Whether the attachment is a pod's `lo` interface, which containerd attaches to the network `cni-loopback`.
     pub fn is_loopback(&self) -> bool {
-        self.network == "cni-loopback"
+        self.id.network == "cni-loopback"
     }
 
     /// Whether the attachment's network configuration uses the plugin Multus, which delegates to other networks.
@@ -188,7 +176,7 @@ impl SavedResult {
 
 /// The attachments to the network with this name.
 pub fn attached_to<'a>(saved_results: &'a [SavedResult], network: &'a str) -> impl Iterator<Item = &'a SavedResult> {
-    saved_results.iter().filter(move |saved| saved.network == network)
+    saved_results.iter().filter(move |saved| saved.id.network == network)
 }
 
 /// The path of the network namespace in a result of ADD.

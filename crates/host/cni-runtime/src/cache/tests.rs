@@ -2,9 +2,7 @@ use super::*;
 
 fn saved_result() -> SavedResult {
     SavedResult {
-        network: "net1".into(),
-        container_id: "cnitool-77383ca0a0715733ca6f".into(),
-        ifname: "eth0".into(),
+        id: model::AttachmentId::new("net1", "cnitool-77383ca0a0715733ca6f", "eth0"),
         netns: "/run/netns/a".into(),
         config: br#"{"name":"net1"}"#.to_vec(),
         args: vec![("IP".into(), "10.0.0.9".into())],

@@ -23,7 +23,7 @@
 //! - `is_in_use` says whether the container may still use its IP addresses. If it is false, `cnm prune` frees them.
 
 use linux::Linux;
-use model::{Kernel, KernelError, Link, LinkKind, LinkName, Mac, Netns, OwnerTag};
+use model::{Kernel, KernelError, KernelNames, Link, LinkKind, LinkName, Mac, Netns, OwnerTag};
 
 use super::namespace::NetnsSnapshot;
 use super::{EndpointState, LinkState, is_path_of_process, saved_veths};
@@ -59,7 +59,7 @@ impl<'a> ExpectedLink<'a> {
             // A veth in ADD's result counts as the container's connection in two cases:
             // - The network has a plugin that always creates a link, like `bridge` (`needs_link`).
             // - The veth has the name that cnm derives from this attachment.
-            had_veth: saved_veths(saved).any(|name| needs_link || name == saved.owner().host_link()),
+            had_veth: saved_veths(saved).any(|name| needs_link || name == saved.id.host_link()),
         }
     }
 
@@ -86,7 +86,7 @@ impl<'a> ExpectedLink<'a> {
         let mut partial_match = None;
         for link in &at_saved_path.links {
             let has_ip_address = self.has_ip_address(at_saved_path, link);
-            let has_mac_and_name = self.has_mac(link) && is_named_netns && link.name == self.saved.ifname;
+            let has_mac_and_name = self.has_mac(link) && is_named_netns && link.name == self.saved.id.ifname;
             let has_identifying_address = has_ip_address || self.has_identifying_mac(link);
             if !(has_identifying_address || has_mac_and_name) || self.has_other_owner(kernel, link, at_saved_path.id)? {
                 continue;
@@ -190,7 +190,7 @@ impl<'a> ExpectedLink<'a> {
         };
 
         // The namespace at the saved path may contain an unrelated link with the name of the container's interface.
-        let is_ifname_reused = at_saved_path.links.iter().any(|link| link.name == self.saved.ifname);
+        let is_ifname_reused = at_saved_path.links.iter().any(|link| link.name == self.saved.id.ifname);
         if is_ifname_reused && is_process_path {
             // Another process has probably reused the PID in `/proc/PID/ns/net`, so treat the container's namespace as
             // deleted. This also clears the path, so that DEL cannot delete the unrelated link.
@@ -206,7 +206,7 @@ impl<'a> ExpectedLink<'a> {
 
     /// Whether the link's alias identifies this attachment.
     fn has_mark(&self, link: &Link) -> bool {
-        OwnerTag::read(&link.alias).is_some_and(|tag| tag == self.saved.owner().tag())
+        OwnerTag::read(&link.alias).is_some_and(|tag| tag == self.saved.id.tag())
     }
 
     fn has_mac(&self, link: &Link) -> bool {

@@ -18,7 +18,7 @@ use std::sync::OnceLock;
 
 use cni_protocol::{Code, Error};
 use linux::{Linux, Sandbox, SandboxError, named_netns};
-use model::{Kernel, KernelError, Link, LinkKind, LinkName, Netns, OwnerTag, SearchResult, leaving_group};
+use model::{Kernel, KernelError, KernelNames, Link, LinkKind, LinkName, Netns, OwnerTag, SearchResult, leaving_group};
 use serde_json::Value;
 use system::file::is_failed_read;
 
@@ -335,7 +335,7 @@ fn search_error(error: KernelError) -> Error {
 fn find_veth(kernel: &mut Linux, saved: &SavedResult) -> Result<Option<Link>, KernelError> {
     // Try the name that cnm gives this attachment's veth, and then the veth names in ADD's saved result. The saved
     // result alone is not enough, because results before CNI 0.3.0 list no interfaces.
-    let cnm_name = saved.owner().host_link();
+    let cnm_name = saved.id.host_link();
     for name in [cnm_name.as_str()].into_iter().chain(saved_veths(saved).filter(|name| *name != cnm_name)) {
         let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))? else { continue };
         let has_peer_in_other_netns = link.parent_netns.is_some();
@@ -359,8 +359,7 @@ pub fn saved_veths(saved: &SavedResult) -> impl Iterator<Item = &str> {
 /// - `Leaving` if DEL has begun to delete the veth, or if another ADD has recreated it since the result was saved.
 /// - `Marked` in all other cases: the veth is the one that cnm has created for this attachment.
 fn state_of_veth(veth: &Link, saved: &SavedResult) -> LinkState {
-    let owner = saved.owner();
-    if veth.name != owner.host_link() && OwnerTag::read(&veth.alias) != Some(owner.tag()) {
+    if veth.name != saved.id.host_link() && OwnerTag::read(&veth.alias) != Some(saved.id.tag()) {
         return LinkState::Foreign;
     }
 
@@ -372,7 +371,7 @@ fn state_of_veth(veth: &Link, saved: &SavedResult) -> LinkState {
     let has_same_addresses = OwnerTag::addresses(&veth.alias).iter().map(|address| address.addr()).eq(saved.ips());
     let is_from_later_add = has_other_mac && !has_same_addresses;
     // DEL moves a link to the link group `leaving_group` before it deletes the link.
-    if is_from_later_add || veth.group == leaving_group(&owner.network) {
+    if is_from_later_add || veth.group == leaving_group(&saved.id.network) {
         LinkState::Leaving
     } else {
         LinkState::Marked

@@ -30,7 +30,7 @@ pub(super) fn examine(
     let mut running = Vec::new();
     let mut unchecked_by_reason: BTreeMap<String, usize> = BTreeMap::new();
     // Skip attachments without a saved result: their ADD has not finished.
-    for saved in saved_results.iter().filter(|saved| saved.network == network && saved.result.is_some()) {
+    for saved in saved_results.iter().filter(|saved| saved.id.network == network && saved.result.is_some()) {
         match locator.netns_state(saved) {
             NetnsState::Exists => running.push(saved.clone()),
             NetnsState::Unknown => {
@@ -116,14 +116,15 @@ pub(super) fn examine_port_conflicts(
         {
             let first = held_port.publisher;
             let second = other_port.publisher;
-            let publisher_in_examined_network =
-                [second, first].into_iter().find(|publisher| only_network.is_none_or(|name| publisher.network == name));
+            let publisher_in_examined_network = [second, first]
+                .into_iter()
+                .find(|publisher| only_network.is_none_or(|name| publisher.id.network == name));
             // The loop visits each pair in both orders. Comparing the ids selects one order, and skips a container that
             // is paired with itself.
-            if first.container_id < second.container_id
+            if first.id.container < second.id.container
                 && held_port.collides_at(other_port.port.host)
-                && let Some(SavedResult { network, .. }) = publisher_in_examined_network
-                && reported.insert((&first.container_id, &second.container_id))
+                && let Some(SavedResult { id, .. }) = publisher_in_examined_network
+                && reported.insert((&first.id.container, &second.id.container))
             {
                 let msg = format!(
                     "{} and {} both publish port {port}/{protocol}, and only one gets its connections",
@@ -132,7 +133,7 @@ pub(super) fn examine_port_conflicts(
                 );
                 let error =
                     Error::config(msg).with_details("stop one of the two containers, or publish another host port");
-                findings.add(network_problem(network, error));
+                findings.add(network_problem(&id.network, error));
             }
         }
     }
@@ -163,22 +164,22 @@ fn examine_ports_of_exited_containers(
         let is_waiting = |held_port: &&HeldPort<'_>| {
             (held_port.port.port, held_port.port.protocol) == (port, protocol)
                 && held_port.collides_at(exited.port.host)
-                && only_network.is_none_or(|name| held_port.publisher.network == name)
+                && only_network.is_none_or(|name| held_port.publisher.id.network == name)
                 && runtime.cache.saved_at(exited.publisher) < runtime.cache.saved_at(held_port.publisher)
         };
         if let Some(HeldPort { publisher, .. }) = held.iter().find(is_waiting)
-            && reported.insert(&publisher.container_id)
+            && reported.insert(&publisher.id.container)
         {
             let advice = format!(
                 "to release the port that the exited container still holds, run: cnm prune {}",
-                exited.publisher.network
+                exited.publisher.id.network
             );
             let waiting = describe(publisher);
             let exited = describe(exited.publisher);
             let error = Error::config(format!(
                 "{waiting} waits for port {port}/{protocol}, which is held by the exited container {exited}"
             ));
-            findings.add(network_problem(&publisher.network, error.with_details(advice)));
+            findings.add(network_problem(&publisher.id.network, error.with_details(advice)));
         }
     }
     Ok(())
@@ -201,12 +202,13 @@ pub(super) fn record_unsaved_as_not_examined(
         Ok(connected) => connected,
         Err(error) => return findings.record_check("containers without a saved result", Err(error)),
     };
-    let saved_interfaces = BTreeSet::from_iter(saved_results.iter().map(|saved| (&saved.container_id, &saved.ifname)));
-    connected.retain(|owner| !saved_interfaces.contains(&(&owner.container, &owner.ifname)));
+    let saved_interfaces =
+        BTreeSet::from_iter(saved_results.iter().map(|saved| (&saved.id.container, &saved.id.ifname)));
+    connected.retain(|attachment| !saved_interfaces.contains(&(&attachment.container, &attachment.ifname)));
 
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for owner in &connected {
-        *counts.entry(&owner.network).or_default() += 1;
+    for attachment in &connected {
+        *counts.entry(&attachment.network).or_default() += 1;
     }
     for (network, count) in counts {
         let containers = if count == 1 { "container has" } else { "containers have" };

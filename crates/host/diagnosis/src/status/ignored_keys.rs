@@ -72,5 +72,5 @@ pub(super) fn examine_containers(findings: &mut Findings, runtime: &Runtime, run
     );
     let advice =
         "stop and start each container; if the problem persists, configure the runtime to use cnm's plugin directory";
-    findings.add(network_problem(&saved.network, Error::config(msg).with_details(advice)));
+    findings.add(network_problem(&saved.id.network, Error::config(msg).with_details(advice)));
 }

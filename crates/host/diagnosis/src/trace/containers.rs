@@ -48,7 +48,7 @@ impl Containers {
                 name: container::name_or_sandbox(saved),
                 netns: endpoint.netns,
                 addresses: Vec::new(),
-                internal_network: Some(saved.network.clone()),
+                internal_network: Some(saved.id.network.clone()),
             });
             container.addresses.extend(saved.ips().filter(|address| !address.is_loopback()));
             // `internal_network` stays set only if all of the container's networks are internal.

@@ -44,7 +44,7 @@ impl<'a> Connector<'a> {
     /// It is faster because it usually reads only this container's attachments from the result cache. podman chooses
     /// the interface name and the addresses itself, so cnm does not need the other containers' attachments.
     pub fn lock_for(runtime: &'a Runtime, saved: &SavedResult) -> Result<Self, Error> {
-        let locks = (lock_network(&saved.network, LockMode::Shared)?, sandbox::lock(&saved.netns)?);
+        let locks = (lock_network(&saved.id.network, LockMode::Shared)?, sandbox::lock(&saved.netns)?);
         let sandbox = Sandbox::from_argument(&saved.netns)?;
         // List the container's links. The second argument can select the ports of one bridge; 0 selects all links.
         let links = sandbox.open()?.links(Netns::Sandbox, 0)?;
@@ -55,9 +55,9 @@ impl<'a> Connector<'a> {
         // another container id.
         let mut saved_results = Vec::new();
         if !interfaces.is_empty() {
-            saved_results = runtime.cache.read_container(&saved.container_id)?.saved_results;
+            saved_results = runtime.cache.read_container(&saved.id.container)?.saved_results;
         }
-        if interfaces.iter().any(|link| saved_results.iter().all(|saved| saved.ifname != link.name)) {
+        if interfaces.iter().any(|link| saved_results.iter().all(|saved| saved.id.ifname != link.name)) {
             saved_results = runtime.saved_results()?;
         }
         Ok(Self { runtime, saved_results, _locks: locks })
@@ -83,7 +83,7 @@ impl<'a> Connector<'a> {
     ) -> Result<T, Error> {
         // Find out whether the container already has an interface with the requested name. If so, `attach` must not
         // delete that interface when it cleans up after a failed ADD.
-        let has_interface = Sandbox::at(&saved.netns).has_interface(&saved.ifname)?;
+        let has_interface = Sandbox::at(&saved.netns).has_interface(&saved.id.ifname)?;
         let ifname_state = if has_interface { IfnameState::Taken } else { IfnameState::Free };
         let result = attach(self.runtime, network, saved, ifname_state)?;
 

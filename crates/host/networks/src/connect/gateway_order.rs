@@ -38,7 +38,8 @@ impl<'a> GatewayOrder<'a> {
     /// default, 0.
     pub(crate) fn for_sandbox_of(saved: &'a SavedResult, host_results: &'a [SavedResult]) -> Option<Self> {
         let sandbox = Sandbox::at(&saved.netns);
-        let others = host_results.iter().filter(|other| sandbox.is_at(&other.netns) && other.ifname != saved.ifname);
+        let others =
+            host_results.iter().filter(|other| sandbox.is_at(&other.netns) && other.id.ifname != saved.id.ifname);
         let saved_results: Vec<_> =
             once(saved).chain(others).map(|saved| (saved, gateway_priority(&saved.config))).collect();
         saved_results.iter().any(|(_, priority)| *priority != 0).then_some(Self { sandbox, saved_results })
@@ -48,7 +49,7 @@ impl<'a> GatewayOrder<'a> {
     fn saved_results_by_ifindex(&self, kernel: &mut Linux) -> Result<BTreeMap<u32, (&'a SavedResult, i64)>, Error> {
         let mut links = BTreeMap::new();
         for (saved, priority) in &self.saved_results {
-            if let Some(link) = kernel.link(Netns::Sandbox, &LinkName::Name(saved.ifname.clone()))? {
+            if let Some(link) = kernel.link(Netns::Sandbox, &LinkName::Name(saved.id.ifname.clone()))? {
                 links.insert(link.index, (*saved, *priority));
             }
         }
@@ -72,8 +73,8 @@ impl<'a> GatewayOrder<'a> {
                 let other_wins = other_route.family == route.family && other_route.priority <= route.priority;
                 let involves_checked = [*preferred, *other].contains(&checked);
                 if other_wins && other_gw_priority < gw_priority && involves_checked {
-                    let preferred = &preferred.network;
-                    let other = &other.network;
+                    let preferred = &preferred.id.network;
+                    let other = &other.id.network;
                     let msg = format!(
                         "the default route of {other} takes precedence over the default route of {preferred}, although \
                          {preferred} has the higher --gw-priority"

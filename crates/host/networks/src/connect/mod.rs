@@ -19,7 +19,7 @@ pub mod target;
 use std::net::IpAddr;
 use std::path::Path;
 
-use cni_protocol::{Code, Error};
+use cni_protocol::{AttachmentId, Code, Error};
 use cni_runtime::cache::{SavedResult, attached_to};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::{self, POD_NAME};
@@ -110,7 +110,7 @@ pub fn connect(
         let mut held = held_ports::list(runtime, &connector.saved_results)?;
         // A container does not conflict with itself, so ignore its own ports. Ignore all ports if the network lets
         // several containers publish the same host port, as it does with the option `ingress` (load balancing).
-        held.retain(|port| port.publisher.container_id != saved.container_id && !held_ports::shares_ports(&network));
+        held.retain(|port| port.publisher.id.container != saved.id.container && !held_ports::shares_ports(&network));
         check_host_ports(&mappings, default_host_ip(&network), &held)?;
     }
 
@@ -135,7 +135,7 @@ const DEFAULT_IFNAME_PREFIX: &str = "eth";
 /// sandbox to this network, or the first unused name of `{prefix}0`, `{prefix}1`, …
 fn choose_ifname(target: &ResolvedSelector<'_>, saved_results: &[SavedResult], prefix: &str) -> Result<String, Error> {
     let connected = target.find_saved_results(saved_results);
-    match target.selector.ifname.as_ref().or(connected.first().map(|saved| &saved.ifname)) {
+    match target.selector.ifname.as_ref().or(connected.first().map(|saved| &saved.id.ifname)) {
         Some(ifname) => Ok(ifname.clone()),
         None => target.sandbox.free_ifname(prefix),
     }
@@ -155,11 +155,11 @@ fn check_network_none_is_alone(
 ) -> Result<(), Error> {
     let is_network_none = |network: &NetworkConfig| network.main_plugin().kind() == PluginKind::Null;
     let mut other_results =
-        saved_results.iter().filter(|other| other.network != network.name && target.sandbox.is_at(&other.netns));
+        saved_results.iter().filter(|other| other.id.network != network.name && target.sandbox.is_at(&other.netns));
     let conflict = other_results.find(|other| {
         is_network_none(network) || network_of(runtime, other).is_ok_and(|other| is_network_none(&other))
     });
-    let Some(SavedResult { network: other, .. }) = conflict else { return Ok(()) };
+    let Some(other) = conflict.map(|other| &other.id.network) else { return Ok(()) };
     let sandbox = &target.selector.sandbox;
     let msg = format!(
         "{sandbox} is connected to network {other}, which cannot be combined with {}: the network `none` \
@@ -282,7 +282,7 @@ fn remove_earlier_attachment(
     earlier: &SavedResult,
     prefix: &str,
 ) -> Result<(), Error> {
-    let SavedResult { network, ifname, .. } = earlier;
+    let AttachmentId { network, ifname, .. } = &earlier.id;
     let sandbox = &target.selector.sandbox;
     if *network == target.network && earlier.result.is_none() {
         // An attachment without a result means that an earlier command was killed during ADD.
@@ -349,12 +349,12 @@ pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOpt
     // Another project's `portmap` may have replaced cnm's `portmap` since the ports were published. That plugin's DEL
     // leaves cnm's nftables rules in place, so delete them here.
     if !saved.port_mappings().is_empty() && !runtime.is_own_plugin("portmap") {
-        HostFirewall::new(linux::is_own_address).delete_ports_in_nftables(&saved.owner())?;
+        HostFirewall::new(linux::is_own_address).delete_ports_in_nftables(&saved.id)?;
     }
     if target.is_sandbox() {
         // The user has named a bare network namespace, for which cnm writes `resolv.conf` and `nsswitch.conf`. Update
         // these files to match the remaining attachments.
-        let is_other = |other: &&SavedResult| other.owner() != saved.owner();
+        let is_other = |other: &&SavedResult| other.id != saved.id;
         name_files::update(runtime, &saved.netns, saved_results.iter().filter(is_other));
     }
     Ok(Disconnected { saved, is_saved })
@@ -377,7 +377,7 @@ fn unsaved_attachment(
     let ifname = target.selector.ifname.as_deref().unwrap_or(DEFAULT_IFNAME);
     if let Some(other) = target.find_by_interface(saved_results, ifname) {
         // The interface belongs to another network, and DEL would delete it.
-        return Err(target.not_connected(ifname).with_details(format!("it is connected to {}", other.network)));
+        return Err(target.not_connected(ifname).with_details(format!("it is connected to {}", other.id.network)));
     }
 
     // Fail for an unknown sandbox name, which is probably a typo. Accept a path (it contains `/`) even if it does not

@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use cni_protocol::{Code, Error};
+use cni_protocol::{AttachmentId, Code, Error};
 use cni_runtime::cache::{Object, SavedResult};
 use cni_runtime::container;
 use cni_runtime::endpoint::Locator;
@@ -64,8 +64,8 @@ impl<'a> ResolvedSelector<'a> {
             && let Some(container) = container::find(&runtime.saved_results()?, argument)?
         {
             sandbox.path = Locator::default().path(container);
-            container_id.clone_from(&container.container_id);
-            container_ifname = Some(container.ifname.clone());
+            container_id.clone_from(&container.id.container);
+            container_ifname = Some(container.id.ifname.clone());
             container_name = container::name(container).map(str::to_owned).or(container_name);
         }
 
@@ -105,9 +105,7 @@ impl<'a> ResolvedSelector<'a> {
     /// and its CNI result are left empty.
     pub(crate) fn new_saved_result(&self, ifname: &str) -> SavedResult {
         SavedResult {
-            network: self.network.clone(),
-            container_id: self.container_id.clone(),
-            ifname: ifname.to_owned(),
+            id: AttachmentId::new(&self.network, &self.container_id, ifname),
             netns: self.sandbox.path.clone(),
             args: self.selector.args.clone().unwrap_or_default(),
             capabilities: self.selector.capabilities.clone().unwrap_or_default(),
@@ -121,13 +119,13 @@ impl<'a> ResolvedSelector<'a> {
     /// also enough, because another runtime may have connected the sandbox under a container id of its own.
     pub(crate) fn find_saved_results<'b>(&self, saved_results: &'b [SavedResult]) -> Vec<&'b SavedResult> {
         let is_match = |saved: &&SavedResult| {
-            saved.network == self.network
-                && (saved.container_id == self.container_id
+            saved.id.network == self.network
+                && (saved.id.container == self.container_id
                     || (self.selector.id.is_none() && self.sandbox.is_at(&saved.netns)))
         };
         let mut selected: Vec<&SavedResult> = saved_results.iter().filter(is_match).collect();
         // Attachments with the same container id come first, before those that only have the same namespace path.
-        selected.sort_by_key(|saved| saved.container_id != self.container_id);
+        selected.sort_by_key(|saved| saved.id.container != self.container_id);
         selected
     }
 
@@ -139,9 +137,9 @@ impl<'a> ResolvedSelector<'a> {
         ifname: &str,
     ) -> Option<&'b SavedResult> {
         let is_match = |other: &&SavedResult| {
-            other.ifname == ifname && (other.container_id == self.container_id || self.sandbox.is_at(&other.netns))
+            other.id.ifname == ifname && (other.id.container == self.container_id || self.sandbox.is_at(&other.netns))
         };
-        saved_results.iter().filter(is_match).min_by_key(|other| other.network != self.network)
+        saved_results.iter().filter(is_match).min_by_key(|other| other.id.network != self.network)
     }
 
     /// Finds the saved result that the command-line arguments select. Returns `None` if the sandbox is not
@@ -160,11 +158,11 @@ impl<'a> ResolvedSelector<'a> {
         let connected = self.find_saved_results(saved_results);
         // Without `--ifname`, the choice is clear only if all saved results have the same interface name.
         let index = connected.iter().position(|saved| match ifname {
-            Some(ifname) => saved.ifname == *ifname,
-            None => connected.iter().all(|other| other.ifname == saved.ifname),
+            Some(ifname) => saved.id.ifname == *ifname,
+            None => connected.iter().all(|other| other.id.ifname == saved.id.ifname),
         });
         let Some(index) = index else {
-            let Some(SavedResult { ifname: other, .. }) = connected.first() else { return Ok(None) };
+            let Some(other) = connected.first().map(|saved| &saved.id.ifname) else { return Ok(None) };
             let network = &self.network;
             let id = id.as_ref().map_or_else(String::new, |id| format!(" --id {id}"));
             let error = match ifname {
@@ -174,7 +172,7 @@ impl<'a> ResolvedSelector<'a> {
                     format!("{sandbox} is connected to network {network} by several interfaces"),
                 ),
             };
-            let names: Vec<&str> = connected.iter().map(|saved| saved.ifname.as_str()).collect();
+            let names: Vec<&str> = connected.iter().map(|saved| saved.id.ifname.as_str()).collect();
             return Err(error.with_details(format!(
                 "it is connected through {}: use `cnm {command} {network} {sandbox} --ifname {other}{id}`",
                 names.join(", ")

@@ -15,7 +15,7 @@ mod forwarding;
 use std::io;
 use std::path::Path;
 
-use cni_protocol::{Code, Command, Error, Version};
+use cni_protocol::{AttachmentId, Code, Command, Error, Version};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::Locator;
@@ -109,7 +109,7 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
 /// namespace. DEL keeps the links and rules if the overlay has the option `ingress` or `podNetwork`.
 fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let saved = empty_sandbox(network);
-    let name = saved.container_id.clone();
+    let name = saved.id.container.clone();
     named_netns::create(&name).map_err(|error| sandbox_error("create", &error))?;
     let joined = attach(runtime, network, &saved, IfnameState::Free).and_then(|result| {
         let saved = SavedResult { result: Some(result), ..saved };
@@ -148,12 +148,12 @@ pub(crate) fn remove_stale_sandbox(runtime: &Runtime, network: &NetworkConfig) -
         return Ok(());
     }
     detach(runtime, &saved)?;
-    named_netns::remove(&saved.container_id).map_err(|error| sandbox_error("delete", &error))
+    named_netns::remove(&saved.id.container).map_err(|error| sandbox_error("delete", &error))
 }
 
 /// Whether an attachment belongs to the temporary sandbox of [`join`], and not to a container.
 pub(crate) fn is_empty_sandbox(saved: &SavedResult) -> bool {
-    saved.container_id == empty_sandbox_name(&saved.network)
+    saved.id.container == empty_sandbox_name(&saved.id.network)
 }
 
 fn empty_sandbox_name(network: &str) -> String {
@@ -166,10 +166,8 @@ fn empty_sandbox_name(network: &str) -> String {
 fn empty_sandbox(network: &NetworkConfig) -> SavedResult {
     let name = empty_sandbox_name(&network.name);
     SavedResult {
-        network: network.name.clone(),
+        id: AttachmentId::new(&network.name, &name, DEFAULT_IFNAME),
         netns: named_netns::path(&name).to_string_lossy().into_owned(),
-        container_id: name,
-        ifname: DEFAULT_IFNAME.to_owned(),
         config: network.bytes.clone(),
         ..SavedResult::default()
     }

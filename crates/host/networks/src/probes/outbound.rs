@@ -109,6 +109,6 @@ impl Prober<'_> {
         let server = SocketAddr::new(outside_address, HTTPS_PORT);
         let cause =
             self.sender()?.probe_outbound(entrance, source, server).unwrap_or_else(|error| Some(inconclusive(error)));
-        Ok(ProbedConnection::new(Some(&saved.network), source, server, Protocol::Tcp, cause))
+        Ok(ProbedConnection::new(Some(&saved.id.network), source, server, Protocol::Tcp, cause))
     }
 }

@@ -23,7 +23,7 @@ use cni_runtime::metadata::Origin;
 use cni_runtime::plugin_chain::{detach, network_of};
 use cni_runtime::runtime::{Runtime, lock_network};
 use linux::Linux;
-use model::{LockMode, Owner};
+use model::{AttachmentId, LockMode};
 use system::progress;
 
 use crate::cluster::definitions;
@@ -113,7 +113,8 @@ pub enum OverlayRemoval {
 /// If a container on this host is connected to the overlay. This is possible if the overlay does have a configuration
 /// file, but in a directory that cnm does not read.
 pub fn remove_without_file(runtime: &Runtime, name: &str) -> Result<OverlayRemoval, Error> {
-    if let Some(Owner { container, .. }) = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?.first()
+    if let Some(AttachmentId { container, .. }) =
+        lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?.first()
     {
         return Err(
             Error::config(format!("network {name} is used by {container}")).with_details("stop that container first")
@@ -248,7 +249,7 @@ fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error>
     // of such containers in the kernel.
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?;
     let container_hint = match connected.first() {
-        Some(Owner { container, ifname, .. }) => Some(format!("the container is {container} ({ifname})")),
+        Some(AttachmentId { container, ifname, .. }) => Some(format!("the container is {container} ({ifname})")),
         None => unknown::find_veth(runtime, network, &saved_results)?
             .map(|veth| format!("the container's veth on the host is {veth}")),
     };

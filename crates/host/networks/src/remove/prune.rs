@@ -18,8 +18,8 @@ use system::progress;
 use system::wait::try_wait_until;
 
 use crate::ingress::has_ingress;
+use crate::remove::pruner::Pruner;
 pub use crate::remove::pruner::{Keep, PruneOptions, Report};
-use crate::remove::pruner::{Pruner, has_endpoint};
 use crate::remove::unknown;
 use crate::store;
 
@@ -46,7 +46,7 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
     try_wait_until(DELETION_TIMEOUT, DELETION_INTERVAL, || {
         // Open no sandbox (first `None`), and list the endpoints of all networks (second `None`).
         let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
-        deleted.retain(|saved| connected.iter().any(|endpoint| has_endpoint(saved, endpoint)));
+        deleted.retain(|saved| connected.contains(&saved.id));
         Ok(deleted.is_empty())
     })
     .map(drop)
@@ -58,7 +58,7 @@ pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let saved_results = runtime.complete_saved_results()?;
     let locator = Locator::default();
     let running = saved_results.iter().filter(|saved| locator.locate(saved).is_in_use);
-    let mut used_networks: BTreeSet<&String> = running.map(|saved| &saved.network).collect();
+    let mut used_networks: BTreeSet<&String> = running.map(|saved| &saved.id.network).collect();
     used_networks.extend(connected.iter().map(|endpoint| &endpoint.network));
 
     let mut networks = store::networks(runtime)?;
@@ -106,11 +106,11 @@ pub fn prune_all(
         lifecycle::networks_with_links(&mut Linux::open(None)?)?.into_iter().collect();
     let content = runtime.cache.read()?;
     runtime.warn_of_invalid_files(&content.invalid_files);
-    networks_with_state.extend(content.saved_results.into_iter().map(|saved| saved.network));
+    networks_with_state.extend(content.saved_results.into_iter().map(|saved| saved.id.network));
     // Prune Multus's own network last. Multus connects a pod to other networks, and its DEL disconnects the pod from
     // all of them. If that DEL ran first, `cnm prune` would not list the pod under those other networks, although
     // `cnm prune --dry-run` does.
-    let multus_networks: BTreeSet<String> = content.delegated.into_iter().map(|saved| saved.network).collect();
+    let multus_networks: BTreeSet<String> = content.delegated.into_iter().map(|saved| saved.id.network).collect();
     for name in &multus_networks {
         networks_with_state.remove(name);
     }

@@ -20,7 +20,7 @@ use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::runtime::{ContainerVariables, Runtime, lock_network};
 use cni_runtime::sandbox::lock;
 use linux::Linux;
-use model::{LockMode, Owner};
+use model::{AttachmentId, LockMode};
 use serde_json::{Value, json};
 use system::progress;
 
@@ -106,7 +106,7 @@ pub(crate) struct Pruner<'a> {
     saved_results: Vec<SavedResult>,
     /// The network's endpoints (container interfaces), as found in the kernel. This includes containers for which cnm
     /// finds no saved CNI result, for example because their runtime saves its results in another directory.
-    connected: Vec<Owner>,
+    connected: Vec<AttachmentId>,
     /// Finds the network namespace and the link of a saved result.
     locator: Locator,
 }
@@ -282,25 +282,20 @@ impl<'a> Pruner<'a> {
     /// - `--keep` names the attachment.
     /// - The container is still connected, and the user has not given `--all`.
     fn must_keep(&self, saved: &SavedResult) -> bool {
-        let SavedResult { container_id, ifname, .. } = saved;
-        if self.options.keep.iter().any(|keep| keep.matches(container_id, ifname)) {
+        let AttachmentId { container, ifname, .. } = &saved.id;
+        if self.options.keep.iter().any(|keep| keep.matches(container, ifname)) {
             return true;
         }
         if self.options.all {
             return false;
         }
-        self.locator.locate(saved).is_in_use || self.connected.iter().any(|endpoint| has_endpoint(saved, endpoint))
+        self.locator.locate(saved).is_in_use || self.connected.contains(&saved.id)
     }
 
     /// Returns the attachments that exist in the kernel, but for which cnm finds no saved result.
     fn unsaved_attachments(&self) -> impl Iterator<Item = SavedResult> {
-        let is_saved = |endpoint: &&Owner| self.saved_results.iter().any(|saved| has_endpoint(saved, endpoint));
-        self.connected.iter().filter(move |endpoint| !is_saved(endpoint)).map(|endpoint| SavedResult {
-            network: endpoint.network.clone(),
-            container_id: endpoint.container.clone(),
-            ifname: endpoint.ifname.clone(),
-            ..SavedResult::default()
-        })
+        let unsaved = self.connected.iter().filter(|id| self.saved_results.iter().all(|saved| saved.id != **id));
+        unsaved.map(|id| SavedResult { id: id.clone(), ..SavedResult::default() })
     }
 
     /// Returns the attachments that GC must keep, as the value of `cni.dev/valid-attachments`.
@@ -310,10 +305,10 @@ impl<'a> Pruner<'a> {
     fn valid_attachments(&self, kept: &[SavedResult]) -> Vec<Value> {
         let mut entries = Vec::new();
         for saved in kept {
-            entries.push(json!({"containerID": saved.container_id, "ifname": saved.ifname}));
+            entries.push(json!({"containerID": saved.id.container, "ifname": saved.id.ifname}));
         }
         for keep in &self.options.keep {
-            let is_listed = kept.iter().any(|saved| keep.matches(&saved.container_id, &saved.ifname));
+            let is_listed = kept.iter().any(|saved| keep.matches(&saved.id.container, &saved.id.ifname));
             if !is_listed {
                 let ifname = keep.ifname.as_deref().unwrap_or("eth0");
                 entries.push(json!({"containerID": keep.container_id, "ifname": ifname}));
@@ -321,10 +316,4 @@ impl<'a> Pruner<'a> {
         }
         entries
     }
-}
-
-/// Whether an endpoint in the kernel belongs to a saved result.
-pub(super) fn has_endpoint(saved: &SavedResult, endpoint: &Owner) -> bool {
-    let Owner { network, container, ifname } = endpoint;
-    (&saved.network, &saved.container_id, &saved.ifname) == (network, container, ifname)
 }

@@ -30,7 +30,7 @@ use cni_runtime::version_response::parse_supported_versions;
 use cni_runtime::views::GatewayMode;
 use ipnet::IpNet;
 use linux::Linux;
-use model::Family;
+use model::{Family, KernelNames};
 use netfilter::HostFirewall;
 use plugin_process::delegate;
 use serde::Serialize;
@@ -84,13 +84,13 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
                 let container = container::describe(saved);
                 containers.push(Container {
                     container,
-                    network: saved.network.clone(),
+                    network: saved.id.network.clone(),
                     reasons: vec![error.to_string()],
                 });
                 continue;
             }
         };
-        let port_rules = if firewall.has_ports_in_nftables(&saved.owner())? {
+        let port_rules = if firewall.has_ports_in_nftables(&saved.id)? {
             PortRules::InCnmTables
         } else {
             PortRules::NoneOrElsewhere
@@ -105,7 +105,7 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
 
         // Use the current path of the container's network namespace, because the saved path may be outdated.
         let located = saved.with_netns(&endpoint.netns);
-        let stored_network = networks.iter().find(|network| network.name == saved.network);
+        let stored_network = networks.iter().find(|network| network.name == saved.id.network);
         let reasons = match network_of(runtime, saved) {
             Ok(network) if successors.loses_driver(stored_network.unwrap_or(&network)) => {
                 vec![
@@ -117,13 +117,13 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
             Ok(network) => successors.convert_attachment(&mut firewall, &network, &located, port_rules),
             Err(error) => vec![error.to_string()],
         };
-        containers.push(Container { container: container::describe(saved), network: located.network, reasons });
+        containers.push(Container { container: container::describe(saved), network: located.id.network, reasons });
     }
 
     // The loop above finds only the containers whose runtime has saved the result of ADD. Find cnm's other containers
     // by their links in the kernel, and report them, too.
     for endpoint in lifecycle::connected_endpoints(&mut Linux::open(None)?, None)? {
-        if saved_results.iter().all(|saved| saved.container_id != endpoint.container) {
+        if saved_results.iter().all(|saved| saved.id.container != endpoint.container) {
             containers.push(Container {
                 container: format!("{} ({})", endpoint.container, endpoint.ifname),
                 network: endpoint.network,
@@ -380,9 +380,8 @@ fn describe_own_keys(name: &str, conf: &Node<'_>) -> Option<String> {
 /// DEL of these plugins fails if the rules are missing.
 fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, saved: &SavedResult) -> Result<(), Error> {
     let conf = driver.driver_conf();
-    let owner = saved.owner();
     // `host_link` is the name that cnm gives to the host's end of the container's veth pair.
-    let is_connected_by_cnm = saved_veths(saved).any(|name| name == owner.host_link());
+    let is_connected_by_cnm = saved_veths(saved).any(|name| name == saved.id.host_link());
     // The reference plugins' rules masquerade with the outgoing interface's address. Do not add them if the network has
     // a fixed outbound address or a gateway mode without NAT, because they would override that setting.
     let has_custom_nat = driver.kind() == PluginKind::Bridge
@@ -394,7 +393,7 @@ fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, saved: &Sa
     }
 
     let addresses: Vec<IpNet> = saved.addresses().iter().filter_map(|address| address.parse().ok()).collect();
-    Ok(firewall.masquerade_by_iptables(&owner, &addresses)?)
+    Ok(firewall.masquerade_by_iptables(&saved.id, &addresses)?)
 }
 
 /// Publishes a container's ports again with `binary`, the `portmap` that replaces cnm's. Then deletes the ports from
@@ -414,7 +413,7 @@ fn convert_ports(
     }
 
     add_by_successor(runtime, network, portmap, binary, saved)?;
-    Ok(firewall.delete_ports_in_nftables(&saved.owner())?)
+    Ok(firewall.delete_ports_in_nftables(&saved.id)?)
 }
 
 /// Calls ADD of another project's plugin `binary`, so that it creates its own firewall rules for a running container.

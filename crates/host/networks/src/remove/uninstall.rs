@@ -88,11 +88,11 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
         endpoint.is_in_use && !(is_foreign && works_without_cnm(runtime, &networks, saved))
     });
     let mut connected: Vec<String> =
-        saved_results.iter().map(|saved| format!("{} in {}", container::describe(saved), saved.network)).collect();
+        saved_results.iter().map(|saved| format!("{} in {}", container::describe(saved), saved.id.network)).collect();
     // `saved_results` comes from the ADD results that runtimes save in `/var/lib/cni/results`, so it misses a container
     // that has no file there. Find such containers by their links in the kernel, in all networks.
     for endpoint in lifecycle::connected_endpoints(&mut Linux::open(None)?, None)? {
-        if saved_results.iter().all(|saved| saved.container_id != endpoint.container) {
+        if saved_results.iter().all(|saved| saved.id.container != endpoint.container) {
             connected.push(format!("{} in {}", endpoint.container, endpoint.network));
         }
     }
@@ -134,10 +134,10 @@ fn works_without_cnm(runtime: &Runtime, networks: &[NetworkConfig], saved: &Save
         let ipam = network.ipam().and_then(|ipam| ipam.name());
         network.plugins.iter().map(|plugin| plugin.name.as_str()).chain(ipam).any(may_be_own)
     };
-    let has_ports = HostFirewall::new(linux::is_own_address).has_ports_in_nftables(&saved.owner());
+    let has_ports = HostFirewall::new(linux::is_own_address).has_ports_in_nftables(&saved.id);
 
     saved.result.is_some()
-        && !networks.iter().any(|network| network.name == saved.network && is_cnm_network(network))
+        && !networks.iter().any(|network| network.name == saved.id.network && is_cnm_network(network))
         && network_of(runtime, saved).is_ok_and(|network| !has_own_plugin(network))
         && matches!(has_ports, Ok(false))
 }
@@ -203,10 +203,10 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     let mut stale_networks: BTreeSet<String> = lifecycle::networks_with_links(&mut host)?.into_iter().collect();
     let saved_results = runtime.complete_saved_results()?;
     let locator = Locator::default();
-    stale_networks.extend(saved_results.iter().map(|saved| saved.network.clone()));
+    stale_networks.extend(saved_results.iter().map(|saved| saved.id.network.clone()));
     // Skip the networks with running containers. `check_unused` has verified that those containers do not use cnm.
     for running in saved_results.iter().filter(|saved| locator.locate(saved).is_in_use) {
-        stale_networks.remove(&running.network);
+        stale_networks.remove(&running.id.network);
     }
     for name in stale_networks {
         // Only warn: a failure of another project's plugin must not prevent the uninstallation.

@@ -30,10 +30,10 @@ pub(crate) fn find_change(runtime: &Runtime, saved: &SavedResult) -> Result<Opti
     };
     let dhcp_conf = network.main_plugin().ipam().filter(|ipam| ipam.kind() == Some(PluginKind::Dhcp));
     let Some(dhcp_conf) = dhcp_conf else { return Ok(None) };
-    let Some(lease) = dhcp::read_changed_lease(dhcp_conf.daemon_socket(), saved.owner())? else { return Ok(None) };
+    let Some(lease) = dhcp::read_changed_lease(dhcp_conf.daemon_socket(), &saved.id)? else { return Ok(None) };
     let Some(saved_json) = &saved.result else { return Ok(None) };
 
-    let ifname = &saved.ifname;
+    let ifname = &saved.id.ifname;
     let version = network.known_version()?;
     let add_result = parse_result(saved_json, version)?;
     let saved_ip = addresses_of(&add_result, ifname).into_iter().find(|ip| ip.address.addr().is_ipv4());

@@ -29,7 +29,7 @@ use cni_runtime::runtime::{DEFAULT_CNI_PATH, Runtime};
 use cni_runtime::sandbox::Sandbox;
 use ipnet::IpNet;
 use model::errno::is_temporary;
-use model::{Change, Kernel, LinkName};
+use model::{Change, Kernel, KernelNames, LinkName};
 use system::file::is_failed_read;
 use system::programs::is_own_binary;
 
@@ -68,7 +68,7 @@ pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
             Err(error) => runtime.warn(format!(
                 "cannot take over {} in network {}: {error}; correct that error, and run `cnm upgrade` again",
                 container::describe(saved),
-                saved.network
+                saved.id.network
             )),
         }
     }
@@ -166,7 +166,7 @@ fn mark_endpoint(
     }
 
     let addresses: Vec<IpNet> = saved.addresses().iter().filter_map(|address| address.parse().ok()).collect();
-    let set_alias = Change::Alias(LinkName::Index(link.index), saved.owner().alias(&addresses));
+    let set_alias = Change::Alias(LinkName::Index(link.index), saved.id.alias(&addresses));
     let mut kernel = Sandbox::at(&endpoint.netns).open()?;
     // Give the container's network namespace an id (nsid) on the host, as cnm's ADD does. When cnm later looks for a
     // marked link, it ignores namespaces without an nsid.

@@ -16,7 +16,7 @@ pub mod mark_endpoints;
 
 use std::collections::HashSet;
 
-use cni_protocol::Error;
+use cni_protocol::{AttachmentId, Error};
 use cni_runtime::cache::SavedResult;
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::endpoint::{LinkState, Locator, NetnsState};
@@ -74,7 +74,7 @@ pub fn repair(
     let mut saved_results = content.saved_results;
     saved_results.retain(|saved| !ingress::is_empty_sandbox(saved));
     let host_results = saved_results.clone();
-    saved_results.retain(|saved| network.map_or(!saved.is_loopback(), |name| saved.network == name));
+    saved_results.retain(|saved| network.map_or(!saved.is_loopback(), |name| saved.id.network == name));
     let outcomes = repair_attachments(runtime, &saved_results, &host_results, mode);
 
     if mode != RepairMode::DryRun {
@@ -111,12 +111,12 @@ pub fn repair_attachments(
     // Move the first container of each network to the front, because its repair restores the links and rules that the
     // whole network shares. The sort key is `false` only for these containers, and `false` sorts first.
     let mut seen_networks = HashSet::new();
-    order.sort_by_cached_key(|&index| !seen_networks.insert(&saved_results[index].network));
+    order.sort_by_cached_key(|&index| !seen_networks.insert(&saved_results[index].id.network));
 
     let locator = Locator::default();
     let repair_one = |runtime: &Runtime, &index: &usize| {
         let saved = &saved_results[index];
-        let mode = if outdated.contains(saved.network.as_str()) { RepairMode::Everything } else { mode };
+        let mode = if outdated.contains(saved.id.network.as_str()) { RepairMode::Everything } else { mode };
         match repair_attachment(runtime, &locator, saved, host_results, mode) {
             // A DEL has removed the attachment during the repair. That explains any differences or errors, so ignore
             // them.
@@ -152,7 +152,7 @@ impl From<RepairReport> for Outcome {
 
 /// COMPAT(0.2.0): returns the networks whose firewall rules still come from that release or an earlier one.
 fn outdated_networks(saved_results: &[SavedResult]) -> HashSet<&str> {
-    let mut networks: HashSet<&str> = saved_results.iter().map(|saved| saved.network.as_str()).collect();
+    let mut networks: HashSet<&str> = saved_results.iter().map(|saved| saved.id.network.as_str()).collect();
     // Ignore errors: if the rules cannot be read, the plugins report that during the repair.
     if let Ok(mut host) = Linux::open(None) {
         networks.retain(|network| host.firewall().has_outdated_rules(network).unwrap_or(false));
@@ -303,7 +303,7 @@ fn repair_gateway_order(
 
 /// Returns advice for the user about an attachment that cannot be repaired.
 pub fn advice(locator: &Locator, saved: &SavedResult) -> String {
-    let SavedResult { network, container_id, ifname, netns, args, capabilities, .. } = saved;
+    let SavedResult { id: AttachmentId { network, container, ifname }, netns, args, capabilities, .. } = saved;
     if locator.netns_state(saved) == NetnsState::Deleted {
         return format!("remove the deleted container's stale state: cnm prune {}", quote(network));
     }
@@ -312,7 +312,7 @@ pub fn advice(locator: &Locator, saved: &SavedResult) -> String {
     }
     // The container ids that `cnm connect` and cnitool generate begin with `cnitool-`. Assume that any other id belongs
     // to a runtime's container, which a restart connects again.
-    if !container_id.starts_with("cnitool-") {
+    if !container.starts_with("cnitool-") {
         return "restart the container".into();
     }
 

@@ -16,7 +16,7 @@ use cni_runtime::runtime::Runtime;
 pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, saved_results: &[SavedResult]) {
     let locator = Locator::default();
     for saved in saved_results.iter().filter(|saved| !saved.is_loopback()) {
-        let same_name = networks.iter().find(|network| network.name == saved.network);
+        let same_name = networks.iter().find(|network| network.name == saved.id.network);
         if same_name.is_some_and(|network| !network.is_built_in()) {
             continue;
         }
@@ -26,7 +26,8 @@ pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, saved_
         let uses_built_in = same_name.is_some_and(|built_in| has_same_bridge(built_in, &saved_network));
         // Add nothing if the network is the built-in one, if the saved configuration has a different network name than
         // the attachment, or if the container is gone.
-        if uses_built_in || saved_network.name != saved.network || locator.netns_state(saved) == NetnsState::Deleted {
+        if uses_built_in || saved_network.name != saved.id.network || locator.netns_state(saved) == NetnsState::Deleted
+        {
             continue;
         }
 

@@ -8,7 +8,6 @@
 //! Terms:
 //!
 //! - An *intent* is a plugin's request, such as "masquerade this subnet".
-//! - The parameter `owner` identifies the container's interface (the *endpoint*) for which the plugin runs.
 //! - *Accept rules* are rules that cnm adds to other programs' firewalls, to let containers' packets through.
 //! - A *shared chain* has cnm's rules for one bridge or subnet. The networks and endpoints that need the chain are the
 //!   *chain's owners*. cnm lists them in an nftables map, and deletes the chain when its last owner is gone.
@@ -16,7 +15,7 @@
 
 use crate::settings::FirewallSettings;
 use model::errno::{EAFNOSUPPORT, EINVAL, ENOENT, EOPNOTSUPP};
-use model::{Backend, Family, Intent, KernelError, Owner, RuleConflict};
+use model::{AttachmentId, Backend, Family, Intent, KernelError, RuleConflict};
 use nix::libc::EPROTONOSUPPORT;
 
 use crate::conntrack::IsOwnAddress;
@@ -193,11 +192,11 @@ impl HostFirewall {
     /// nftables tables. Also adds rules to other programs' firewalls, to let the containers' packets through.
     pub(crate) fn install_nftables(
         &mut self,
-        owner: &Owner,
+        attachment: &AttachmentId,
         intents: &[Intent],
         settings: Option<&FirewallSettings>,
     ) -> Result<(), KernelError> {
-        let mut required = RequiredObjects::for_intents(owner, intents);
+        let mut required = RequiredObjects::for_intents(attachment, intents);
         // On a kernel without nf_tables, omit the optional rule that drops router advertisements instead of failing.
         if self.nft()?.is_none() {
             required.remove_router_advertisements();
@@ -259,7 +258,7 @@ impl HostFirewall {
         let state = if is_new { iptables_accept::SubnetState::New } else { iptables_accept::SubnetState::Known };
         iptables_accept::create_in_legacy(self.required_nft()?, &accepts, admin_chain, state)?;
         if !accepts.is_empty() {
-            self.plan_zone(&owner.network, intents, &accepts, last_replies.last());
+            self.plan_zone(&attachment.network, intents, &accepts, last_replies.last());
         }
         Ok(())
     }
@@ -268,11 +267,11 @@ impl HostFirewall {
     /// another network may already masquerade an overlapping subnet on the same bridge.
     pub(super) fn find_nftables_conflicts(
         &mut self,
-        owner: &Owner,
+        attachment: &AttachmentId,
         intents: &[Intent],
     ) -> Result<Vec<RuleConflict>, KernelError> {
         let required = RequiredObjects {
-            chains: RequiredObjects::for_intents(owner, intents).chains,
+            chains: RequiredObjects::for_intents(attachment, intents).chains,
             ..RequiredObjects::default()
         };
         if required.chains.is_empty() {
@@ -286,17 +285,17 @@ impl HostFirewall {
         if upgrade::outdated_tables(&self.layout_replies).any(|table| table == INET) {
             return Ok(Vec::new());
         }
-        ruleset::find_conflicts(self.required_nft()?, &required, owner, intents)
+        ruleset::find_conflicts(self.required_nft()?, &required, attachment, intents)
     }
 
     /// Adds the nftables rules that a subnet gets even if iptables does its masquerading. These rules drop invalid
     /// packets and clamp the TCP MSS. Does nothing if the kernel does not support them.
     pub(crate) fn install_filter_beside_iptables(
         &mut self,
-        owner: &Owner,
+        attachment: &AttachmentId,
         intents: &[Intent],
     ) -> Result<(), KernelError> {
-        let required = RequiredObjects::filter_beside_iptables(owner, intents);
+        let required = RequiredObjects::filter_beside_iptables(attachment, intents);
         let is_supported = kernel_version().is_none_or(|version| version >= OLDEST_KERNEL);
         if !is_supported {
             return Ok(());
@@ -334,8 +333,12 @@ impl HostFirewall {
     /// Compares the kernel's state with the rules that a plugin has requested (`intents`). Returns one message for each
     /// chain, set element or rule that is missing or has changed. This includes cnm's accept rules in iptables, and the
     /// subnets in firewalld's zones.
-    pub(crate) fn compare_nftables(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
-        let required = RequiredObjects::for_intents(owner, intents);
+    pub(crate) fn compare_nftables(
+        &mut self,
+        attachment: &AttachmentId,
+        intents: &[Intent],
+    ) -> Result<Vec<String>, KernelError> {
+        let required = RequiredObjects::for_intents(attachment, intents);
         if required.is_empty() {
             return Ok(Vec::new());
         }

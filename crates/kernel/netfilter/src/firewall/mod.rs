@@ -5,7 +5,6 @@
 //! (`cnm repair`) restores the rules of running containers: it calls `compare` and then `install`.
 //!
 //! - An *intent* is a plugin's request, such as "masquerade this subnet".
-//! - `owner` identifies the container's interface for which the plugin was called.
 //! - *Accept rules* are rules that cnm adds to other programs' firewalls, so that those firewalls forward containers'
 //!   packets. `FirewallSettings` reads the settings for these rules from `cnm-firewall.json`.
 //! - The *reference plugins* are the CNI project's plugins, which cnm replaces. Containers that they have connected may
@@ -27,8 +26,8 @@ use std::net::IpAddr;
 use crate::settings::FirewallSettings;
 use model::errno::EEXIST;
 use model::{
-    Backend, Firewall, ForwardingBackend, Intent, KernelError, Owner, OwnerTag, PluginRules, RuleConflict, RuleOwner,
-    RuleOwnerId,
+    AttachmentId, Backend, Firewall, ForwardingBackend, Intent, KernelError, KernelNames, OwnerTag, PluginRules,
+    RuleConflict, RuleOwner, RuleOwnerId,
 };
 
 use crate::errors::Errors;
@@ -60,11 +59,15 @@ impl Firewall for HostFirewall {
         Ok(())
     }
 
-    fn find_conflicts(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<RuleConflict>, KernelError> {
+    fn find_conflicts(
+        &mut self,
+        attachment: &AttachmentId,
+        intents: &[Intent],
+    ) -> Result<Vec<RuleConflict>, KernelError> {
         if has_accept_rules(intents) {
             self.check_settings()?;
         }
-        self.find_nftables_conflicts(owner, intents)
+        self.find_nftables_conflicts(attachment, intents)
     }
 
     fn needs_exclusive_lock(&mut self, intents: &[Intent]) -> bool {
@@ -78,7 +81,7 @@ impl Firewall for HostFirewall {
         has_outdated_rules(nft, network)
     }
 
-    fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
+    fn install(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError> {
         // COMPAT(0.2.0): if that release or an earlier one has created cnm's nftables tables, upgrade them first.
         self.upgrade()?;
         // `planned_members` collects the subnets and interfaces that must be added to firewalld's zones. `install` only
@@ -86,7 +89,7 @@ impl Firewall for HostFirewall {
         self.planned_members.clear();
         let intents = &self.resolve_auto_backends(intents);
         let settings = if has_accept_rules(intents) { FirewallSettings::read() } else { Ok(Default::default()) };
-        let result = self.install_intents(owner, intents, settings.as_ref().ok());
+        let result = self.install_intents(attachment, intents, settings.as_ref().ok());
         // Fail if `cnm-firewall.json` is invalid. This check comes after `install_intents` on purpose: even with an
         // invalid file, `cnm repair` must be able to restore the rules that isolate networks from each other.
         let settings = settings?;
@@ -107,9 +110,9 @@ impl Firewall for HostFirewall {
             || self.has_differences
             || self.has_changed_accept_setting;
         if may_contradict {
-            let has_deleted_chains = self.delete_contradicting(owner, intents)?;
+            let has_deleted_chains = self.delete_contradicting(attachment, intents)?;
             if has_deleted_chains && is_conflict {
-                return self.install_intents(owner, intents, Some(&settings));
+                return self.install_intents(attachment, intents, Some(&settings));
             }
         }
         result
@@ -119,10 +122,10 @@ impl Firewall for HostFirewall {
         self.add_planned_members()
     }
 
-    fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
+    fn compare(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
         // COMPAT(0.1.0-beta): that release and earlier ones created fewer rules. If the network's rules are still from
         // such a release, report no differences. The next ADD or repair adds the missing rules.
-        if self.has_outdated_rules(&owner.network)? {
+        if self.has_outdated_rules(&attachment.network)? {
             return Ok(Vec::new());
         }
         if has_accept_rules(intents)
@@ -133,7 +136,7 @@ impl Firewall for HostFirewall {
             return Ok(vec![error.to_string()]);
         }
         let intents = self.resolve_auto_backends(intents);
-        let contradictions = self.find_contradictions(owner, &intents)?;
+        let contradictions = self.find_contradictions(attachment, &intents)?;
 
         // Masquerading, forwarding and published ports each get a comparison of their own below. For these three, rules
         // in the format of the CNI reference plugins also count as correct, because the container may have started
@@ -146,44 +149,49 @@ impl Firewall for HostFirewall {
         // may lack the nftables family `bridge`.
         other_intents.retain(|intent| *intent != Intent::DropRouterAdvertisements);
 
-        let mut differences = self.compare_nftables(owner, &other_intents)?;
+        let mut differences = self.compare_nftables(attachment, &other_intents)?;
         if has_vxlan(&other_intents) {
-            differences.extend(vxlan_senders::compare(self.required_nft()?, &owner.network, &other_intents)?);
+            differences.extend(vxlan_senders::compare(self.required_nft()?, &attachment.network, &other_intents)?);
         }
-        differences.extend(self.compare_forwarding(owner, &forwarding)?);
-        differences.extend(self.compare_ports(owner, &other_intents)?);
+        differences.extend(self.compare_forwarding(attachment, &forwarding)?);
+        differences.extend(self.compare_ports(attachment, &other_intents)?);
 
-        let missing = self.compare_nftables(owner, &masquerading)?;
-        if !missing.is_empty() && !self.has_reference_masquerading(owner)? {
+        let missing = self.compare_nftables(attachment, &masquerading)?;
+        if !missing.is_empty() && !self.has_reference_masquerading(attachment)? {
             differences.extend(missing);
         }
         let masqueraded = collect_masqueraded(&masquerading, |backend| backend == Backend::Iptables);
         if !masqueraded.addresses.is_empty() {
-            differences.extend(masquerade::compare(self.nft()?, owner, &masqueraded)?);
+            differences.extend(masquerade::compare(self.nft()?, attachment, &masqueraded)?);
         }
         differences.extend(contradictions);
         self.has_differences |= !differences.is_empty();
         Ok(differences)
     }
 
-    fn remove(&mut self, plugin: PluginRules, owner: &Owner, known: Option<&[Intent]>) -> Result<(), KernelError> {
+    fn remove(
+        &mut self,
+        plugin: PluginRules,
+        attachment: &AttachmentId,
+        known: Option<&[Intent]>,
+    ) -> Result<(), KernelError> {
         self.upgrade()?;
         match plugin {
             PluginRules::Driver => {
                 let mut errors = Errors::default();
                 let mut nft = errors.ok_or_store(self.nft()).flatten();
                 if let Some(nft) = &mut nft {
-                    errors.add(ruleset::delete_endpoint(nft, owner, known));
-                    errors.add(reference::delete(nft, owner));
+                    errors.add(ruleset::delete_endpoint(nft, attachment, known));
+                    errors.add(reference::delete(nft, attachment));
                 }
                 // Delete the iptables masquerading rules even if the configured backend is nftables, because the
                 // backend may have changed since ADD.
                 let masqueraded = collect_masqueraded(known.unwrap_or_default(), |_| true);
-                errors.add(masquerade::remove(nft, owner, &masqueraded.addresses));
+                errors.add(masquerade::remove(nft, attachment, &masqueraded.addresses));
                 errors.into_result()
             }
-            PluginRules::Portmap => self.remove_ports(owner),
-            PluginRules::Firewall => self.remove_forwarding(owner, known.unwrap_or_default()),
+            PluginRules::Portmap => self.remove_ports(attachment),
+            PluginRules::Firewall => self.remove_forwarding(attachment, known.unwrap_or_default()),
         }
     }
 
@@ -199,10 +207,15 @@ impl Firewall for HostFirewall {
         self.nft()?.map_or(Ok(()), |nft| zones::remove_leaving(nft, network))
     }
 
-    fn remove_invalid(&mut self, plugin: PluginRules, network: &str, valid: &[Owner]) -> Result<(), KernelError> {
+    fn remove_invalid(
+        &mut self,
+        plugin: PluginRules,
+        network: &str,
+        valid: &[AttachmentId],
+    ) -> Result<(), KernelError> {
         self.upgrade()?;
-        let tags: HashSet<OwnerTag> = valid.iter().map(Owner::tag).collect();
-        let containers: HashSet<&str> = valid.iter().map(|owner| owner.container.as_str()).collect();
+        let tags: HashSet<OwnerTag> = valid.iter().map(AttachmentId::tag).collect();
+        let containers: HashSet<&str> = valid.iter().map(|attachment| attachment.container.as_str()).collect();
         match plugin {
             PluginRules::Driver => {
                 let mut errors = Errors::default();
@@ -271,32 +284,32 @@ impl HostFirewall {
     /// `settings` is `None` if `cnm-firewall.json` cannot be read. The accept rules that depend on it are then skipped.
     fn install_intents(
         &mut self,
-        owner: &Owner,
+        attachment: &AttachmentId,
         intents: &[Intent],
         settings: Option<&FirewallSettings>,
     ) -> Result<(), KernelError> {
-        self.install_nftables(owner, intents, settings)?;
+        self.install_nftables(attachment, intents, settings)?;
         if has_vxlan(intents) {
-            vxlan_senders::install(self.required_nft()?, &owner.network, intents)?;
+            vxlan_senders::install(self.required_nft()?, &attachment.network, intents)?;
         }
-        self.install_ports(owner, intents)?;
-        self.install_forwarding(owner, intents, settings)?;
+        self.install_ports(attachment, intents)?;
+        self.install_forwarding(attachment, intents, settings)?;
         let masqueraded = collect_masqueraded(intents, |backend| backend == Backend::Iptables);
         if masqueraded.addresses.is_empty() {
             return Ok(());
         }
         // The iptables backend does only the masquerading. The accompanying rules, which drop invalid packets and clamp
         // the TCP MSS, are in nftables with either backend.
-        self.install_filter_beside_iptables(owner, intents)?;
-        masquerade::install(self.nft()?, owner, &masqueraded)
+        self.install_filter_beside_iptables(attachment, intents)?;
+        masquerade::install(self.nft()?, attachment, &masqueraded)
     }
 
     /// Whether the attachment has masquerading rules in the format of the CNI reference plugins, in nftables or in
     /// iptables.
-    fn has_reference_masquerading(&mut self, owner: &Owner) -> Result<bool, KernelError> {
+    fn has_reference_masquerading(&mut self, attachment: &AttachmentId) -> Result<bool, KernelError> {
         let mut nft = self.nft()?;
-        let by_nftables = nft.as_mut().map_or(Ok(false), |nft| reference::has_masquerading(nft, owner))?;
-        Ok(by_nftables || has_chain(nft, "nat", &owner.masquerade_chain())?)
+        let by_nftables = nft.as_mut().map_or(Ok(false), |nft| reference::has_masquerading(nft, attachment))?;
+        Ok(by_nftables || has_chain(nft, "nat", &attachment.masquerade_chain())?)
     }
 }
 

@@ -2,13 +2,12 @@
 //! recognises and deletes the rules that the reference plugin `portmap` has written before cnm replaced it.
 //!
 //! - An [`Intent`] is a plugin's request to the firewall.
-//! - An [`Owner`] identifies an attachment: one container interface in one network.
 //! - A [`Publication`] lists the ports to publish for one of the attachment's addresses.
 //! - A [`Redirection`] is the DNAT of one host port, such as 8080/udp to 10.0.0.2:80.
 
 use std::collections::HashSet;
 
-use model::{Backend, Intent, KernelError, Owner, OwnerTag, Publication};
+use model::{AttachmentId, Backend, Intent, KernelError, KernelNames, OwnerTag, Publication};
 
 use crate::conntrack;
 use crate::errors::Errors;
@@ -36,7 +35,7 @@ pub(super) fn has_iptables_ports(intents: &[Intent]) -> bool {
 
 impl HostFirewall {
     /// Publishes ports, and deletes the conntrack entries that still lead to an old destination.
-    pub(super) fn install_ports(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
+    pub(super) fn install_ports(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError> {
         let by_nftables = publications(intents, Backend::Nftables);
         if !by_nftables.is_empty() {
             let nft = self.required_nft()?;
@@ -49,11 +48,11 @@ impl HostFirewall {
             // `valid_redirections` lists every current target of these host ports, including other containers that
             // publish the same ports. `delete_misdirected` below keeps the conntrack entries that lead to one of these
             // targets.
-            let valid_redirections = nftables::ports::install(nft, owner, &by_nftables)
+            let valid_redirections = nftables::ports::install(nft, attachment, &by_nftables)
                 .map_err(|error| explain_missing_feature(error, nft))?;
             // With portmap's keys `conditionsV4` and `conditionsV6`, only matching packets may reach a port. Such ports
             // need rules of their own.
-            nftables::ports::conditions::install(nft, owner, &by_nftables)?;
+            nftables::ports::conditions::install(nft, attachment, &by_nftables)?;
             let redirections: Vec<Redirection> = by_nftables.into_iter().flat_map(Redirection::of).collect();
             conntrack::delete_misdirected(&redirections, &valid_redirections, self.is_own_address)?;
         }
@@ -65,9 +64,9 @@ impl HostFirewall {
             if !publication.may_wait
                 && let Some(nft) = self.nft()?
             {
-                nftables::ports::check_ports_free(nft, owner, publication)?;
+                nftables::ports::check_ports_free(nft, attachment, publication)?;
             }
-            let mut valid_redirections = iptables::host_ports::install(self.nft()?, owner, publication)?;
+            let mut valid_redirections = iptables::host_ports::install(self.nft()?, attachment, publication)?;
             let redirections: Vec<Redirection> = Redirection::of(publication).collect();
             valid_redirections.extend_from_slice(&redirections);
             conntrack::delete_misdirected(&redirections, &valid_redirections, self.is_own_address)?;
@@ -86,49 +85,57 @@ impl HostFirewall {
     }
 
     /// Compares an attachment's published ports with the kernel's rules, and returns a message for each difference.
-    pub(super) fn compare_ports(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
+    pub(super) fn compare_ports(
+        &mut self,
+        attachment: &AttachmentId,
+        intents: &[Intent],
+    ) -> Result<Vec<String>, KernelError> {
         let mut differences = Vec::new();
         let by_nftables = publications(intents, Backend::Nftables);
         if !by_nftables.is_empty() {
             let nft = self.required_nft()?;
-            differences = nftables::ports::compare(nft, owner, &by_nftables)?;
-            differences.extend(nftables::ports::conditions::compare(nft, owner, &by_nftables)?);
+            differences = nftables::ports::compare(nft, attachment, &by_nftables)?;
+            differences.extend(nftables::ports::conditions::compare(nft, attachment, &by_nftables)?);
             // Report no differences if the attachment has rules in the format of the reference plugin `portmap`. That
             // plugin may have published the ports before cnm was installed.
             if !differences.is_empty()
-                && (reference::has_ports(nft, owner)? || has_chain(Some(nft), "nat", &dnat_chain(owner))?)
+                && (reference::has_ports(nft, attachment)? || has_chain(Some(nft), "nat", &dnat_chain(attachment))?)
             {
                 differences.clear();
             }
         }
 
         for publication in publications(intents, Backend::Iptables) {
-            let missing = iptables::host_ports::compare(self.nft()?, owner, publication)?;
+            let missing = iptables::host_ports::compare(self.nft()?, attachment, publication)?;
             // Do not report missing iptables rules if nftables publishes the ports instead. The default backend depends
             // on the state of the host, so ADD may have used a different backend than this call does.
-            if !missing.is_empty() && !self.is_published_by_nftables(owner, publication)? {
+            if !missing.is_empty() && !self.is_published_by_nftables(attachment, publication)? {
                 differences.extend(missing);
             }
         }
         Ok(differences)
     }
 
-    fn is_published_by_nftables(&mut self, owner: &Owner, publication: &Publication) -> Result<bool, KernelError> {
+    fn is_published_by_nftables(
+        &mut self,
+        attachment: &AttachmentId,
+        publication: &Publication,
+    ) -> Result<bool, KernelError> {
         let nft = self.nft()?;
-        nft.map_or(Ok(false), |nft| Ok(nftables::ports::compare(nft, owner, &[publication])?.is_empty()))
+        nft.map_or(Ok(false), |nft| Ok(nftables::ports::compare(nft, attachment, &[publication])?.is_empty()))
     }
 
     /// Deletes an attachment's published ports from both backends. Also deletes the conntrack entries that lead to
     /// these ports.
-    pub(super) fn remove_ports(&mut self, owner: &Owner) -> Result<(), KernelError> {
+    pub(super) fn remove_ports(&mut self, attachment: &AttachmentId) -> Result<(), KernelError> {
         let mut errors = Errors::default();
         let mut nft = errors.ok_or_store(self.nft()).flatten();
         let mut deleted = Vec::new();
         if let Some(nft) = &mut nft {
-            deleted = errors.ok_or_store(nftables::ports::delete(nft, &owner.tag())).unwrap_or_default();
-            errors.add(reference::delete_ports(nft, owner));
+            deleted = errors.ok_or_store(nftables::ports::delete(nft, &attachment.tag())).unwrap_or_default();
+            errors.add(reference::delete_ports(nft, attachment));
         }
-        errors.add(iptables::host_ports::remove(nft, owner, &mut deleted));
+        errors.add(iptables::host_ports::remove(nft, attachment, &mut deleted));
         errors.add(conntrack::delete_redirected(&deleted));
         errors.into_result()
     }

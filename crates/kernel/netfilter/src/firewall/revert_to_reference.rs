@@ -2,34 +2,37 @@
 //!
 //! The reference plugins do not know `table inet cnm`, so their DEL would leave the container's rules in that table.
 //! With the methods in this file, the caller replaces those rules by iptables rules in the reference plugins' format.
-//! The parameter `owner` identifies the container's attachment.
 
 use ipnet::IpNet;
-use model::{KernelError, Owner};
+use model::{AttachmentId, KernelError, KernelNames};
 
 use super::host::HostFirewall;
 use crate::iptables::masquerade::{self, Masqueraded};
 use crate::nftables::ports;
 
 impl HostFirewall {
-    /// Whether any port of the attachment `owner` is published through `table inet cnm`.
-    pub fn has_ports_in_nftables(&mut self, owner: &Owner) -> Result<bool, KernelError> {
+    /// Whether any port of `attachment` is published through `table inet cnm`.
+    pub fn has_ports_in_nftables(&mut self, attachment: &AttachmentId) -> Result<bool, KernelError> {
         // COMPAT(0.2.0): if that release or an earlier one has created the table, first convert it to the current
         // layout.
         self.upgrade()?;
-        self.nft()?.map_or(Ok(false), |nft| ports::exist(nft, &owner.tag()))
+        self.nft()?.map_or(Ok(false), |nft| ports::exist(nft, &attachment.tag()))
     }
 
     /// Deletes an attachment's published ports from `table inet cnm`. Keeps its iptables rules and conntrack entries.
-    pub fn delete_ports_in_nftables(&mut self, owner: &Owner) -> Result<(), KernelError> {
+    pub fn delete_ports_in_nftables(&mut self, attachment: &AttachmentId) -> Result<(), KernelError> {
         self.upgrade()?;
-        self.nft()?.map_or(Ok(()), |nft| ports::delete(nft, &owner.tag()).map(drop))
+        self.nft()?.map_or(Ok(()), |nft| ports::delete(nft, &attachment.tag()).map(drop))
     }
 
     /// Adds iptables rules in the reference plugins' format that masquerade an attachment's addresses. The attachment's
     /// existing rules stay.
-    pub fn masquerade_by_iptables(&mut self, owner: &Owner, addresses: &[IpNet]) -> Result<(), KernelError> {
+    pub fn masquerade_by_iptables(
+        &mut self,
+        attachment: &AttachmentId,
+        addresses: &[IpNet],
+    ) -> Result<(), KernelError> {
         let masqueraded = Masqueraded { addresses: addresses.to_vec(), ..Masqueraded::default() };
-        masquerade::install(self.nft()?, owner, &masqueraded)
+        masquerade::install(self.nft()?, attachment, &masqueraded)
     }
 }

@@ -11,7 +11,7 @@
 
 use std::collections::HashSet;
 
-use model::{Firewall, Intent, KernelError, Owner, OwnerTag, RuleOwner, RuleOwnerId};
+use model::{AttachmentId, Firewall, Intent, KernelError, OwnerTag, RuleOwner, RuleOwnerId};
 
 use crate::conntrack;
 use crate::errors::Errors;
@@ -51,7 +51,7 @@ impl HostFirewall {
                 let owners = cni_forward::list_owners(tables)?;
                 rule_owners.extend(
                     // `list_owners` returns no interface names, so pass `""` (no interface) as the device.
-                    owners.iter().filter_map(|(owner, net)| RuleOwner::of_comment(owner, "", Some(net.addr()))),
+                    owners.iter().filter_map(|(comment, net)| RuleOwner::of_comment(comment, "", Some(net.addr()))),
                 );
                 comments.extend(iptables_accept::list_comments(tables)?);
                 Ok(())
@@ -78,10 +78,10 @@ impl HostFirewall {
             match rule_owner {
                 RuleOwnerId::Network(network) => errors.add(self.remove_shared(network)),
                 RuleOwnerId::Endpoint { tag, network } => errors.add(self.delete_endpoint(tag, network)),
-                RuleOwnerId::Container(owner) => {
-                    errors.add(host_ports::remove(self.nft()?, owner, &mut redirections));
+                RuleOwnerId::Container(attachment) => {
+                    errors.add(host_ports::remove(self.nft()?, attachment, &mut redirections));
                     // An empty address list selects all of the container's interfaces in the network.
-                    errors.add(masquerade::remove(self.nft()?, owner, &[]));
+                    errors.add(masquerade::remove(self.nft()?, attachment, &[]));
                 }
                 RuleOwnerId::Subnet { comment, .. } => {
                     errors.add(delete_unmarked(self.required_nft()?, parse_comment(comment).as_slice()));
@@ -97,26 +97,30 @@ impl HostFirewall {
     /// Returns a message for each chain. `intents` describes the rules that the current configuration needs.
     pub(super) fn find_contradictions(
         &mut self,
-        owner: &Owner,
+        attachment: &AttachmentId,
         intents: &[Intent],
     ) -> Result<Vec<String>, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(Vec::new()) };
-        let stale = owners::find_contradicting(&nft.shared_elements(&CHAIN_OWNERS)?, owner, intents);
+        let stale = owners::find_contradicting(&nft.shared_elements(&CHAIN_OWNERS)?, attachment, intents);
         let chains = stale.iter().filter_map(|chain_owner| chain_owner.target());
         Ok(chains.map(|chain| format!("chain {chain} is from an earlier configuration of the network")).collect())
     }
 
     /// Deletes the chains that were created for an earlier configuration of the network and contradict the current one,
     /// which `intents` describes. Returns whether there were such chains.
-    pub(super) fn delete_contradicting(&mut self, owner: &Owner, intents: &[Intent]) -> Result<bool, KernelError> {
+    pub(super) fn delete_contradicting(
+        &mut self,
+        attachment: &AttachmentId,
+        intents: &[Intent],
+    ) -> Result<bool, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(false) };
         let chain_owners = nft.elements(&[&CHAIN_OWNERS])?;
-        let stale = owners::find_contradicting(&chain_owners, owner, intents);
+        let stale = owners::find_contradicting(&chain_owners, attachment, intents);
         if !stale.is_empty() {
             ruleset::delete_owner_elements(
                 nft,
                 &|chain_owner| stale.contains(chain_owner),
-                &delete_accepts(&owner.network),
+                &delete_accepts(&attachment.network),
             )?;
         }
 

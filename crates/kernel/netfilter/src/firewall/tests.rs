@@ -1,6 +1,6 @@
 //! What a second ADD of the same endpoint sends, and error messages.
 
-use model::{ControlPlane, Hairpin, Protocol, Publication, PublishedPort, SetMark, VxlanSenders};
+use model::{AttachmentId, ControlPlane, Hairpin, Protocol, Publication, PublishedPort, SetMark, VxlanSenders};
 
 use super::*;
 use crate::testing::run_in_new_netns;
@@ -39,11 +39,11 @@ fn all_intents() -> Vec<Intent> {
 fn as_root_a_second_add_changes_nothing_in_nf_tables() {
     run_in_new_netns(|| {
         let mut firewall = HostFirewall::new(|_| Ok(false));
-        let owner = Owner::new("web", "c0ffee", "eth0");
+        let attachment = AttachmentId::new("web", "c0ffee", "eth0");
         let mut before = firewall.required_nft().unwrap().generation().unwrap();
         for intent in all_intents() {
             let mut add = || {
-                firewall.install(&owner, std::slice::from_ref(&intent)).unwrap();
+                firewall.install(&attachment, std::slice::from_ref(&intent)).unwrap();
                 firewall.required_nft().unwrap().generation().unwrap()
             };
             let first = add();
@@ -64,7 +64,7 @@ fn as_root_the_same_hosts_of_an_overlay_change_nothing_in_nf_tables() {
             vni: 42,
             from: VxlanSenders::Dynamic { control_plane: ControlPlane::OverlayAgent, devices: Vec::new() },
         };
-        firewall.install(&Owner::new("web", "c0ffee", "eth0"), &[dynamic]).unwrap();
+        firewall.install(&AttachmentId::new("web", "c0ffee", "eth0"), &[dynamic]).unwrap();
         let mut set = |host: &str| {
             firewall.set_vxlan_hosts("web", 4789, 42, &[host.parse().unwrap()]).unwrap();
             firewall.required_nft().unwrap().generation().unwrap()
@@ -97,7 +97,7 @@ fn as_root_only_an_unsupported_operation_is_explained_by_missing_labels() {
 fn as_root_many_ports_are_published_and_deleted_by_several_transactions() {
     run_in_new_netns(|| {
         let mut firewall = HostFirewall::new(|_| Ok(false));
-        let owner = Owner::new("web", "c0ffee", "eth0");
+        let attachment = AttachmentId::new("web", "c0ffee", "eth0");
         let port = |port| PublishedPort { protocol: Protocol::Tcp, host: None, port, target_port: port };
         let mut intents = all_intents();
         intents.retain_mut(|intent| {
@@ -107,10 +107,10 @@ fn as_root_many_ports_are_published_and_deleted_by_several_transactions() {
         });
         let generation = |firewall: &mut HostFirewall| firewall.required_nft().unwrap().generation().unwrap();
         let before = generation(&mut firewall);
-        firewall.install(&owner, &intents).unwrap();
+        firewall.install(&attachment, &intents).unwrap();
         let published = generation(&mut firewall);
         assert_eq!(published - before, 4, "at most 64 ports in each");
-        firewall.remove(PluginRules::Portmap, &owner, None).unwrap();
+        firewall.remove(PluginRules::Portmap, &attachment, None).unwrap();
         assert_eq!(generation(&mut firewall) - published, 4);
     });
 }

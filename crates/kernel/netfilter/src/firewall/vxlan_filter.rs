@@ -5,8 +5,8 @@
 //! daemon. The filter differs between the two, and this module restores only the filter for `overlay-agent`.
 
 use model::{
-    ControlPlane, ENCRYPTED_UNDERLAY, HostLock, Intent, KernelError, Link, LinkKind, LockMode, LockableKernel, Owner,
-    Vxlan, VxlanSenders,
+    ControlPlane, ENCRYPTED_UNDERLAY, HostLock, Intent, KernelError, Link, LinkKind, LockMode, LockableKernel, Vxlan,
+    VxlanSenders, network_of_alias,
 };
 
 use super::HostFirewall;
@@ -49,7 +49,7 @@ impl HostFirewall {
         // filter only if the device still exists.
         let mut lock = HostLock::take(kernel, LockMode::Shared)?;
         let is_device =
-            |link: &Link| link.kind == LinkKind::Vxlan(vxlan) && Owner::network_of_alias(&link.alias) == Some(network);
+            |link: &Link| link.kind == LinkKind::Vxlan(vxlan) && network_of_alias(&link.alias) == Some(network);
         // Forget the overlay if its VXLAN device is gone, or if the nftables table says that it uses EVPN.
         if lock.kernel().select_links(&is_device)?.is_empty()
             || self.overlays_of_other_control_planes()?.contains(&vxlan.vni)

@@ -21,7 +21,10 @@
 use std::collections::HashSet;
 
 use crate::settings::FirewallSettings;
-use model::{Backend, Firewall, Forwarding, ForwardingBackend, Intent, KernelError, LockMode, Owner, OwnerTag};
+use model::{
+    AttachmentId, Backend, Firewall, Forwarding, ForwardingBackend, Intent, KernelError, KernelNames, LockMode,
+    OwnerTag,
+};
 use system::lock::lock_host;
 
 use crate::errors::Errors;
@@ -115,7 +118,7 @@ impl HostFirewall {
         }
         let intents = self.resolve_auto_backends(intents);
         // Pass an empty network name, container id and interface name: the accept rules do not depend on them.
-        let accepts = RequiredObjects::for_intents(&Owner::new("", "", ""), &intents).accepts();
+        let accepts = RequiredObjects::for_intents(&AttachmentId::new("", "", ""), &intents).accepts();
         forwardings_by_iptables(&intents).next().is_some()
             || accepts.iter().any(|accept| has_legacy_table(accept.family(), "filter") != Ok(false))
     }
@@ -155,17 +158,17 @@ impl HostFirewall {
     /// and firewalld, this function does nothing, because `install_nftables` installs their rules.
     pub(crate) fn install_forwarding(
         &mut self,
-        owner: &Owner,
+        attachment: &AttachmentId,
         intents: &[Intent],
         settings: Option<&FirewallSettings>,
     ) -> Result<(), KernelError> {
         for forwarding in forwardings_by_iptables(intents) {
-            cni_forward::install(self.nft()?, owner, forwarding, settings)?;
+            cni_forward::install(self.nft()?, attachment, forwarding, settings)?;
             if let Some(nft) = self.nft()? {
                 // firewalld or another program's nftables table can still drop a packet that iptables accepts, so the
                 // container needs accept rules there, too. First mark these rules for DEL and GC, by creating a
                 // marker chain: an empty chain in `inet cnm` with a name like `nftaccept-cni0-10.1.2.0/24`.
-                let required = RequiredObjects::beside_iptables(owner, forwarding);
+                let required = RequiredObjects::beside_iptables(attachment, forwarding);
                 let findings = ruleset::install(nft, &required)?;
                 let accepts = required.accepts();
                 let replies = nft.ask(&[setting_requests(&accepts), vec![FIREWALLD_REQUEST]].concat())?.replies;
@@ -175,7 +178,7 @@ impl HostFirewall {
                 self.has_changed_accept_setting |= has_other_accept_setting(&accepts, &replies);
                 self.remember_findings(findings);
                 self.restore_in_other_tables(&accepts)?;
-                self.plan_zone(&owner.network, intents, &accepts, replies.last());
+                self.plan_zone(&attachment.network, intents, &accepts, replies.last());
             }
         }
         Ok(())
@@ -183,15 +186,19 @@ impl HostFirewall {
 
     /// Compares the rules that the `firewall` plugin requires with the kernel's rules, and returns a message for each
     /// difference.
-    pub(crate) fn compare_forwarding(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
-        let mut differences = self.compare_nftables(owner, intents)?;
+    pub(crate) fn compare_forwarding(
+        &mut self,
+        attachment: &AttachmentId,
+        intents: &[Intent],
+    ) -> Result<Vec<String>, KernelError> {
+        let mut differences = self.compare_nftables(attachment, intents)?;
         for forwarding in forwardings_by_iptables(intents) {
             differences.extend(cni_forward::compare(self.nft()?, forwarding)?);
             if let Some(nft) = self.nft()? {
                 // COMPAT(0.1.0-beta): compare only the accept rules in other programs' tables. ADD also creates empty
                 // chains named `nftaccept-…` in `inet cnm`, to keep track of these rules. Do not require those chains,
                 // because 0.1.0-beta did not create them.
-                let accepts = RequiredObjects::beside_iptables(owner, forwarding).accepts();
+                let accepts = RequiredObjects::beside_iptables(attachment, forwarding).accepts();
                 differences.extend(other_tables::compare(nft, &accepts)?);
                 let is_configured = forwarding.accepts_published.is_some();
                 if is_configured && !nft.ask(&setting_requests(&accepts))?.replies.iter().any(Reply::exists) {
@@ -237,11 +244,11 @@ impl HostFirewall {
     /// `known` are the intents (the descriptions of the wanted rules) that ADD had for this endpoint. They supply the
     /// container's IP addresses, by which the reference plugin's rules are found. `known` is empty if DEL cannot
     /// reconstruct the intents.
-    pub(crate) fn remove_forwarding(&mut self, owner: &Owner, known: &[Intent]) -> Result<(), KernelError> {
-        let tag = owner.tag();
+    pub(crate) fn remove_forwarding(&mut self, attachment: &AttachmentId, known: &[Intent]) -> Result<(), KernelError> {
+        let tag = attachment.tag();
         let known = self.resolve_auto_backends(known);
         let known: Vec<&Forwarding> = forwardings(&known).collect();
-        let element = owner_element(owner);
+        let element = owner_element(attachment);
 
         let mut replies = match self.nft()? {
             Some(nft) => nft.ask(&[&[Request::Element(&element)], &cni_forward::REQUESTS[..]].concat())?.replies,
@@ -249,7 +256,7 @@ impl HostFirewall {
         };
         let is_chain_user = replies.remove(0).exists();
         let programs = cni_forward::find_programs_with_rules(self.nft()?, &replies, &known)?;
-        self.delete_forwarding(&owner.network, is_chain_user, &programs, &known, &|candidate| *candidate == tag)
+        self.delete_forwarding(&attachment.network, is_chain_user, &programs, &known, &|candidate| *candidate == tag)
     }
 
     /// Deletes, from every backend, the accept rules of `network`'s endpoints that are not in `valid`.

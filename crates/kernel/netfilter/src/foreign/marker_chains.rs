@@ -19,7 +19,7 @@ use std::slice::Iter;
 
 use crate::settings::FirewallSettings;
 use ipnet::IpNet;
-use model::{Forwarding, Ingress, KernelError, Owner, OwnerTag, ingress_addresses};
+use model::{AttachmentId, Forwarding, Ingress, KernelError, KernelNames, OwnerTag, ingress_addresses};
 
 use crate::foreign::firewalld::Member;
 use crate::foreign::forward_accept::{COMMENT_PREFIX, ForwardAccept, InboundConnections, SettingChain};
@@ -212,9 +212,9 @@ pub(crate) fn firewall_plugin_chains(forwarding: &Forwarding) -> Vec<SharedChain
 /// the network's rules, `firewall` registers the single endpoint instead, and adds it to this set. That is the case
 /// with `ptp` or `macvlan`, and if another project's plugin has created the container's interface. DEL must then search
 /// for the endpoint's chains. That search is slow, so DEL skips it for endpoints that are not in the set.
-pub(crate) fn owner_element(owner: &Owner) -> Element {
-    let key = hash_to_key(&OwnerTag::short_hash(&owner.tag().to_string()));
-    Element { comment: owner.comment(), ..Element::new(&FIREWALL_OWNERS, key) }
+pub(crate) fn owner_element(attachment: &AttachmentId) -> Element {
+    let key = hash_to_key(&OwnerTag::short_hash(&attachment.tag().to_string()));
+    Element { comment: attachment.comment(), ..Element::new(&FIREWALL_OWNERS, key) }
 }
 
 /// Returns the set element that says that cnm has added a subnet or interface to a firewalld zone. While the element

@@ -16,7 +16,7 @@ use std::collections::HashSet;
 
 use crate::settings::FirewallSettings;
 use ipnet::IpNet;
-use model::{Family, Forwarding, Ingress, KernelError, Owner, OwnerTag};
+use model::{AttachmentId, Family, Forwarding, Ingress, KernelError, KernelNames, OwnerTag};
 
 use crate::foreign::forward_accept::{ADMIN_COMMENT, CNI_FORWARD, CNI_FORWARD_COMMENT, FORWARD, ForwardAccept};
 use crate::foreign::iptables_inbound::{self, Correction, IptablesForward};
@@ -63,7 +63,8 @@ fn accept_rules(address: IpNet) -> [RequiredRule; 2] {
     ]
 }
 
-/// Returns the addresses in `CNM-FORWARD`, each with the [comment](Owner::comment) that identifies its attachment.
+/// Returns the addresses in `CNM-FORWARD`, each with the [comment](KernelNames::comment) that identifies its
+/// attachment.
 pub(crate) fn list_owners(tables: &mut Tables<'_>) -> Result<Vec<(String, IpNet)>, KernelError> {
     let owner_rules = tables.rules(FILTER, CNM_FORWARD, &|_| true)?;
     Ok(owner_rules
@@ -179,7 +180,7 @@ impl FamilyForwarding<'_> {
     fn install(
         &self,
         tables: &mut Tables<'_>,
-        owner: &Owner,
+        attachment: &AttachmentId,
         settings: Option<&FirewallSettings>,
     ) -> Result<Vec<Change>, KernelError> {
         let mut rules = tables.missing(self.reference_rules())?;
@@ -187,7 +188,7 @@ impl FamilyForwarding<'_> {
         // attachment. If `ingressPolicy` isolates the bridge, the rule also names the bridge, so that DEL can tell
         // which bridges still need their isolation rules.
         let bridge = self.bridge().map(|bridge| format!("-o {} ", quote(bridge))).unwrap_or_default();
-        let comment = comment(&owner.comment());
+        let comment = comment(&attachment.comment());
         let mut has_owner_rule = false;
         for address in self.addresses() {
             let owner_rule = RequiredRule::last(FILTER, CNM_FORWARD, &format!("-s {address} {bridge}{comment}"));
@@ -319,29 +320,29 @@ fn unused_policy_rules(
 /// Splits the `firewall` plugin's request by address family, and omits a family without addresses.
 fn split_by_family(forwarding: &Forwarding) -> impl Iterator<Item = FamilyForwarding<'_>> {
     let families = Family::BOTH.into_iter().map(|family| FamilyForwarding { forwarding, family });
-    families.filter(|attachment| attachment.addresses().next().is_some())
+    families.filter(|of_family| of_family.addresses().next().is_some())
 }
 
 /// Creates the rules of an attachment. If the host's `settings` are unknown, the rules for published ports stay as they
 /// are, but a repair can still restore the other rules, such as the isolation for `ingressPolicy`.
 pub(crate) fn install(
     mut nft: Option<&mut Nft>,
-    owner: &Owner,
+    attachment: &AttachmentId,
     forwarding: &Forwarding,
     settings: Option<&FirewallSettings>,
 ) -> Result<(), KernelError> {
-    split_by_family(forwarding).try_for_each(|attachment| {
-        let mut iptables = Iptables::host_default(attachment.family, nft.as_deref_mut());
-        iptables.change(&[FILTER], &mut |tables| attachment.install(tables, owner, settings))
+    split_by_family(forwarding).try_for_each(|of_family| {
+        let mut iptables = Iptables::host_default(of_family.family, nft.as_deref_mut());
+        iptables.change(&[FILTER], &mut |tables| of_family.install(tables, attachment, settings))
     })
 }
 
 /// Describes the rules of an attachment that are missing or different.
 pub(crate) fn compare(mut nft: Option<&mut Nft>, forwarding: &Forwarding) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
-    for attachment in split_by_family(forwarding) {
-        let mut iptables = Iptables::host_default(attachment.family, nft.as_deref_mut());
-        differences.extend(iptables.read(&[FILTER], |tables| attachment.compare(tables))?);
+    for of_family in split_by_family(forwarding) {
+        let mut iptables = Iptables::host_default(of_family.family, nft.as_deref_mut());
+        differences.extend(iptables.read(&[FILTER], |tables| of_family.compare(tables))?);
     }
     Ok(differences)
 }
@@ -356,11 +357,11 @@ pub(crate) fn is_by_reference(
     programs: &[Program],
     forwarding: &Forwarding,
 ) -> Result<bool, KernelError> {
-    for attachment in split_by_family(forwarding) {
+    for of_family in split_by_family(forwarding) {
         let mut is_complete = false;
-        for program in programs.iter().filter(|program| program.family == attachment.family) {
+        for program in programs.iter().filter(|program| program.family == of_family.family) {
             let mut iptables = Iptables::new(*program, nft.as_deref_mut());
-            is_complete |= iptables.read(&[FILTER], |tables| attachment.is_by_reference(tables))?;
+            is_complete |= iptables.read(&[FILTER], |tables| of_family.is_by_reference(tables))?;
         }
         if !is_complete {
             return Ok(false);

@@ -11,7 +11,6 @@
 //! masquerading (hairpin NAT). The third redirects the connections to the container.
 //!
 //! The code uses these types:
-//! - An `Owner` identifies an attachment, which is one container's connection to one network.
 //! - A `Publication` holds the ports to publish for one address of the container.
 //! - A `Redirection` describes one DNAT rule: a host port, and the container address and port that it leads to.
 //!
@@ -32,7 +31,7 @@ mod planner;
 
 use std::collections::HashSet;
 
-use model::{KernelError, Owner, Publication, RuleOwner};
+use model::{AttachmentId, KernelError, Publication, RuleOwner, attachment_of_iptables_comment};
 
 pub(crate) use self::chains::dnat_chain;
 use self::chains::{HOSTPORT_DNAT, NAT, OLD_SNAT, RAW, old_snat_chain, parse_redirection};
@@ -47,13 +46,13 @@ use crate::wire::Nft;
 /// for each DNAT rule that these changes delete.
 fn plan_deletion(
     tables: &mut Tables<'_>,
-    owner: &Owner,
+    attachment: &AttachmentId,
     deleted: &mut Vec<Redirection>,
 ) -> Result<Vec<Change>, KernelError> {
     let mut changes = Vec::new();
     // Delete the container's DNAT chain. Also delete its SNAT chain, which exists only if a reference plugin before
     // version 0.7 has published the ports. `from` is the shared chain that jumps to `chain`.
-    for (chain, from) in [(dnat_chain(owner), HOSTPORT_DNAT), (old_snat_chain(owner), OLD_SNAT)] {
+    for (chain, from) in [(dnat_chain(attachment), HOSTPORT_DNAT), (old_snat_chain(attachment), OLD_SNAT)] {
         if tables.has_chain(NAT, &chain)? {
             let rules = tables.rules(NAT, &chain, &|_| true)?;
             deleted.extend(rules.iter().filter_map(|listed| parse_redirection(&listed.rule)));
@@ -67,20 +66,20 @@ fn plan_deletion(
 
 /// Returns the stale containers of `network` that still have rules for published ports. `keep` gets a container id, and
 /// returns true if that container is still valid.
-fn find_stale_owners(
+fn find_stale_attachments(
     tables: &mut Tables<'_>,
     network: &str,
     keep: &dyn Fn(&str) -> bool,
-) -> Result<HashSet<Owner>, KernelError> {
+) -> Result<HashSet<AttachmentId>, KernelError> {
     let prefix = format!("dnat name: {network:?} id: \"");
-    let owner = |rule: &Rule| {
+    let parse = |rule: &Rule| {
         let id = rule.comment()?.strip_prefix(&prefix)?.strip_suffix('"').filter(|id| !keep(id))?;
         // Another program's rule may have a similar comment, so also check that the rule jumps to the container's
         // chain. The chain's name depends only on the network and the container id, so pass an empty interface name.
-        Some(Owner::new(network, id, "")).filter(|owner| rule.jump() == Some(&dnat_chain(owner)))
+        Some(AttachmentId::new(network, id, "")).filter(|attachment| rule.jump() == Some(&dnat_chain(attachment)))
     };
-    let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| owner(rule).is_some())?;
-    Ok(jumps.iter().filter_map(|jump| owner(&jump.rule)).collect())
+    let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| parse(rule).is_some())?;
+    Ok(jumps.iter().filter_map(|jump| parse(&jump.rule)).collect())
 }
 
 /// Publishes a container's ports in one network.
@@ -90,10 +89,10 @@ fn find_stale_owners(
 /// a connection that matches one of them is still valid.
 pub(crate) fn install(
     nft: Option<&mut Nft>,
-    owner: &Owner,
+    attachment: &AttachmentId,
     publication: &Publication,
 ) -> Result<Vec<Redirection>, KernelError> {
-    let planner = Planner::new(owner, publication);
+    let planner = Planner::new(attachment, publication);
     let mut other_redirections = Vec::new();
     Iptables::host_default(planner.family, nft).change(&[NAT, RAW], &mut |tables| {
         let (changes, redirections) = planner.install(tables)?;
@@ -106,10 +105,10 @@ pub(crate) fn install(
 /// Returns a message for each missing rule of the published ports.
 pub(crate) fn compare(
     nft: Option<&mut Nft>,
-    owner: &Owner,
+    attachment: &AttachmentId,
     publication: &Publication,
 ) -> Result<Vec<String>, KernelError> {
-    let planner = Planner::new(owner, publication);
+    let planner = Planner::new(attachment, publication);
     let missing = Iptables::host_default(planner.family, nft).read(&[NAT, RAW], |tables| planner.missing(tables))?;
     Ok(missing.iter().map(RequiredRule::to_string).collect())
 }
@@ -129,14 +128,14 @@ pub(crate) fn list_redirections(mut nft: Option<&mut Nft>) -> Result<Vec<Redirec
 
 /// Returns the containers that have published ports.
 pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>, KernelError> {
-    let owner = |rule: &Rule| {
-        let owner = Owner::of_iptables_comment(rule.comment()?.strip_prefix("dnat ")?)?;
-        (rule.jump() == Some(&dnat_chain(&owner))).then_some(owner)
+    let parse = |rule: &Rule| {
+        let attachment = attachment_of_iptables_comment(rule.comment()?.strip_prefix("dnat ")?)?;
+        (rule.jump() == Some(&dnat_chain(&attachment))).then_some(attachment)
     };
     let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|_| true)?;
     let mut owners = Vec::new();
-    for owner in jumps.iter().filter_map(|jump| owner(&jump.rule)).collect::<HashSet<_>>() {
-        let rules = tables.rules(NAT, &dnat_chain(&owner), &|_| true)?;
+    for attachment in jumps.iter().filter_map(|jump| parse(&jump.rule)).collect::<HashSet<_>>() {
+        let rules = tables.rules(NAT, &dnat_chain(&attachment), &|_| true)?;
         // Once a container has no link on the host, cnm may delete the container's chain as stale, but only if cnm has
         // certainly created that chain (`is_traceable`). A RETURN rule in the chain proves this, because the reference
         // plugin never adds one.
@@ -144,7 +143,7 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
         let target = rules.iter().find_map(|listed| parse_redirection(&listed.rule));
         owners.extend(target.map(|redirection| RuleOwner {
             is_traceable: is_created_by_cnm,
-            ..RuleOwner::of_container(owner, redirection.target.ip())
+            ..RuleOwner::of_container(attachment, redirection.target.ip())
         }));
     }
     Ok(owners)
@@ -156,11 +155,11 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
 /// duplicates.
 pub(crate) fn remove(
     mut nft: Option<&mut Nft>,
-    owner: &Owner,
+    attachment: &AttachmentId,
     deleted: &mut Vec<Redirection>,
 ) -> Result<(), KernelError> {
-    let programs = find_iptables_variants(nft.as_deref_mut(), NAT, Some(&dnat_chain(owner)))?;
-    change_all(nft, &programs, NAT, |_, tables| plan_deletion(tables, owner, deleted))
+    let programs = find_iptables_variants(nft.as_deref_mut(), NAT, Some(&dnat_chain(attachment)))?;
+    change_all(nft, &programs, NAT, |_, tables| plan_deletion(tables, attachment, deleted))
 }
 
 /// Deletes the rules of published ports for the stale containers of `network`. `keep` gets a container id, and returns
@@ -176,8 +175,8 @@ pub(crate) fn remove_invalid(
 ) -> Result<(), KernelError> {
     let programs = find_iptables_variants(nft.as_deref_mut(), NAT, None)?;
     change_all(nft, &programs, NAT, |_, tables| {
-        let owners = find_stale_owners(tables, network, keep)?;
-        let changes = owners.iter().map(|owner| plan_deletion(tables, owner, deleted));
+        let stale = find_stale_attachments(tables, network, keep)?;
+        let changes = stale.iter().map(|attachment| plan_deletion(tables, attachment, deleted));
         Ok(changes.collect::<Result<Vec<_>, _>>()?.concat())
     })
 }

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use model::{Family, KernelError, Owner, RuleOwner};
+use model::{AttachmentId, Family, KernelError, KernelNames, RuleOwner, attachment_of_iptables_comment};
 
 use crate::iptables::change::Change;
 use crate::iptables::rule::{Rule, comment};
@@ -33,9 +33,9 @@ pub(crate) struct Masqueraded {
 
 /// Returns the iptables rules that masquerade a container's `addresses`, which must all be of one family. If `outbound`
 /// is set, outgoing packets get that source address.
-fn required_rules(owner: &Owner, addresses: &[IpNet], outbound: Option<IpAddr>) -> Vec<RequiredRule> {
-    let chain = owner.masquerade_chain();
-    let comment = comment(&owner.iptables_comment());
+fn required_rules(attachment: &AttachmentId, addresses: &[IpNet], outbound: Option<IpAddr>) -> Vec<RequiredRule> {
+    let chain = attachment.masquerade_chain();
+    let comment = comment(&attachment.iptables_comment());
     let subnets: BTreeSet<IpNet> = addresses.iter().map(IpNet::trunc).collect();
     // The ACCEPT rules exempt the container's own subnets from masquerading. Insert them at the top, because the chain
     // may already have a MASQUERADE rule for another interface of the container.
@@ -97,7 +97,7 @@ fn unused_chains(
     for listed in tables.all_rules(NAT, &|rule| container_id(rule).is_some_and(|id| !keep(&id)))? {
         let id = container_id(&listed.rule).unwrap_or_default();
         // The chain's name is derived only from the network and the container id, so pass an empty interface name.
-        let chain = Owner::new(network, id, "").masquerade_chain();
+        let chain = AttachmentId::new(network, id, "").masquerade_chain();
         // Another program's rule may have a similar comment, so check that the rule is in the container's chain or
         // jumps to it.
         if listed.chain == chain || listed.rule.jump() == Some(&chain) {
@@ -113,27 +113,34 @@ fn of_family(addresses: &[IpNet], family: Family) -> Vec<IpNet> {
 
 /// Returns a container's masquerading rules, grouped by address family. Omits a family in which the container has no
 /// address.
-fn by_family(owner: &Owner, masqueraded: &Masqueraded) -> impl Iterator<Item = (Family, Vec<RequiredRule>)> {
+fn by_family(
+    attachment: &AttachmentId,
+    masqueraded: &Masqueraded,
+) -> impl Iterator<Item = (Family, Vec<RequiredRule>)> {
     let families = Family::BOTH.map(|family| (family, of_family(&masqueraded.addresses, family))).into_iter();
     families.filter(|(_, addresses)| !addresses.is_empty()).map(|(family, addresses)| {
         let outbound = masqueraded.outbound.iter().copied().find(|address| Family::of(*address) == family);
-        (family, required_rules(owner, &addresses, outbound))
+        (family, required_rules(attachment, &addresses, outbound))
     })
 }
 
 /// Returns the containers that are masqueraded.
 pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>, KernelError> {
     let rule_owner = |rule: &Rule| {
-        let owner = Owner::of_iptables_comment(rule.comment()?)?;
+        let attachment = attachment_of_iptables_comment(rule.comment()?)?;
         let address = rule.source.as_ref()?.value.addr();
-        (rule.jump() == Some(&owner.masquerade_chain())).then(|| RuleOwner::of_container(owner, address))
+        (rule.jump() == Some(&attachment.masquerade_chain())).then(|| RuleOwner::of_container(attachment, address))
     };
     Ok(tables.rules(NAT, POSTROUTING, &|_| true)?.iter().filter_map(|jump| rule_owner(&jump.rule)).collect())
 }
 
 /// Creates the missing rules that masquerade an attachment's addresses.
-pub(crate) fn install(mut nft: Option<&mut Nft>, owner: &Owner, masqueraded: &Masqueraded) -> Result<(), KernelError> {
-    by_family(owner, masqueraded).try_for_each(|(family, rules)| {
+pub(crate) fn install(
+    mut nft: Option<&mut Nft>,
+    attachment: &AttachmentId,
+    masqueraded: &Masqueraded,
+) -> Result<(), KernelError> {
+    by_family(attachment, masqueraded).try_for_each(|(family, rules)| {
         Iptables::host_default(family, nft.as_deref_mut()).change(&[NAT], &mut |tables| {
             let missing = tables.missing(rules.clone())?;
             tables.create(missing)
@@ -144,11 +151,11 @@ pub(crate) fn install(mut nft: Option<&mut Nft>, owner: &Owner, masqueraded: &Ma
 /// Returns a message for each missing masquerading rule of an attachment.
 pub(crate) fn compare(
     mut nft: Option<&mut Nft>,
-    owner: &Owner,
+    attachment: &AttachmentId,
     masqueraded: &Masqueraded,
 ) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
-    for (family, rules) in by_family(owner, masqueraded) {
+    for (family, rules) in by_family(attachment, masqueraded) {
         let missing =
             Iptables::host_default(family, nft.as_deref_mut()).read(&[NAT], |tables| tables.missing(rules))?;
         differences.extend(missing.iter().map(RequiredRule::to_string));
@@ -158,8 +165,12 @@ pub(crate) fn compare(
 
 /// Deletes an attachment's masquerading rules. If `addresses` is empty, also deletes the rules for the container's
 /// other interfaces in the network.
-pub(crate) fn remove(mut nft: Option<&mut Nft>, owner: &Owner, addresses: &[IpNet]) -> Result<(), KernelError> {
-    let chain = owner.masquerade_chain();
+pub(crate) fn remove(
+    mut nft: Option<&mut Nft>,
+    attachment: &AttachmentId,
+    addresses: &[IpNet],
+) -> Result<(), KernelError> {
+    let chain = attachment.masquerade_chain();
     // Find the variants of iptables (legacy or nft, IPv4 or IPv6) that may have the chain.
     let programs = find_iptables_variants(nft.as_deref_mut(), NAT, Some(&chain))?;
     change_all(nft, &programs, NAT, |program, tables| {

@@ -19,7 +19,7 @@
 //! A change of a name, a set or a rule needs a new [`VERSION`].
 
 use ipnet::IpNet;
-use model::{Family, Owner, OwnerTag};
+use model::{AttachmentId, Family, KernelNames, OwnerTag};
 
 use crate::wire::{DataType, Element, Hook, Key, Reply, Rule, Selector, Set, Step, Table, TableFamily, Value, Verdict};
 
@@ -258,8 +258,8 @@ impl SharedChain {
     /// Each endpoint needs its own element if another project's plugin creates the containers' interfaces. cnm's own
     /// plugins, such as `bridge`, use one element for the whole network ([`Self::network_owner_element`]), and delete
     /// it when the last container leaves. Another project's plugin would never delete that element.
-    pub(crate) fn endpoint_owner_element(&self, owner: &Owner) -> Element {
-        self.owner_element(hash_to_key(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
+    pub(crate) fn endpoint_owner_element(&self, attachment: &AttachmentId) -> Element {
+        self.owner_element(hash_to_key(&OwnerTag::short_hash(&attachment.tag().to_string())), attachment.comment())
     }
 
     /// Returns the element of [`CHAIN_OWNERS`] that says that a network or endpoint needs this chain. `hash` is the

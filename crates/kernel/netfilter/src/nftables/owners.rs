@@ -16,7 +16,7 @@
 use std::ptr;
 
 use ipnet::IpNet;
-use model::{Intent, KernelError, Owner, OwnerTag, RuleOwner};
+use model::{AttachmentId, Intent, KernelError, KernelNames, OwnerTag, RuleOwner};
 
 use crate::foreign::forward_accept::InboundConnections;
 use crate::foreign::marker_chains;
@@ -65,7 +65,7 @@ pub(crate) fn is_loaded(chain_owner: &Element) -> bool {
     chain_owner.set.name == CHAIN_OWNERS.name && !chain_owner.has_writer_mark
 }
 
-/// Finds the stale chains of the endpoint `owner` and of its network. These are chains from an earlier configuration
+/// Finds the stale chains of `attachment` and of its network. These are chains from an earlier configuration
 /// that contradict `intents`, the firewall rules that the current configuration needs. There are two causes:
 ///
 /// - `nft -f` has [loaded](is_loaded) a ruleset that was saved before the network's options or subnet changed.
@@ -73,11 +73,15 @@ pub(crate) fn is_loaded(chain_owner: &Element) -> bool {
 ///
 /// `chain_owners` are elements of the map that lists who needs each chain ([`CHAIN_OWNERS`]). The function returns
 /// the elements that refer to stale chains.
-pub(crate) fn find_contradicting(chain_owners: &[Element], owner: &Owner, intents: &[Intent]) -> Vec<Element> {
+pub(crate) fn find_contradicting(
+    chain_owners: &[Element],
+    attachment: &AttachmentId,
+    intents: &[Intent],
+) -> Vec<Element> {
     // An element of `chain_owners` is stale if it meets three conditions: it belongs to this endpoint or to its
     // network, no intent requires it, and some intent contradicts its chain.
-    let tags = [OwnerTag::shared(&owner.network), owner.tag()];
-    let required_elements = RequiredObjects::for_intents(owner, intents).elements;
+    let tags = [OwnerTag::shared(&attachment.network), attachment.tag()];
+    let required_elements = RequiredObjects::for_intents(attachment, intents).elements;
     let mut contradicting = Vec::from_iter(
         chain_owners
             .iter()

@@ -1,12 +1,12 @@
 //! Finds and deletes the nftables rules of the reference plugins (containernetworking/plugins), for containers that
 //! were started before cnm replaced these plugins. The module `iptables` handles their iptables rules.
 //!
-//! The parameter `owner` identifies an attachment: one container's connection to one network. This module recognises an
-//! attachment's rules by their comments, which contain the container id or a hash of the attachment.
+//! This module recognises an attachment's rules by their comments, which contain the container id or a hash of the
+//! attachment.
 
 use std::collections::HashSet;
 
-use model::{KernelError, Owner, OwnerTag};
+use model::{AttachmentId, KernelError, KernelNames, OwnerTag};
 
 use crate::wire::{ListedRule, Nft, Reply, Request, Step, Table, TableFamily};
 
@@ -50,23 +50,23 @@ fn commit(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
 }
 
 /// Returns the transaction steps that delete the reference plugin's masquerading rules for an attachment.
-fn plan_masquerade_deletion(nft: &mut Nft, owner: &Owner) -> Result<Vec<Step>, KernelError> {
+fn plan_masquerade_deletion(nft: &mut Nft, attachment: &AttachmentId) -> Result<Vec<Step>, KernelError> {
     // The reference plugin begins each rule's comment with two hashes: one of the network's name, and one of the
-    // interface name and container id. `owner.tag()` computes the same hashes.
-    let tag = owner.tag();
+    // interface name and container id. `attachment.tag()` computes the same hashes.
+    let tag = attachment.tag();
     plan_rule_deletions(nft, MASQUERADE_TABLE, MASQUERADE_CHAIN, |comment| {
         OwnerTag::read(comment).as_ref() == Some(&tag)
     })
 }
 
 /// Whether a reference plugin has created masquerading rules for the attachment.
-pub(crate) fn has_masquerading(nft: &mut Nft, owner: &Owner) -> Result<bool, KernelError> {
-    plan_masquerade_deletion(nft, owner).map(|steps| !steps.is_empty())
+pub(crate) fn has_masquerading(nft: &mut Nft, attachment: &AttachmentId) -> Result<bool, KernelError> {
+    plan_masquerade_deletion(nft, attachment).map(|steps| !steps.is_empty())
 }
 
 /// Deletes the masquerading and `macspoofchk` rules that the reference plugin `bridge` has created for an attachment.
-pub(crate) fn delete(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
-    let id = format!("{}-{}", owner.container, owner.ifname);
+pub(crate) fn delete(nft: &mut Nft, attachment: &AttachmentId) -> Result<(), KernelError> {
+    let id = format!("{}-{}", attachment.container, attachment.ifname);
     // The reference plugin has two `macspoofchk` chains per attachment, and the first jumps to the second. Delete them
     // in this order, because the kernel refuses to delete the target of a jump.
     let chains = [format!("cni-br-iface-{id}"), format!("cni-br-iface-{id}-mac")];
@@ -75,7 +75,7 @@ pub(crate) fn delete(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
     let has_masquerade_table = replies[0].exists();
     let chain_replies = &replies[1..];
 
-    let mut steps = if has_masquerade_table { plan_masquerade_deletion(nft, owner)? } else { Vec::new() };
+    let mut steps = if has_masquerade_table { plan_masquerade_deletion(nft, attachment)? } else { Vec::new() };
     if chain_replies.iter().any(Reply::exists) {
         steps.extend(plan_rule_deletions(nft, SPOOF_CHECK_TABLE, "PREROUTING", |comment| {
             comment == format!("macspoofchk-{id}")
@@ -103,24 +103,24 @@ pub(crate) fn remove_invalid(nft: &mut Nft, network: &str, valid: &HashSet<Owner
 ///
 /// These rules do not name a network, so the container loses its published ports in all networks. The reference
 /// plugin's own DEL has the same effect.
-fn plan_port_deletion(nft: &mut Nft, owner: &Owner) -> Result<Vec<Step>, KernelError> {
+fn plan_port_deletion(nft: &mut Nft, attachment: &AttachmentId) -> Result<Vec<Step>, KernelError> {
     let replies = nft.ask(&PORT_TABLES.map(Request::Table))?.replies;
     let mut steps = Vec::new();
     for (table, _) in PORT_TABLES.into_iter().zip(replies).filter(|(_, reply)| reply.exists()) {
         for chain in PORT_CHAINS {
-            steps.extend(plan_rule_deletions(nft, table, chain, |comment| comment == owner.container)?);
+            steps.extend(plan_rule_deletions(nft, table, chain, |comment| comment == attachment.container)?);
         }
     }
     Ok(steps)
 }
 
 /// Whether the reference plugin `portmap` has published ports for the container.
-pub(crate) fn has_ports(nft: &mut Nft, owner: &Owner) -> Result<bool, KernelError> {
-    plan_port_deletion(nft, owner).map(|steps| !steps.is_empty())
+pub(crate) fn has_ports(nft: &mut Nft, attachment: &AttachmentId) -> Result<bool, KernelError> {
+    plan_port_deletion(nft, attachment).map(|steps| !steps.is_empty())
 }
 
 /// Deletes the rules with which the reference plugin `portmap` has published a container's ports.
-pub(crate) fn delete_ports(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
-    let steps = plan_port_deletion(nft, owner)?;
+pub(crate) fn delete_ports(nft: &mut Nft, attachment: &AttachmentId) -> Result<(), KernelError> {
+    let steps = plan_port_deletion(nft, attachment)?;
     commit(nft, &steps)
 }

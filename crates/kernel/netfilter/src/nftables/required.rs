@@ -3,8 +3,7 @@
 //!
 //! Each firewall feature has a `Base`: its sets and base chains, which exist once per host. A `SharedChain` holds the
 //! feature's rules for one bridge or subnet. The map `chain_users` lists the networks and endpoints that use each
-//! shared chain, so that the chain can be deleted with its last user. An `Owner` is the attachment for which the plugin
-//! runs.
+//! shared chain, so that the chain can be deleted with its last user.
 //!
 //! Some shared chains are empty, and serve only as notes. For example, the name `accept-cni0-10.1.2.0/24` means that
 //! this subnet needs accept rules in other programs' firewalls. The module [`marker_chains`] defines these
@@ -16,7 +15,7 @@
 use std::ptr;
 
 use ipnet::IpNet;
-use model::{Backend, Family, Forwarding, ForwardingBackend, Inbound, Intent, Owner, ingress_addresses};
+use model::{AttachmentId, Backend, Family, Forwarding, ForwardingBackend, Inbound, Intent, ingress_addresses};
 
 use crate::foreign::forward_accept::ForwardAccept;
 use crate::foreign::marker_chains;
@@ -73,9 +72,9 @@ pub(super) static KINDS: [&ChainKind; 19] = [
 pub(crate) const ENDPOINT_SETS: [&Set; 2] = spoof_check::SETS;
 
 /// Returns the set elements that only this endpoint needs: the elements for `macspoofchk`, if `intents` requests it.
-pub(super) fn endpoint_elements(owner: &Owner, intents: &[Intent]) -> Vec<Element> {
+pub(super) fn endpoint_elements(attachment: &AttachmentId, intents: &[Intent]) -> Vec<Element> {
     let elements = intents.iter().filter_map(|intent| match intent {
-        Intent::SpoofCheck { port, mac } => Some(spoof_check::elements(owner, port, *mac)),
+        Intent::SpoofCheck { port, mac } => Some(spoof_check::elements(attachment, port, *mac)),
         _ => None,
     });
     elements.flatten().collect()
@@ -94,16 +93,16 @@ pub(crate) struct RequiredObjects {
 }
 
 impl RequiredObjects {
-    /// Returns the chains, sets and elements that an attachment (`owner`) needs for a plugin's requests (`intents`).
+    /// Returns the chains, sets and elements that an attachment needs for a plugin's requests (`intents`).
     ///
     /// The result omits published ports and the filter for incoming VXLAN packets, which other modules handle. It also
     /// omits the objects for the backend iptables: see [`Self::filter_beside_iptables`] and [`Self::beside_iptables`].
-    pub(crate) fn for_intents(owner: &Owner, intents: &[Intent]) -> Self {
+    pub(crate) fn for_intents(attachment: &AttachmentId, intents: &[Intent]) -> Self {
         let mut required = Self::default();
         for intent in intents {
             match intent {
                 Intent::Masquerade { device, address, outbound, backend: Backend::Nftables } => {
-                    required.add_network_chain(owner, masquerade::chain(device, *address, *outbound));
+                    required.add_network_chain(attachment, masquerade::chain(device, *address, *outbound));
                 }
                 Intent::Isolate { device, internal, isolated: without_icc } => {
                     let kind = match (internal, without_icc) {
@@ -112,13 +111,13 @@ impl RequiredObjects {
                         (false, true) => &isolation::WITHOUT_ICC,
                         (true, true) => &isolation::INTERNAL_WITHOUT_ICC,
                     };
-                    required.add_network_chain(owner, SharedChain::of_device(kind, device));
+                    required.add_network_chain(attachment, SharedChain::of_device(kind, device));
                 }
                 Intent::SeparateOverlays { device } => {
-                    required.add_network_chain(owner, SharedChain::of_device(&overlay::OVERLAY, device))
+                    required.add_network_chain(attachment, SharedChain::of_device(&overlay::OVERLAY, device))
                 }
                 Intent::Inbound { device, address, mode, trusted } => {
-                    required.add_inbound(owner, device, *address, *mode, trusted);
+                    required.add_inbound(attachment, device, *address, *mode, trusted);
                 }
                 Intent::Ingress { device, family } => {
                     // The routing mesh reaches containers on other hosts through stand-in addresses from a reserved
@@ -126,18 +125,20 @@ impl RequiredObjects {
                     // programs' firewalls.
                     let addresses = ingress_addresses(*family);
                     required.add_network_chain(
-                        owner,
+                        attachment,
                         SharedChain::of_subnet(&marker_chains::ACCEPT_ALL, device, addresses),
                     );
-                    required.add_network_chain(owner, ingress::addresses_chain(device, *family));
+                    required.add_network_chain(attachment, ingress::addresses_chain(device, *family));
                     required.add_base(&ingress::hosts::BASE);
                 }
-                Intent::Forward(forwarding) => required.add_forwarding(owner, forwarding),
-                Intent::AcceptRouted(subnet) => required.add_network_chain(owner, marker_chains::routed_chain(*subnet)),
+                Intent::Forward(forwarding) => required.add_forwarding(attachment, forwarding),
+                Intent::AcceptRouted(subnet) => {
+                    required.add_network_chain(attachment, marker_chains::routed_chain(*subnet))
+                }
                 Intent::DropRouterAdvertisements => required.add_base(&router_advertisements::BASE),
                 Intent::SpoofCheck { .. } => {
                     required.add_base(&spoof_check::BASE);
-                    required.elements.extend(endpoint_elements(owner, std::slice::from_ref(intent)));
+                    required.elements.extend(endpoint_elements(attachment, std::slice::from_ref(intent)));
                 }
                 Intent::Masquerade { backend: Backend::Iptables, .. } | Intent::Publish(_) | Intent::Vxlan { .. } => {}
             }
@@ -201,21 +202,23 @@ impl RequiredObjects {
     ///
     /// For such a subnet, iptables does only the NAT. cnm's nftables chain `firewall-forward` still drops the subnet's
     /// invalid packets and clamps its TCP MSS, and needs the returned objects for that.
-    pub(crate) fn filter_beside_iptables(owner: &Owner, intents: &[Intent]) -> Self {
+    pub(crate) fn filter_beside_iptables(attachment: &AttachmentId, intents: &[Intent]) -> Self {
         let mut required = Self::default();
         for intent in intents {
             if let Intent::Masquerade { device, address, backend: Backend::Iptables, .. } = intent {
-                required
-                    .add_network_chain(owner, SharedChain::of_subnet(&masquerade::BESIDE_IPTABLES, device, *address));
+                required.add_network_chain(
+                    attachment,
+                    SharedChain::of_subnet(&masquerade::BESIDE_IPTABLES, device, *address),
+                );
             }
         }
         required
     }
 
-    /// Adds `chain` to the required objects. Also adds an element of the map `chain_users`, which lists `owner`'s
+    /// Adds `chain` to the required objects. Also adds an element of the map `chain_users`, which lists `attachment`'s
     /// network as a user of the chain.
-    fn add_network_chain(&mut self, owner: &Owner, chain: SharedChain) {
-        self.add_chain(chain.network_owner_element(&owner.network), chain);
+    fn add_network_chain(&mut self, attachment: &AttachmentId, chain: SharedChain) {
+        self.add_chain(chain.network_owner_element(&attachment.network), chain);
     }
 
     /// Adds `chain`, and the base chains and sets that it needs. Also adds `owner_element`, the element of the map
@@ -236,10 +239,17 @@ impl RequiredObjects {
     /// - An empty marker chain, whose name says that the subnet needs accept rules in other programs' firewalls. If
     ///   clients can reach the containers only through ports of the host (DNAT), the name begins with `accept`.
     ///   Otherwise it begins with `acceptall`, and those firewalls must accept all new connections to the subnet.
-    fn add_inbound(&mut self, owner: &Owner, device: &str, address: IpNet, mode: Inbound, trusted: &[String]) {
+    fn add_inbound(
+        &mut self,
+        attachment: &AttachmentId,
+        device: &str,
+        address: IpNet,
+        mode: Inbound,
+        trusted: &[String],
+    ) {
         let only_host_ports = mode == Inbound::HostPorts && trusted.is_empty();
         let accept = if only_host_ports { &marker_chains::ACCEPT } else { &marker_chains::ACCEPT_ALL };
-        self.add_network_chain(owner, SharedChain::of_subnet(accept, device, address));
+        self.add_network_chain(attachment, SharedChain::of_subnet(accept, device, address));
 
         if !only_host_ports && mode != Inbound::Everything {
             // In the gateway mode `routed` or with `trustedInterfaces`, clients may connect directly to a container's
@@ -248,22 +258,22 @@ impl RequiredObjects {
             self.add_base(&port_maps::BASE);
         }
         if let Some(chain) = gateway_mode::chain(device, mode, Family::of(address.addr()), trusted) {
-            self.add_network_chain(owner, chain);
+            self.add_network_chain(attachment, chain);
         }
     }
 
     /// Returns the chains, sets and elements that the plugin `firewall` needs in `inet cnm` if its backend is iptables.
-    pub(crate) fn beside_iptables(owner: &Owner, forwarding: &Forwarding) -> Self {
+    pub(crate) fn beside_iptables(attachment: &AttachmentId, forwarding: &Forwarding) -> Self {
         let mut required = Self::default();
-        required.add_forwarding_chains(owner, forwarding, marker_chains::chains_beside_iptables(forwarding));
+        required.add_forwarding_chains(attachment, forwarding, marker_chains::chains_beside_iptables(forwarding));
         required
     }
 
     /// Adds the chains of the plugin `firewall`, unless its backend is iptables. [`Self::beside_iptables`] returns the
     /// chains for that backend.
-    fn add_forwarding(&mut self, owner: &Owner, forwarding: &Forwarding) {
+    fn add_forwarding(&mut self, attachment: &AttachmentId, forwarding: &Forwarding) {
         if forwarding.forwarding_backend != ForwardingBackend::Iptables {
-            self.add_forwarding_chains(owner, forwarding, marker_chains::firewall_plugin_chains(forwarding));
+            self.add_forwarding_chains(attachment, forwarding, marker_chains::firewall_plugin_chains(forwarding));
         }
     }
 
@@ -276,18 +286,18 @@ impl RequiredObjects {
     ///   That plugin deletes the chains when the network's last endpoint is removed.
     /// - The endpoint, in all other cases. The endpoint is also added to the set `firewall_owners`, which shows DEL
     ///   that it must search for this endpoint's chains.
-    fn add_forwarding_chains(&mut self, owner: &Owner, forwarding: &Forwarding, chains: Vec<SharedChain>) {
+    fn add_forwarding_chains(&mut self, attachment: &AttachmentId, forwarding: &Forwarding, chains: Vec<SharedChain>) {
         self.add_base(&forward_filter::MINIMAL_BASE);
         for chain in chains {
             let owner_element = if forwarding.shared {
-                chain.network_owner_element(&owner.network)
+                chain.network_owner_element(&attachment.network)
             } else {
-                chain.endpoint_owner_element(owner)
+                chain.endpoint_owner_element(attachment)
             };
             self.add_chain(owner_element, chain);
         }
         if !forwarding.shared {
-            self.elements.push(marker_chains::owner_element(owner));
+            self.elements.push(marker_chains::owner_element(attachment));
         }
     }
 }

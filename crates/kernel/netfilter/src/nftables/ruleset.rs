@@ -27,7 +27,7 @@ mod deletion;
 mod snapshot;
 
 use model::errno::EEXIST;
-use model::{Intent, KernelError, Owner, OwnerTag, RuleConflict, RuleOwner};
+use model::{AttachmentId, Intent, KernelError, OwnerTag, RuleConflict, RuleOwner};
 
 pub(crate) use self::deletion::{
     OwnerFilter, delete_elements, delete_endpoint, delete_owner_elements, delete_owners, has_selected_owner,
@@ -106,13 +106,13 @@ pub(crate) fn install_with(
 
 /// Returns the conflicts with existing chains and set elements that would make [`install`] fail. Changes nothing.
 ///
-/// `owner` is the endpoint that is about to be connected, and `intents` are the rules that its current configuration
-/// requests. A chain that is left over from an earlier configuration of the same network does not count as a conflict,
-/// because ADD would delete that chain.
+/// `attachment` is the endpoint that is about to be connected, and `intents` are the rules that its current
+/// configuration requests. A chain that is left over from an earlier configuration of the same network does not count
+/// as a conflict, because ADD would delete that chain.
 pub(crate) fn find_conflicts(
     nft: &mut Nft,
     required: &RequiredObjects,
-    owner: &Owner,
+    attachment: &AttachmentId,
     intents: &[Intent],
 ) -> Result<Vec<RuleConflict>, KernelError> {
     let mut conflicts = Vec::new();
@@ -131,9 +131,9 @@ pub(crate) fn find_conflicts(
         // Each owner gets its own `RuleConflict`, so that the caller can ignore the owners that no longer exist.
         let mut chain_owners = nft.elements(&[&CHAIN_OWNERS])?;
         chain_owners.retain(|chain_owner| chain_owner.target() == existing.target());
-        // If the network of `owner` needed the chain only in an earlier configuration, ADD would remove the network
-        // from the chain's owners. Report no conflict for such outdated entries (`contradicting`).
-        let contradicting = owners::find_contradicting(&chain_owners, owner, intents);
+        // If the network of `attachment` needed the chain only in an earlier configuration, ADD would remove the
+        // network from the chain's owners. Report no conflict for such outdated entries (`contradicting`).
+        let contradicting = owners::find_contradicting(&chain_owners, attachment, intents);
         for chain_owner in chain_owners.iter().filter(|chain_owner| !contradicting.contains(chain_owner)) {
             // The element's comment names the network or container that needs the chain. Only its id matters here, so
             // pass no interface (`""`) and no address (`None`) to the parser.

@@ -5,7 +5,7 @@ use netfilter::HostFirewall;
 use nix::sys::personality::{self, Persona};
 
 use crate::foreign::forwarding::forward;
-use crate::namespace::{in_namespace, masquerade, owner, run, use_variant};
+use crate::namespace::{attachment, in_namespace, masquerade, run, use_variant};
 use crate::ports::publish;
 
 /// `iptables-save` and `iptables-restore` are separate steps, so a change in between would be lost.
@@ -54,10 +54,10 @@ fn without_iptables_the_error_says_how_to_install_it() {
         assert!(error.contains("apt-get install iptables"), "{error}");
         assert_eq!(firewall.can_forward(ForwardingBackend::Iptables).unwrap_err().to_string(), error);
         let intents = [masquerade("10.1.2.3/24", Backend::Iptables)];
-        let error = firewall.compare(&owner("a"), &intents).unwrap_err().to_string();
+        let error = firewall.compare(&attachment("a"), &intents).unwrap_err().to_string();
         assert!(error.contains("apt-get install iptables"), "{error}");
         // Another program has created the legacy table, so cnm has no rules in it.
-        firewall.remove(PluginRules::Driver, &owner("a"), None).unwrap();
+        firewall.remove(PluginRules::Driver, &attachment("a"), None).unwrap();
     });
 }
 
@@ -70,7 +70,7 @@ fn each_port_is_published_by_its_own_backend() {
             publish("10.1.2.3/24", "cni0", &["80/tcp"]),
             Intent::Publish(Publication { backend: Backend::Iptables, ..other }),
         ];
-        firewall.install(&owner("a"), &intents).unwrap();
+        firewall.install(&attachment("a"), &intents).unwrap();
         let (nft, iptables) = (run("nft list map inet cnm ports4"), run("iptables-save -t nat"));
         assert!(nft.contains("tcp . 80 ") && !nft.contains("tcp . 81 "), "{nft}");
         assert!(iptables.contains("--dport 81 ") && !iptables.contains("--dport 80 "), "{iptables}");
@@ -89,7 +89,8 @@ fn an_error_about_the_lock_of_iptables_says_how_to_find_the_process_that_has_it(
             std::fs::write("/run/program", program).unwrap();
             run("chmod +x /run/program && mount --bind /run/program /usr/sbin/xtables-legacy-multi");
             let mut firewall = HostFirewall::new(linux::is_own_address);
-            let refused = firewall.install(&owner("a"), &[masquerade("10.1.2.3/24", Backend::Iptables)]).unwrap_err();
+            let refused =
+                firewall.install(&attachment("a"), &[masquerade("10.1.2.3/24", Backend::Iptables)]).unwrap_err();
             assert!(refused.message.contains(error), "{refused}");
             assert_eq!(refused.message.contains("fuser -v /run/xtables.lock"), attempts == 1, "{refused}");
             assert_eq!(run("wc -l </run/attempts").trim(), attempts.to_string());

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use linux::Linux;
 use model::{
-    Change, Firewall, Intent, Kernel, LinkName, LockMode, LockableKernel, Netns, Owner, PluginRules, leaving_group,
-    network_group,
+    AttachmentId, Change, Firewall, Intent, Kernel, LinkName, LockMode, LockableKernel, Netns, PluginRules,
+    leaving_group, network_group,
 };
 use netfilter::HostFirewall;
 
@@ -19,7 +19,7 @@ use crate::namespace::{attempt, create_empty_tables, in_namespace, isolate, masq
 
 /// One of fifteen attachments. The networks `web` and `wiki` have the same bridge; `db` has the same subnets on another
 /// bridge. Some are isolated and have a source address check.
-fn attachment(number: usize) -> (Owner, Vec<Intent>) {
+fn endpoint_of(number: usize) -> (AttachmentId, Vec<Intent>) {
     let (network, device) = [("web", "cni0"), ("db", "cni1"), ("wiki", "cni0")][number % 3];
     let (subnet, v6) = (number % 4, number % 2);
     let mut intents = vec![masquerade_on(device, &format!("10.1.{subnet}.{number}/24"))];
@@ -28,11 +28,11 @@ fn attachment(number: usize) -> (Owner, Vec<Intent>) {
         intents.push(isolate(device, device == "cni0", true));
         intents.push(spoof(&format!("veth{number}"), &format!("02:00:00:00:00:{number:02x}")));
     }
-    (Owner::new(network, format!("c{number}"), "eth0"), intents)
+    (AttachmentId::new(network, format!("c{number}"), "eth0"), intents)
 }
 
-fn all_owners() -> Vec<Owner> {
-    (0..15).map(|number| attachment(number).0).collect()
+fn all_attachments() -> Vec<AttachmentId> {
+    (0..15).map(|number| endpoint_of(number).0).collect()
 }
 
 /// Returns the shared chains that an attachment needs.
@@ -54,7 +54,7 @@ fn chains(number: usize) -> BTreeSet<String> {
         | Intent::Forward(_)
         | Intent::Publish(_) => None,
     };
-    attachment(number).1.into_iter().filter_map(name).collect()
+    endpoint_of(number).1.into_iter().filter_map(name).collect()
 }
 
 fn listed_chains() -> BTreeSet<String> {
@@ -79,13 +79,13 @@ fn attachments_are_complete_in_any_order_of_adds_and_dels() {
         };
         for round in 0..600 {
             let number = random(present.len());
-            let (me, intents) = attachment(number);
+            let (me, intents) = endpoint_of(number);
             // For 50 rounds there are more ADDs than DELs, then more DELs than ADDs.
             let is_del = if round / 50 % 2 == 0 { random(3) == 0 } else { random(8) > 0 };
             if is_del {
                 firewall.remove(PluginRules::Driver, &me, (random(4) > 0).then_some(&intents)).unwrap();
                 present[number] = false;
-                let left = (0..present.len()).any(|other| present[other] && attachment(other).0.network == me.network);
+                let left = (0..present.len()).any(|other| present[other] && endpoint_of(other).0.network == me.network);
                 if !left {
                     firewall.remove_shared(&me.network).unwrap();
                     shared.remove(&me.network);
@@ -96,7 +96,7 @@ fn attachments_are_complete_in_any_order_of_adds_and_dels() {
                 shared.entry(me.network).or_default().extend(chains(number));
             }
             for (number, &present) in present.iter().enumerate() {
-                let (other, intents) = attachment(number);
+                let (other, intents) = endpoint_of(number);
                 let has_shared = shared.get(&other.network).is_some_and(|shared| shared.is_superset(&chains(number)));
                 let has_own = intents.len() > 1;
                 let expected = has_shared && (present || !has_own);
@@ -108,11 +108,11 @@ fn attachments_are_complete_in_any_order_of_adds_and_dels() {
             }
             if round % 20 == 0 {
                 assert_eq!(listed_chains(), shared.values().flatten().cloned().collect(), "round {round}");
-                firewall.remove_invalid(PluginRules::Driver, "web", &all_owners()).unwrap();
+                firewall.remove_invalid(PluginRules::Driver, "web", &all_attachments()).unwrap();
             }
         }
-        for (number, network) in (0..present.len()).map(|number| (number, attachment(number).0.network)) {
-            firewall.remove(PluginRules::Driver, &attachment(number).0, None).unwrap();
+        for (number, network) in (0..present.len()).map(|number| (number, endpoint_of(number).0.network)) {
+            firewall.remove(PluginRules::Driver, &endpoint_of(number).0, None).unwrap();
             firewall.remove_shared(&network).unwrap();
         }
         assert_eq!(ruleset(), empty);
@@ -124,13 +124,13 @@ struct Port {
     linux: Linux,
     bridge: u32,
     link: u32,
-    owner: Owner,
+    attachment: AttachmentId,
     intents: Vec<Intent>,
 }
 
 impl Port {
     fn new(number: usize) -> Self {
-        let (owner, intents) = attachment(number);
+        let (attachment, intents) = endpoint_of(number);
         let bridge = if number % 3 == 1 { "cni1" } else { "cni0" };
         run(&format!(
             "ip link add veth{number} type veth peer name peer{number} && ip link set veth{number} master {bridge}"
@@ -138,7 +138,7 @@ impl Port {
         let mut linux = Linux::open(None).unwrap();
         let mut index = |name: String| linux.link(Netns::Host, &LinkName::Name(name)).unwrap().unwrap().index;
         let (bridge, link) = (index(bridge.into()), index(format!("veth{number}")));
-        Self { linux, bridge, link, owner, intents }
+        Self { linux, bridge, link, attachment, intents }
     }
 
     fn set_group(&mut self, group: u32) {
@@ -147,35 +147,38 @@ impl Port {
     }
 
     fn attach(&mut self) {
-        self.set_group(network_group(&self.owner.network));
+        self.set_group(network_group(&self.attachment.network));
         self.install();
     }
 
     fn install(&mut self) {
         self.linux.acquire_host_lock(LockMode::Shared).unwrap();
-        self.linux.firewall().install(&self.owner, &self.intents).unwrap();
+        self.linux.firewall().install(&self.attachment, &self.intents).unwrap();
         self.linux.release_host_lock();
     }
 
     fn assert_complete(&mut self, when: &str) {
-        let differences = self.linux.firewall().compare(&self.owner, &self.intents).unwrap();
-        assert_eq!(differences, Vec::<String>::new(), "{when}: {:?}", self.owner);
+        let differences = self.linux.firewall().compare(&self.attachment, &self.intents).unwrap();
+        assert_eq!(differences, Vec::<String>::new(), "{when}: {:?}", self.attachment);
     }
 
     fn detach(&mut self, known: bool) {
-        self.set_group(leaving_group(&self.owner.network));
-        self.linux.firewall().remove(PluginRules::Driver, &self.owner, known.then_some(&self.intents[..])).unwrap();
+        self.set_group(leaving_group(&self.attachment.network));
+        self.linux
+            .firewall()
+            .remove(PluginRules::Driver, &self.attachment, known.then_some(&self.intents[..]))
+            .unwrap();
         self.remove_shared_if_last();
     }
 
     fn remove_shared_if_last(&mut self) {
-        let group = network_group(&self.owner.network);
+        let group = network_group(&self.attachment.network);
         if self.linux.has_link_of_group(self.bridge, group).unwrap() {
             return;
         }
         self.linux.acquire_host_lock(LockMode::Exclusive).unwrap();
         if !self.linux.has_link_of_group(self.bridge, group).unwrap() {
-            self.linux.firewall().remove_shared(&self.owner.network).unwrap();
+            self.linux.firewall().remove_shared(&self.attachment.network).unwrap();
         }
         self.linux.release_host_lock();
     }
@@ -212,7 +215,11 @@ fn concurrent_adds_dels_and_gc_leave_nothing() {
             start.wait();
             for round in 0..ROUNDS {
                 for network in ["web", "db", "wiki"] {
-                    collector.linux.firewall().remove_invalid(PluginRules::Driver, network, &all_owners()).unwrap();
+                    collector
+                        .linux
+                        .firewall()
+                        .remove_invalid(PluginRules::Driver, network, &all_attachments())
+                        .unwrap();
                 }
                 collector.remove_shared_if_last();
                 run(&format!("nft 'add table ip other; add chain ip other c{round}'"));
@@ -260,11 +267,11 @@ fn an_add_waits_while_shared_rules_are_deleted_and_creates_them_again() {
         let empty = create_empty_tables();
         run("ip link add cni0 type bridge");
         let (mut last, mut next) = (Port::new(0), Port::new(6));
-        let group = network_group(&last.owner.network);
+        let group = network_group(&last.attachment.network);
         for _ in 0..5 {
             last.attach();
-            last.set_group(leaving_group(&last.owner.network));
-            last.linux.firewall().remove(PluginRules::Driver, &last.owner, None).unwrap();
+            last.set_group(leaving_group(&last.attachment.network));
+            last.linux.firewall().remove(PluginRules::Driver, &last.attachment, None).unwrap();
             last.linux.acquire_host_lock(LockMode::Exclusive).unwrap();
             assert!(!last.linux.has_link_of_group(last.bridge, group).unwrap());
             next.set_group(group);
@@ -276,7 +283,7 @@ fn an_add_waits_while_shared_rules_are_deleted_and_creates_them_again() {
             });
             let early = came.recv_timeout(Duration::from_millis(100));
             assert_eq!(early, Err(mpsc::RecvTimeoutError::Timeout), "ADD waits for the lock");
-            last.linux.firewall().remove_shared(&last.owner.network).unwrap();
+            last.linux.firewall().remove_shared(&last.attachment.network).unwrap();
             last.linux.release_host_lock();
             next = waiting.join().unwrap();
             next.assert_complete("after the shared rules were deleted");

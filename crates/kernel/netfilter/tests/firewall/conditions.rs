@@ -3,7 +3,7 @@
 use model::{Firewall, Intent, PluginRules, Publication};
 use netfilter::HostFirewall;
 
-use crate::namespace::{in_namespace, owner, ruleset, run};
+use crate::namespace::{attachment, in_namespace, ruleset, run};
 use crate::ports::publish;
 
 fn publish_if(target: &str, ports: &[&str], conditions: &[&str]) -> Intent {
@@ -30,7 +30,7 @@ fn rules(text: &str) -> Vec<String> {
 fn only_packets_that_meet_the_conditions_reach_the_port() {
     in_namespace(|| {
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&owner("a"), &intents(3)).unwrap();
+        firewall.install(&attachment("a"), &intents(3)).unwrap();
         assert_eq!(
             rules(":10"),
             [
@@ -43,12 +43,12 @@ fn only_packets_that_meet_the_conditions_reach_the_port() {
         let jumps = ["ip saddr 198.51.100.0/24 jump", "ip6 saddr 2001:db8::/32 jump"];
         assert_eq!(rules("jump published-"), jumps);
         let complete = ruleset();
-        firewall.install(&owner("a"), &intents(3)).unwrap();
+        firewall.install(&attachment("a"), &intents(3)).unwrap();
         assert_eq!(ruleset(), complete, "a second ADD changes nothing");
         // Another container can have the same ports: the conditions may keep the two apart.
-        firewall.install(&owner("b"), &intents(4)).unwrap();
+        firewall.install(&attachment("b"), &intents(4)).unwrap();
         assert_eq!(rules("jump published-").len(), 4);
-        firewall.remove(PluginRules::Portmap, &owner("b"), None).unwrap();
+        firewall.remove(PluginRules::Portmap, &attachment("b"), None).unwrap();
         assert_eq!(ruleset(), complete);
         firewall.remove_invalid(PluginRules::Portmap, "web", &[]).unwrap();
         assert_eq!((rules("published-"), rules("10.1.2.3")), (vec![], vec![]));
@@ -59,8 +59,8 @@ fn only_packets_that_meet_the_conditions_reach_the_port() {
 fn check_finds_missing_rules_of_conditions_and_add_creates_them() {
     in_namespace(|| {
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&owner("a"), &intents(3)).unwrap();
-        assert_eq!(firewall.compare(&owner("a"), &intents(3)).unwrap(), Vec::<String>::new());
+        firewall.install(&attachment("a"), &intents(3)).unwrap();
+        assert_eq!(firewall.compare(&attachment("a"), &intents(3)).unwrap(), Vec::<String>::new());
         let complete = ruleset();
         for (delete, words) in [
             ("jump published-", "that jumps to published-"),
@@ -70,9 +70,9 @@ fn check_finds_missing_rules_of_conditions_and_add_creates_them() {
                 "nft -a list table inet cnm | awk '/^\\tchain/ {{ chain = $2 }} /{delete}/ {{ print chain, \"handle\", $NF }}' | \
                  head -n1 | xargs nft delete rule inet cnm"
             ));
-            let differences = firewall.compare(&owner("a"), &intents(3)).unwrap();
+            let differences = firewall.compare(&attachment("a"), &intents(3)).unwrap();
             assert!(differences.len() == 1 && differences[0].contains(words), "{differences:?}");
-            firewall.install(&owner("a"), &intents(3)).unwrap();
+            firewall.install(&attachment("a"), &intents(3)).unwrap();
             assert_eq!(ruleset(), complete);
         }
     });
@@ -83,7 +83,7 @@ fn an_error_of_nft_names_the_options() {
     in_namespace(|| {
         let mut firewall = HostFirewall::new(linux::is_own_address);
         let nonsense = [publish_if("10.1.2.3/24", &["80/tcp"], &["ip", "nonsense"])];
-        let error = firewall.install(&owner("a"), &nonsense).unwrap_err().to_string();
+        let error = firewall.install(&attachment("a"), &nonsense).unwrap_err().to_string();
         assert!(error.starts_with("publish ports with conditions: "), "{error}");
         assert!(error.contains("conditionsV4") && error.contains("syntax error"), "{error}");
     });

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 use model::{Firewall, Intent, PluginRules};
 use netfilter::HostFirewall;
 
-use crate::namespace::{in_namespace, owner, run};
+use crate::namespace::{attachment, in_namespace, run};
 use crate::ports::publish;
 
 /// Gives the host the addresses 10.1.2.1 and 192.0.2.1. Packets to other machines in their subnets are tracked,
@@ -53,16 +53,16 @@ fn add_deletes_connections_that_do_not_lead_to_the_container() {
         send(&client, &["192.0.2.1:53", "10.1.2.1:53", "192.0.2.1:54", "192.0.2.9:53"]);
         assert_eq!(tracked().len(), 4);
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&owner("a"), &[publish("10.1.2.3/24", "cni0", &["192.0.2.1:53/udp"])]).unwrap();
+        firewall.install(&attachment("a"), &[publish("10.1.2.3/24", "cni0", &["192.0.2.1:53/udp"])]).unwrap();
         let others = ["10.1.2.1:53 > 10.1.2.1:53", "192.0.2.1:54 > 192.0.2.1:54", "192.0.2.9:53 > 192.0.2.9:53"];
         assert_eq!(tracked(), others, "only the connection to the published address was deleted");
-        firewall.remove(PluginRules::Portmap, &owner("a"), None).unwrap();
-        firewall.install(&owner("a"), &[publish("10.1.2.3/24", "cni0", &["53/udp"])]).unwrap();
+        firewall.remove(PluginRules::Portmap, &attachment("a"), None).unwrap();
+        firewall.install(&attachment("a"), &[publish("10.1.2.3/24", "cni0", &["53/udp"])]).unwrap();
         assert_eq!(tracked(), others[1..], "another machine has the same port number");
         send(&client, &["192.0.2.1:53"]);
         let redirected = ["192.0.2.1:53 > 10.1.2.3:1053", others[1], others[2]];
         assert_eq!(tracked(), redirected);
-        firewall.install(&owner("a"), &[publish("10.1.2.3/24", "cni0", &["53/udp"])]).unwrap();
+        firewall.install(&attachment("a"), &[publish("10.1.2.3/24", "cni0", &["53/udp"])]).unwrap();
         assert_eq!(tracked(), redirected, "a second ADD does not interrupt the container's connections");
     });
 }
@@ -72,8 +72,8 @@ fn del_deletes_only_connections_that_were_redirected_to_the_container() {
     in_namespace(|| {
         let client = host();
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&owner("a"), &[publish_same("10.1.2.3/24", "192.0.2.1:53/udp")]).unwrap();
-        firewall.install(&owner("b"), &[publish_same("10.1.2.4/24", "10.1.2.1:53/udp")]).unwrap();
+        firewall.install(&attachment("a"), &[publish_same("10.1.2.3/24", "192.0.2.1:53/udp")]).unwrap();
+        firewall.install(&attachment("b"), &[publish_same("10.1.2.4/24", "10.1.2.1:53/udp")]).unwrap();
         send(&client, &["192.0.2.1:53", "10.1.2.1:53", "10.1.2.3:53", "192.0.2.1:54"]);
         let all = [
             "10.1.2.1:53 > 10.1.2.4:53",
@@ -82,7 +82,7 @@ fn del_deletes_only_connections_that_were_redirected_to_the_container() {
             "192.0.2.1:54 > 192.0.2.1:54",
         ];
         assert_eq!(tracked(), all);
-        firewall.remove(PluginRules::Portmap, &owner("a"), None).unwrap();
+        firewall.remove(PluginRules::Portmap, &attachment("a"), None).unwrap();
         assert_eq!(tracked(), [all[0], all[1], all[3]]);
         firewall.remove_invalid(PluginRules::Portmap, "web", &[]).unwrap();
         assert_eq!(tracked(), [all[1], all[3]]);

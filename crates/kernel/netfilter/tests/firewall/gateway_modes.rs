@@ -1,12 +1,12 @@
 //! Docker's gateway modes: which connections from outside a network accepts.
 
-use model::{Firewall, Inbound, Intent, Owner};
+use model::{AttachmentId, Firewall, Inbound, Intent};
 use netfilter::HostFirewall;
 
 use crate::namespace::{in_namespace, our_tables, ruleset, run};
 
-fn first_endpoint(network: &str) -> Owner {
-    Owner::new(network, "c1", "eth0")
+fn first_endpoint(network: &str) -> AttachmentId {
+    AttachmentId::new(network, "c1", "eth0")
 }
 
 fn inbound(mode: Inbound) -> [Intent; 3] {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use model::{Family, Firewall, Intent, Owner, PluginRules, Protocol, Publication, network_group};
+use model::{AttachmentId, Family, Firewall, Intent, PluginRules, Protocol, Publication, network_group};
 use netfilter::{HostFirewall, IngressHost, IngressPorts, PortTargets};
 
 use crate::namespace::{in_namespace, ruleset, run};
@@ -37,7 +37,7 @@ pub(crate) fn write_as_agent(firewall: &mut HostFirewall) {
 fn the_rules_of_a_port_follow_from_its_containers() {
     in_namespace(|| {
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&Owner::new("web", "a", "eth0"), &overlay("ov94")).unwrap();
+        firewall.install(&AttachmentId::new("web", "a", "eth0"), &overlay("ov94")).unwrap();
         let before = ruleset();
         // Without ports, the agent creates nothing.
         firewall.set_ingress_ports(&IngressPorts::new(), &IngressPorts::new()).unwrap();
@@ -130,22 +130,22 @@ fn containers_of_an_overlay_share_a_port() {
             let Intent::Publish(publication) = publish(target, device, &["8080/tcp"]) else { unreachable!() };
             [Intent::Publish(Publication { ingress, ..publication })]
         };
-        let owner = |container: &str| Owner::new("web", container, "eth0");
-        let error = firewall.install(&owner("a"), &port("10.94.1.2/16", "ov94", true)).unwrap_err();
+        let attachment = |container: &str| AttachmentId::new("web", container, "eth0");
+        let error = firewall.install(&attachment("a"), &port("10.94.1.2/16", "ov94", true)).unwrap_err();
         assert!(error.to_string().contains("\"ingress\": true in the entry of vxlan-overlay"), "{error}");
 
-        firewall.install(&owner("a"), &overlay("ov94")).unwrap();
+        firewall.install(&attachment("a"), &overlay("ov94")).unwrap();
         for (container, target) in [("a", "10.94.1.2/16"), ("b", "10.94.1.3/16")] {
-            firewall.install(&owner(container), &port(target, "ov94", true)).unwrap();
+            firewall.install(&attachment(container), &port(target, "ov94", true)).unwrap();
         }
         let held: Vec<String> = firewall.held_ports().unwrap().iter().map(|port| port.target.to_string()).collect();
         assert_eq!(held, ["10.94.1.2:9080", "10.94.1.3:9080"]);
         for (device, ingress) in [("ov94", false), ("cni0", false)] {
-            let error = firewall.install(&owner("c"), &port("10.94.1.4/16", device, ingress)).unwrap_err();
+            let error = firewall.install(&attachment("c"), &port("10.94.1.4/16", device, ingress)).unwrap_err();
             assert!(error.to_string().contains("is published by another container"), "{error}");
         }
         // The other one gets the port of the host, until the agent has written its rules.
-        firewall.remove(PluginRules::Portmap, &owner("a"), None).unwrap();
+        firewall.remove(PluginRules::Portmap, &attachment("a"), None).unwrap();
         assert!(run("nft list map inet cnm ports4").contains(": 10.94.1.3 . 9080"));
     });
 }

@@ -1,9 +1,9 @@
 //! Masquerading by iptables.
 
-use model::{Backend, Firewall, Intent, Owner, PluginRules};
+use model::{AttachmentId, Backend, Firewall, Intent, PluginRules};
 use netfilter::HostFirewall;
 
-use crate::namespace::{in_namespace, masquerade, owner, run, use_variant};
+use crate::namespace::{attachment, in_namespace, masquerade, run, use_variant};
 
 const CHAIN: &str = "CNI-6fa081a84f4feb16e3c81d3f";
 
@@ -39,7 +39,7 @@ fn intents(last: u8) -> Vec<Intent> {
 fn rules_are_created_once_and_deleted() {
     in_each_variant(|| {
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        let me = owner("c0ffee");
+        let me = attachment("c0ffee");
         firewall.install(&me, &intents(3)).unwrap();
         let comment = "-m comment --comment \"name: \\\"web\\\" id: \\\"c0ffee\\\"\"";
         let expected = format!(
@@ -58,8 +58,8 @@ fn rules_are_created_once_and_deleted() {
         firewall.install(&me, &intents(3)).unwrap();
         assert_eq!(saved(), expected);
         assert_eq!(firewall.compare(&me, &intents(3)).unwrap(), Vec::<String>::new());
-        firewall.install(&owner("other"), &intents(4)).unwrap();
-        firewall.remove(PluginRules::Driver, &owner("other"), None).unwrap();
+        firewall.install(&attachment("other"), &intents(4)).unwrap();
+        firewall.remove(PluginRules::Driver, &attachment("other"), None).unwrap();
         assert_eq!(saved(), expected);
         firewall.remove(PluginRules::Driver, &me, Some(&intents(3))).unwrap();
         assert_eq!(saved(), "");
@@ -74,14 +74,14 @@ fn rules_are_created_once_and_deleted() {
 fn two_interfaces_of_a_container_share_a_chain() {
     in_each_variant(|| {
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        let second = Owner::new("web", "c0ffee", "eth1");
-        firewall.install(&owner("c0ffee"), &intents(3)).unwrap();
+        let second = AttachmentId::new("web", "c0ffee", "eth1");
+        firewall.install(&attachment("c0ffee"), &intents(3)).unwrap();
         let one = saved();
         let narrow = [masquerade("192.0.2.9/28", Backend::Iptables)];
         firewall.install(&second, &narrow).unwrap();
-        assert_eq!(firewall.compare(&owner("c0ffee"), &intents(3)).unwrap(), Vec::<String>::new());
+        assert_eq!(firewall.compare(&attachment("c0ffee"), &intents(3)).unwrap(), Vec::<String>::new());
         assert_eq!(firewall.compare(&second, &narrow).unwrap(), Vec::<String>::new());
-        firewall.remove(PluginRules::Driver, &owner("c0ffee"), Some(&intents(3))).unwrap();
+        firewall.remove(PluginRules::Driver, &attachment("c0ffee"), Some(&intents(3))).unwrap();
         assert_eq!(firewall.compare(&second, &narrow).unwrap(), Vec::<String>::new(), "\n{one}\n{}", saved());
         firewall.remove(PluginRules::Driver, &second, Some(&narrow)).unwrap();
         assert_eq!(saved(), "");
@@ -92,7 +92,7 @@ fn two_interfaces_of_a_container_share_a_chain() {
 fn del_deletes_the_rules_of_a_previous_backend() {
     in_each_variant(|| {
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        let me = owner("c0ffee");
+        let me = attachment("c0ffee");
         firewall.install(&me, &intents(3)).unwrap();
         let now = [masquerade("10.1.2.3/24", Backend::Nftables)];
         assert_eq!(firewall.compare(&me, &now).unwrap(), Vec::<String>::new(), "it is masqueraded, by whichever");
@@ -110,10 +110,10 @@ fn gc_deletes_the_chains_of_other_containers() {
     in_each_variant(|| {
         let mut firewall = HostFirewall::new(linux::is_own_address);
         for (at, container) in ["a", "b", "c"].into_iter().enumerate() {
-            firewall.install(&owner(container), &intents(at as u8 + 3)).unwrap();
+            firewall.install(&attachment(container), &intents(at as u8 + 3)).unwrap();
         }
-        firewall.install(&Owner::new("other", "a", "eth0"), &intents(9)).unwrap();
-        firewall.remove_invalid(PluginRules::Driver, "web", &[owner("b")]).unwrap();
+        firewall.install(&AttachmentId::new("other", "a", "eth0"), &intents(9)).unwrap();
+        firewall.remove_invalid(PluginRules::Driver, "web", &[attachment("b")]).unwrap();
         let left = saved();
         assert_eq!(left.matches("id: \\\"b\\\"").count(), 8, "{left}");
         assert_eq!(left.matches("name: \\\"other\\\"").count(), 8, "{left}");
@@ -128,7 +128,7 @@ fn concurrent_adds_and_dels_by_iptables_leave_nothing() {
             .map(|number| {
                 std::thread::spawn(move || {
                     let mut firewall = HostFirewall::new(linux::is_own_address);
-                    let me = owner(&format!("c{number}"));
+                    let me = attachment(&format!("c{number}"));
                     for _ in 0..2 {
                         firewall.install(&me, &intents(number + 3)).unwrap();
                         assert_eq!(firewall.compare(&me, &intents(number + 3)).unwrap(), Vec::<String>::new());
@@ -152,23 +152,23 @@ fn del_starts_programs_only_for_legacy_rules() {
         in_namespace(move || {
             use_variant(variant);
             let mut firewall = HostFirewall::new(linux::is_own_address);
-            firewall.install(&owner("c0ffee"), &intents(3)).unwrap();
+            firewall.install(&attachment("c0ffee"), &intents(3)).unwrap();
             run("cp /usr/sbin/xtables-legacy-multi /run/iptables-legacy-save");
             run("cp /usr/sbin/xtables-legacy-multi /run/ip6tables-legacy-save");
             let only_save = "#!/bin/sh\ncase $0 in *-save) exec /run/${0##*/} \"$@\" ;; esac\nexit 1\n";
             std::fs::write("/run/only-save", only_save).unwrap();
             run("chmod +x /run/only-save && mount --bind /run/only-save /usr/sbin/xtables-legacy-multi");
             run("mount --bind /bin/false /usr/sbin/xtables-nft-multi");
-            firewall.remove(PluginRules::Driver, &owner("other"), Some(&intents(4))).unwrap();
-            firewall.remove(PluginRules::Driver, &owner("other"), None).unwrap();
-            assert_eq!(firewall.compare(&owner("c0ffee"), &intents(3)).unwrap(), Vec::<String>::new());
+            firewall.remove(PluginRules::Driver, &attachment("other"), Some(&intents(4))).unwrap();
+            firewall.remove(PluginRules::Driver, &attachment("other"), None).unwrap();
+            assert_eq!(firewall.compare(&attachment("c0ffee"), &intents(3)).unwrap(), Vec::<String>::new());
             let removed = firewall
-                .remove(PluginRules::Driver, &owner("c0ffee"), Some(&intents(3)))
+                .remove(PluginRules::Driver, &attachment("c0ffee"), Some(&intents(3)))
                 .map_err(|error| error.to_string());
             if variant == "nft" {
                 assert_eq!(removed, Ok(()));
-                firewall.install(&owner("other"), &intents(4)).unwrap();
-                firewall.remove(PluginRules::Driver, &owner("other"), None).unwrap();
+                firewall.install(&attachment("other"), &intents(4)).unwrap();
+                firewall.remove(PluginRules::Driver, &attachment("other"), None).unwrap();
                 run("umount /usr/sbin/xtables-nft-multi");
                 assert_eq!(saved(), "");
             } else {

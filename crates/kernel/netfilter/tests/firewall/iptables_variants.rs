@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use model::{
-    Backend, Firewall, Forwarding, ForwardingBackend, Hairpin, Ingress, Intent, Owner, PluginRules, Publication,
-    SetMark,
+    AttachmentId, Backend, Firewall, Forwarding, ForwardingBackend, Hairpin, Ingress, Intent, KernelNames, PluginRules,
+    Publication, SetMark,
 };
 use netfilter::HostFirewall;
 
-use crate::namespace::{attempt, in_namespace, masquerade, owner, run, use_variant};
+use crate::namespace::{attachment, attempt, in_namespace, masquerade, run, use_variant};
 use crate::ports::port;
 
 const VARIANTS: [&str; 3] = ["nft", "legacy", "wrapped"];
@@ -85,10 +85,10 @@ fn all_iptables_intents(last: u8) -> Vec<Intent> {
     intents
 }
 
-fn remove_all(firewall: &mut HostFirewall, owner: &Owner) {
-    firewall.remove(PluginRules::Portmap, owner, None).unwrap();
-    firewall.remove(PluginRules::Firewall, owner, None).unwrap();
-    firewall.remove(PluginRules::Driver, owner, None).unwrap();
+fn remove_all(firewall: &mut HostFirewall, attachment: &AttachmentId) {
+    firewall.remove(PluginRules::Portmap, attachment, None).unwrap();
+    firewall.remove(PluginRules::Firewall, attachment, None).unwrap();
+    firewall.remove(PluginRules::Driver, attachment, None).unwrap();
 }
 
 /// Both families with all counters, without dates.
@@ -141,9 +141,9 @@ fn all_variants_get_the_same_rules() {
             run("ip link add cni0 type bridge; iptables -P FORWARD DROP; ip6tables -P FORWARD DROP");
             let mut firewall = HostFirewall::new(linux::is_own_address);
             for (container, last) in [("c0ffee", 3), ("other", 4)] {
-                firewall.install(&owner(container), &all_iptables_intents(last)).unwrap();
+                firewall.install(&attachment(container), &all_iptables_intents(last)).unwrap();
                 assert_eq!(
-                    firewall.compare(&owner(container), &all_iptables_intents(last)).unwrap(),
+                    firewall.compare(&attachment(container), &all_iptables_intents(last)).unwrap(),
                     Vec::<String>::new()
                 );
             }
@@ -163,12 +163,15 @@ fn netlink_and_iptables_read_each_others_rules() {
             run("ip link add cni0 type bridge");
             use_variant(maker);
             let mut firewall = HostFirewall::new(linux::is_own_address);
-            firewall.install(&owner("c0ffee"), &all_iptables_intents(3)).unwrap();
+            firewall.install(&attachment("c0ffee"), &all_iptables_intents(3)).unwrap();
             let created = by_chain();
             run("umount /etc/alternatives");
             use_variant(user);
-            assert_eq!(firewall.compare(&owner("c0ffee"), &all_iptables_intents(3)).unwrap(), Vec::<String>::new());
-            firewall.install(&owner("c0ffee"), &all_iptables_intents(3)).unwrap();
+            assert_eq!(
+                firewall.compare(&attachment("c0ffee"), &all_iptables_intents(3)).unwrap(),
+                Vec::<String>::new()
+            );
+            firewall.install(&attachment("c0ffee"), &all_iptables_intents(3)).unwrap();
             assert_eq!(by_chain(), created, "a second ADD changes nothing");
             // iptables finds each rule by its text.
             for (key, rules) in &created {
@@ -178,7 +181,7 @@ fn netlink_and_iptables_read_each_others_rules() {
                     run(&format!("{family} -t {table} -C {chain} {rule}"));
                 }
             }
-            remove_all(&mut firewall, &owner("c0ffee"));
+            remove_all(&mut firewall, &attachment("c0ffee"));
             assert!(!saved().contains("c0ffee") && !saved().contains("10.1.2.3"), "{}", saved());
         });
     }
@@ -189,19 +192,22 @@ fn rules_of_other_programs_do_not_change() {
     for variant in VARIANTS {
         beside_other_programs(variant, |firewall| {
             let others = saved();
-            firewall.install(&owner("first"), &all_iptables_intents(9)).unwrap();
+            firewall.install(&attachment("first"), &all_iptables_intents(9)).unwrap();
             let ours = |line: &&str| !line.contains("CNI-") && !line.contains("CNM-") && !line.contains("CNI portfwd");
             let without_ours =
                 |text: &str| text.lines().filter(ours).map(|line| format!("{line}\n")).collect::<String>();
             assert_eq!(without_ours(&saved()), others);
-            remove_all(firewall, &owner("first"));
+            remove_all(firewall, &attachment("first"));
             let before = saved();
             assert_eq!(without_ours(&before), others);
             for _ in 0..2 {
-                firewall.install(&owner("c0ffee"), &all_iptables_intents(3)).unwrap();
-                assert_eq!(firewall.compare(&owner("c0ffee"), &all_iptables_intents(3)).unwrap(), Vec::<String>::new());
+                firewall.install(&attachment("c0ffee"), &all_iptables_intents(3)).unwrap();
+                assert_eq!(
+                    firewall.compare(&attachment("c0ffee"), &all_iptables_intents(3)).unwrap(),
+                    Vec::<String>::new()
+                );
                 assert_ne!(saved(), before);
-                remove_all(firewall, &owner("c0ffee"));
+                remove_all(firewall, &attachment("c0ffee"));
                 assert_eq!(saved(), before);
             }
             for plugin in [PluginRules::Portmap, PluginRules::Firewall] {
@@ -229,9 +235,12 @@ fn another_program_writes_rules_at_the_same_time() {
         });
         let mut rounds = 0;
         while !busy.is_finished() || rounds < 3 {
-            firewall.install(&owner("c0ffee"), &all_iptables_intents(3)).unwrap();
-            assert_eq!(firewall.compare(&owner("c0ffee"), &all_iptables_intents(3)).unwrap(), Vec::<String>::new());
-            remove_all(firewall, &owner("c0ffee"));
+            firewall.install(&attachment("c0ffee"), &all_iptables_intents(3)).unwrap();
+            assert_eq!(
+                firewall.compare(&attachment("c0ffee"), &all_iptables_intents(3)).unwrap(),
+                Vec::<String>::new()
+            );
+            remove_all(firewall, &attachment("c0ffee"));
             rounds += 1;
         }
         busy.join().unwrap();
@@ -252,17 +261,20 @@ fn nf_tables_needs_no_program() {
         }
         let mut firewall = HostFirewall::new(linux::is_own_address);
         for _ in 0..2 {
-            firewall.install(&owner("c0ffee"), &all_iptables_intents(3)).unwrap();
-            assert_eq!(firewall.compare(&owner("c0ffee"), &all_iptables_intents(3)).unwrap(), Vec::<String>::new());
+            firewall.install(&attachment("c0ffee"), &all_iptables_intents(3)).unwrap();
+            assert_eq!(
+                firewall.compare(&attachment("c0ffee"), &all_iptables_intents(3)).unwrap(),
+                Vec::<String>::new()
+            );
         }
-        let taken = firewall.install(&owner("other"), &all_iptables_intents(3)).unwrap_err().to_string();
+        let taken = firewall.install(&attachment("other"), &all_iptables_intents(3)).unwrap_err().to_string();
         assert!(taken.contains("is published by another container") && taken.contains("c0ffee"), "{taken}");
-        remove_all(&mut firewall, &owner("other"));
-        assert_eq!(firewall.compare(&owner("c0ffee"), &all_iptables_intents(3)).unwrap(), Vec::<String>::new());
+        remove_all(&mut firewall, &attachment("other"));
+        assert_eq!(firewall.compare(&attachment("c0ffee"), &all_iptables_intents(3)).unwrap(), Vec::<String>::new());
         run("umount /usr/sbin/xtables-nft-multi");
         assert_eq!(saved().matches("c0ffee").count(), 14, "{}", saved());
         run("mount --bind /bin/false /usr/sbin/xtables-nft-multi");
-        remove_all(&mut firewall, &owner("c0ffee"));
+        remove_all(&mut firewall, &attachment("c0ffee"));
         run("umount /usr/sbin/xtables-nft-multi");
         assert!(!saved().contains("c0ffee") && attempt("iptables -t nat -S CNI-HOSTPORT-DNAT 1").unwrap().is_empty());
     });
@@ -297,7 +309,7 @@ fn base_chains_are_those_of_iptables() {
     });
     let ours = in_namespace(|| {
         use_variant("nft");
-        HostFirewall::new(linux::is_own_address).install(&owner("c0ffee"), &all_iptables_intents(3)).unwrap();
+        HostFirewall::new(linux::is_own_address).install(&attachment("c0ffee"), &all_iptables_intents(3)).unwrap();
         base_chains()
     });
     for name in NAMES {
@@ -312,7 +324,7 @@ mod slow {
 
     #[test]
     fn del_succeeds_after_an_administrator_has_edited_our_chains() {
-        let me = owner("c0ffee");
+        let me = attachment("c0ffee");
         let masq = me.masquerade_chain();
         let dnat = format!("CNI-DN-{}", &masq[4..25]);
         let edits = [

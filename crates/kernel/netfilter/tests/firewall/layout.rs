@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use model::{
-    Backend, ControlPlane, Firewall, Forwarding, ForwardingBackend, Hairpin, Inbound, Ingress, Intent, Owner,
+    AttachmentId, Backend, ControlPlane, Firewall, Forwarding, ForwardingBackend, Hairpin, Inbound, Ingress, Intent,
     PluginRules, Publication, VxlanSenders,
 };
 use netfilter::HostFirewall;
@@ -14,7 +14,7 @@ use crate::namespace::{in_namespace, isolate, masquerade_on, our_tables, our_tab
 use crate::ports::publish;
 
 /// Returns an endpoint of each kind of network. Together, they need every rule that there is.
-fn all_endpoints() -> Vec<(Owner, Vec<Intent>)> {
+fn all_endpoints() -> Vec<(AttachmentId, Vec<Intent>)> {
     let inbound_with = |device: &str, mode, trusted: &[&str]| {
         ["10.4.0.3/24", "fd00:4::3/64"].map(|address| Intent::Inbound {
             device: device.into(),
@@ -70,7 +70,7 @@ fn all_endpoints() -> Vec<(Owner, Vec<Intent>)> {
             overlay(44, VxlanSenders::Dynamic { control_plane: ControlPlane::Evpn, devices: vec!["eth2".into()] }),
         ),
     ];
-    let endpoint = |(network, intents)| (Owner::new(network, "c0ffee", "eth0"), intents);
+    let endpoint = |(network, intents)| (AttachmentId::new(network, "c0ffee", "eth0"), intents);
     networks.into_iter().map(endpoint).collect()
 }
 
@@ -78,10 +78,10 @@ fn all_endpoints() -> Vec<(Owner, Vec<Intent>)> {
 const NEWER: [&str; 2] = ["trusted", "mail"];
 
 fn connect_all(firewall: &mut HostFirewall) {
-    for (owner, intents) in all_endpoints() {
-        firewall.install(&owner, &intents).unwrap();
+    for (attachment, intents) in all_endpoints() {
+        firewall.install(&attachment, &intents).unwrap();
     }
-    firewall.install(&Owner::new("everywhere", "c0ffee", "eth0"), &ingress::overlay("ov45")).unwrap();
+    firewall.install(&AttachmentId::new("everywhere", "c0ffee", "eth0"), &ingress::overlay("ov45")).unwrap();
 }
 
 fn file(name: &str) -> PathBuf {
@@ -118,8 +118,10 @@ pub(crate) fn load_first_layout(masqueraded: &str) {
 fn assert_check_accepts_all() {
     let before = our_tables();
     let mut firewall = HostFirewall::new(linux::is_own_address);
-    for (owner, intents) in all_endpoints().into_iter().filter(|(owner, _)| !NEWER.contains(&owner.network.as_str())) {
-        assert_eq!(firewall.compare(&owner, &intents).unwrap(), Vec::<String>::new(), "{owner:?}");
+    for (attachment, intents) in
+        all_endpoints().into_iter().filter(|(attachment, _)| !NEWER.contains(&attachment.network.as_str()))
+    {
+        assert_eq!(firewall.compare(&attachment, &intents).unwrap(), Vec::<String>::new(), "{attachment:?}");
     }
     assert_eq!(our_tables(), before, "CHECK changes nothing");
 }
@@ -132,8 +134,8 @@ fn add_upgrades_an_older_layout_for_all_networks() {
             run("nft add chain inet cnm mine; nft add rule inet cnm admin jump mine");
             assert_check_accepts_all();
             let new = [masquerade_on("cni8", "10.8.8.3/24")];
-            let owner = Owner::new("new", "c0ffee", "eth0");
-            HostFirewall::new(linux::is_own_address).install(&owner, &new).unwrap();
+            let attachment = AttachmentId::new("new", "c0ffee", "eth0");
+            HostFirewall::new(linux::is_own_address).install(&attachment, &new).unwrap();
             // The other networks may lack what newer versions create, until their next ADD.
             assert_check_accepts_all();
             assert!(our_tables().contains("from an older version, net: web"), "{}", our_tables());
@@ -162,7 +164,7 @@ fn add_upgrades_the_rules_of_layout_2_and_keeps_all_elements() {
         assert_check_accepts_all();
 
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&Owner::new("new", "c0ffee", "eth0"), &[masquerade_on("cni8", "10.8.8.3/24")]).unwrap();
+        firewall.install(&AttachmentId::new("new", "c0ffee", "eth0"), &[masquerade_on("cni8", "10.8.8.3/24")]).unwrap();
         firewall.remove_shared("new").unwrap();
         let golden = std::fs::read_to_string(file("layout-4.nft")).unwrap();
         assert!(our_tables() == golden, "{}", our_tables());
@@ -174,17 +176,17 @@ fn del_and_gc_delete_what_an_older_version_has_created() {
     for by_gc in [false, true] {
         in_namespace(move || {
             load_first_layout("masqueraded");
-            for (owner, intents) in all_endpoints() {
+            for (attachment, intents) in all_endpoints() {
                 let mut firewall = HostFirewall::new(linux::is_own_address);
                 for plugin in [PluginRules::Portmap, PluginRules::Firewall, PluginRules::Driver] {
                     let removed = if by_gc {
-                        firewall.remove_invalid(plugin, &owner.network, &[])
+                        firewall.remove_invalid(plugin, &attachment.network, &[])
                     } else {
-                        firewall.remove(plugin, &owner, Some(&intents))
+                        firewall.remove(plugin, &attachment, Some(&intents))
                     };
                     removed.unwrap();
                 }
-                firewall.remove_shared(&owner.network).unwrap();
+                firewall.remove_shared(&attachment.network).unwrap();
             }
             let left = our_tables();
             assert!(!left.contains("elements") && !left.contains("cni"), "{left}");
@@ -198,7 +200,7 @@ fn gc_upgrades_what_an_older_version_has_created_after_the_upgrade() {
     in_namespace(|| {
         load_first_layout("masqueraded");
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&Owner::new("new", "c0ffee", "eth0"), &[masquerade_on("cni8", "10.8.8.3/24")]).unwrap();
+        firewall.install(&AttachmentId::new("new", "c0ffee", "eth0"), &[masquerade_on("cni8", "10.8.8.3/24")]).unwrap();
         run("nft 'add map inet cnm masq_members { type mark . mark . mark . mark : verdict; }; \
              add chain inet cnm outside-cni7-10.7.7.0/24; add rule inet cnm outside-cni7-10.7.7.0/24 masquerade; \
              add element inet cnm masq_members { 1 . 2 . 3 . 4 comment \"cbead8fe640f4d4a-0000000000000000, net: web\" : \
@@ -216,11 +218,11 @@ fn gc_upgrades_what_an_older_version_has_created_after_the_upgrade() {
 fn the_overlays_of_a_running_agent_stay_until_it_is_restarted() {
     let from = VxlanSenders::Dynamic { control_plane: ControlPlane::OverlayAgent, devices: Vec::new() };
     let intents = [Intent::Vxlan { port: 4789, vni: 45, from }];
-    let owner = Owner::new("agents", "c0ffee", "eth0");
+    let attachment = AttachmentId::new("agents", "c0ffee", "eth0");
     let load = {
-        let (owner, intents) = (owner.clone(), intents.clone());
+        let (attachment, intents) = (attachment.clone(), intents.clone());
         move || {
-            HostFirewall::new(linux::is_own_address).install(&owner, &intents).unwrap();
+            HostFirewall::new(linux::is_own_address).install(&attachment, &intents).unwrap();
             let listed = run("nft list set inet cnm vxlan_overlays");
             let comment = listed.split('"').nth(1).unwrap().to_owned();
             let tag = comment.split(' ').next().unwrap();
@@ -235,17 +237,17 @@ fn the_overlays_of_a_running_agent_stay_until_it_is_restarted() {
     };
     let host = "4789 . 0x2d . 192.0.2.5";
     let (with_agent, without) = (load.clone(), load);
-    let (of_agent, of_del) = ((owner.clone(), intents.clone()), owner);
+    let (of_agent, of_del) = ((attachment.clone(), intents.clone()), attachment);
     in_namespace(move || {
-        let (owner, intents) = of_agent;
-        with_agent().install(&owner, &intents).unwrap();
+        let (attachment, intents) = of_agent;
+        with_agent().install(&attachment, &intents).unwrap();
         let listed = our_tables();
         assert!(listed.contains(host) && !listed.contains("vxlan-4789"), "{listed}");
         assert_check_accepts_all();
         let mut agent = HostFirewall::new(linux::is_own_address);
-        assert_eq!(agent.compare(&owner, &intents).unwrap(), Vec::<String>::new());
+        assert_eq!(agent.compare(&attachment, &intents).unwrap(), Vec::<String>::new());
         agent.upgrade_overlays().unwrap();
-        assert_eq!(agent.compare(&owner, &intents).unwrap(), Vec::<String>::new());
+        assert_eq!(agent.compare(&attachment, &intents).unwrap(), Vec::<String>::new());
         assert!(run("nft list set inet cnm vxlan_4789_45_hosts4").contains("{ 192.0.2.5 }"));
         connect_all(&mut agent);
         agent.remove_shared("agents").unwrap();

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 
-use model::{Backend, Firewall, Intent, Owner, PluginRules};
+use model::{AttachmentId, Backend, Firewall, Intent, PluginRules};
 use netfilter::HostFirewall;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
@@ -160,8 +160,8 @@ pub(crate) fn all_intents(last: u8) -> Vec<Intent> {
 /// Creates the tables, and returns the ruleset after the last endpoint is deleted.
 pub(crate) fn create_empty_tables() -> String {
     let mut firewall = HostFirewall::new(linux::is_own_address);
-    firewall.install(&owner("first"), &all_intents(200)).unwrap();
-    firewall.remove(PluginRules::Driver, &owner("first"), None).unwrap();
+    firewall.install(&attachment("first"), &all_intents(200)).unwrap();
+    firewall.remove(PluginRules::Driver, &attachment("first"), None).unwrap();
     firewall.remove_shared("web").unwrap();
     let empty = ruleset();
     assert!(!empty.contains("elements") && !empty.contains("cni0"), "{empty}");
@@ -189,6 +189,6 @@ pub(crate) fn our_tables_by(nft: &str) -> String {
     ["inet", "bridge"].map(list).concat()
 }
 
-pub(crate) fn owner(container: &str) -> Owner {
-    Owner::new("web", container, "eth0")
+pub(crate) fn attachment(container: &str) -> AttachmentId {
+    AttachmentId::new("web", container, "eth0")
 }

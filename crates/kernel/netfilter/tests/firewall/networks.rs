@@ -1,14 +1,14 @@
 //! Networks with the same bridge or subnet.
 
-use model::{Firewall, Intent, Owner, PluginRules};
+use model::{AttachmentId, Firewall, Intent, PluginRules};
 use netfilter::HostFirewall;
 
 use crate::namespace::{
-    all_intents, attempt, create_empty_tables, in_namespace, isolate, masquerade_on, owner, ruleset, run,
+    all_intents, attachment, attempt, create_empty_tables, in_namespace, isolate, masquerade_on, ruleset, run,
 };
 
-fn first_endpoint(network: &str) -> Owner {
-    Owner::new(network, "c1", "eth0")
+fn first_endpoint(network: &str) -> AttachmentId {
+    AttachmentId::new(network, "c1", "eth0")
 }
 
 fn assert_complete(firewall: &mut HostFirewall, network: &str, intents: &[Intent]) {
@@ -165,15 +165,15 @@ fn gc_keeps_valid_endpoints_and_other_networks() {
         let empty = create_empty_tables();
         let mut firewall = HostFirewall::new(linux::is_own_address);
         for last in 3..=200 {
-            firewall.install(&owner(&format!("c{last}")), &all_intents(last)).unwrap();
+            firewall.install(&attachment(&format!("c{last}")), &all_intents(last)).unwrap();
         }
         firewall.install(&first_endpoint("other"), &all_intents(201)).unwrap();
-        firewall.remove_invalid(PluginRules::Driver, "web", &[owner("c5")]).unwrap();
+        firewall.remove_invalid(PluginRules::Driver, "web", &[attachment("c5")]).unwrap();
         let listed = ruleset();
         assert_eq!(listed.matches("net: web, if:").count(), 2, "{listed}");
         assert_eq!(listed.matches("net: web\"").count(), 3, "shared rules stay: {listed}");
         assert_complete(&mut firewall, "other", &all_intents(201));
-        assert_eq!(firewall.compare(&owner("c5"), &all_intents(5)).unwrap(), Vec::<String>::new());
+        assert_eq!(firewall.compare(&attachment("c5"), &all_intents(5)).unwrap(), Vec::<String>::new());
         firewall.remove_invalid(PluginRules::Driver, "web", &[]).unwrap();
         firewall.remove_shared("web").unwrap();
         assert_complete(&mut firewall, "other", &all_intents(201));

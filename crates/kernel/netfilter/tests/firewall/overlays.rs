@@ -1,12 +1,12 @@
 //! Packets are not forwarded between two overlays.
 
-use model::{Firewall, Intent, Owner};
+use model::{AttachmentId, Firewall, Intent};
 use netfilter::HostFirewall;
 
 use crate::namespace::{cannot_ping, in_namespace, pings, ruleset, run, topology};
 
-fn first_endpoint(network: &str) -> Owner {
-    Owner::new(network, "c1", "eth0")
+fn first_endpoint(network: &str) -> AttachmentId {
+    AttachmentId::new(network, "c1", "eth0")
 }
 
 fn separate(device: &str) -> [Intent; 1] {

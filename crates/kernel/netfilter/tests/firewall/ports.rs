@@ -2,10 +2,12 @@
 
 use std::net::IpAddr;
 
-use model::{Backend, Firewall, Hairpin, Intent, Owner, PluginRules, Protocol, Publication, PublishedPort, SetMark};
+use model::{
+    AttachmentId, Backend, Firewall, Hairpin, Intent, PluginRules, Protocol, Publication, PublishedPort, SetMark,
+};
 use netfilter::HostFirewall;
 
-use crate::namespace::{in_namespace, owner, ruleset, run};
+use crate::namespace::{attachment, in_namespace, ruleset, run};
 
 /// Parses a host port like `8080/tcp` or `10.0.0.1:53/udp`. The container's port is higher by 1000.
 pub(crate) fn port(text: &str) -> PublishedPort {
@@ -40,8 +42,8 @@ pub(crate) fn publish(target: &str, device: &str, ports: &[&str]) -> Intent {
 /// Returns the ruleset without published ports.
 fn empty() -> String {
     let mut firewall = HostFirewall::new(linux::is_own_address);
-    firewall.install(&owner("first"), &[publish("10.1.2.200/24", "cni0", &["1/tcp"])]).unwrap();
-    firewall.remove(PluginRules::Portmap, &owner("first"), None).unwrap();
+    firewall.install(&attachment("first"), &[publish("10.1.2.200/24", "cni0", &["1/tcp"])]).unwrap();
+    firewall.remove(PluginRules::Portmap, &attachment("first"), None).unwrap();
     ruleset()
 }
 
@@ -53,20 +55,20 @@ fn after_nft_has_loaded_its_own_listing_nothing_differs() {
             publish("10.1.2.3/24", "cni0", &["8080/tcp", "192.0.2.1:53/udp", "9/sctp"]),
             publish("fd00:1::3/64", "cni0", &["8080/tcp", "192.0.2.1:53/udp"]),
         ];
-        firewall.install(&owner("c0ffee"), &intents).unwrap();
+        firewall.install(&attachment("c0ffee"), &intents).unwrap();
         let second = [publish("10.9.9.3/24", "cni9", &["8080/tcp"])];
-        let elsewhere = Owner::new("db", "c0ffee", "eth1");
+        let elsewhere = AttachmentId::new("db", "c0ffee", "eth1");
         firewall.install(&elsewhere, &second).unwrap();
         let listed = ruleset();
         run("nft list ruleset >/run/listed.nft && nft flush ruleset && nft -f /run/listed.nft");
         assert_eq!(ruleset(), listed);
         // CHECK finds no difference, ADD changes nothing, and DEL deletes everything.
-        assert_eq!(firewall.compare(&owner("c0ffee"), &intents).unwrap(), Vec::<String>::new());
+        assert_eq!(firewall.compare(&attachment("c0ffee"), &intents).unwrap(), Vec::<String>::new());
         assert_eq!(firewall.compare(&elsewhere, &second).unwrap(), Vec::<String>::new());
-        firewall.install(&owner("c0ffee"), &intents).unwrap();
+        firewall.install(&attachment("c0ffee"), &intents).unwrap();
         firewall.install(&elsewhere, &second).unwrap();
         assert_eq!(ruleset(), listed, "a second ADD changes nothing");
-        firewall.remove(PluginRules::Portmap, &owner("c0ffee"), None).unwrap();
+        firewall.remove(PluginRules::Portmap, &attachment("c0ffee"), None).unwrap();
         firewall.remove(PluginRules::Portmap, &elsewhere, None).unwrap();
         let left = ruleset();
         assert_eq!(left, empty());
@@ -98,21 +100,21 @@ fn another_attachment_of_the_container_gets_the_port() {
         let networks = [("web", "10.1.2.3/24", "cni0"), ("db", "10.9.9.3/24", "cni9"), ("log", "10.8.8.3/24", "cni8")];
         let ports = ["8080/tcp", "192.0.2.1:8080/tcp"];
         for (network, target, device) in networks {
-            firewall.install(&Owner::new(network, "a", device), &[publish(target, device, &ports)]).unwrap();
+            firewall.install(&AttachmentId::new(network, "a", device), &[publish(target, device, &ports)]).unwrap();
         }
         assert_eq!(elements("ports4"), ["tcp . 8080 : 10.1.2.3 . 9080"]);
         assert_eq!(elements("host_ports4"), ["192.0.2.1 . tcp . 8080 : 10.1.2.3 . 9080"]);
         let near = ["\"cni8\" . tcp . 8080 : 10.8.8.3 . 9080", "\"cni9\" . tcp . 8080 : 10.9.9.3 . 9080"];
         assert_eq!(elements("interface_ports4"), near);
         assert_eq!(elements("hairpins4").len(), 3);
-        firewall.remove(PluginRules::Portmap, &Owner::new("web", "a", "cni0"), None).unwrap();
+        firewall.remove(PluginRules::Portmap, &AttachmentId::new("web", "a", "cni0"), None).unwrap();
         assert_eq!(elements("ports4"), ["tcp . 8080 : 10.9.9.3 . 9080"]);
         assert_eq!(elements("host_ports4"), ["192.0.2.1 . tcp . 8080 : 10.9.9.3 . 9080"]);
         assert_eq!(elements("interface_ports4"), near[..1]);
-        firewall.remove(PluginRules::Portmap, &Owner::new("log", "a", "cni8"), None).unwrap();
+        firewall.remove(PluginRules::Portmap, &AttachmentId::new("log", "a", "cni8"), None).unwrap();
         assert_eq!(elements("ports4"), ["tcp . 8080 : 10.9.9.3 . 9080"]);
         assert_eq!(elements("interface_ports4"), [""; 0]);
-        firewall.remove(PluginRules::Portmap, &Owner::new("db", "a", "cni9"), None).unwrap();
+        firewall.remove(PluginRules::Portmap, &AttachmentId::new("db", "a", "cni9"), None).unwrap();
         assert_eq!(ruleset(), empty);
     });
 }
@@ -121,7 +123,9 @@ fn another_attachment_of_the_container_gets_the_port() {
 fn a_port_of_another_container_is_an_error_that_names_it() {
     in_namespace(|| {
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&owner("a"), &[publish("10.1.2.3/24", "cni0", &["8080/tcp", "192.0.2.1:53/udp"])]).unwrap();
+        firewall
+            .install(&attachment("a"), &[publish("10.1.2.3/24", "cni0", &["8080/tcp", "192.0.2.1:53/udp"])])
+            .unwrap();
         let before = ruleset();
         for (ports, refused) in [
             (&["7/tcp", "8080/tcp"][..], "8080/tcp"),
@@ -130,7 +134,7 @@ fn a_port_of_another_container_is_an_error_that_names_it() {
             (&["53/udp"], "53/udp"),
         ] {
             let error =
-                firewall.install(&owner("b"), &[publish("10.1.2.4/24", "cni0", ports)]).unwrap_err().to_string();
+                firewall.install(&attachment("b"), &[publish("10.1.2.4/24", "cni0", ports)]).unwrap_err().to_string();
             assert!(
                 error.starts_with(&format!("publish port {refused} of the host: Address already in use")),
                 "{error}"
@@ -143,11 +147,11 @@ fn a_port_of_another_container_is_an_error_that_names_it() {
             publish("10.1.2.4/24", "cni0", &["8080/udp", "8080/sctp", "192.0.2.2:53/udp", "53/tcp"]),
             publish("fd00:1::4/64", "cni0", &["8080/tcp"]),
         ];
-        firewall.install(&owner("b"), &others).unwrap();
-        firewall.remove(PluginRules::Portmap, &owner("b"), None).unwrap();
+        firewall.install(&attachment("b"), &others).unwrap();
+        firewall.remove(PluginRules::Portmap, &attachment("b"), None).unwrap();
         assert_eq!(ruleset(), before);
-        firewall.remove(PluginRules::Portmap, &owner("a"), None).unwrap();
-        firewall.install(&owner("b"), &[publish("10.1.2.4/24", "cni0", &["8080/tcp"])]).unwrap();
+        firewall.remove(PluginRules::Portmap, &attachment("a"), None).unwrap();
+        firewall.install(&attachment("b"), &[publish("10.1.2.4/24", "cni0", &["8080/tcp"])]).unwrap();
         assert_eq!(elements("ports4"), ["tcp . 8080 : 10.1.2.4 . 9080"]);
     });
 }
@@ -158,12 +162,12 @@ fn add_replaces_ports_that_were_not_deleted() {
     in_namespace(|| {
         let empty = empty();
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&owner("a"), &[publish("10.1.2.3/24", "cni0", &["80/tcp", "81/tcp"])]).unwrap();
-        firewall.install(&owner("a"), &[publish("10.1.2.9/24", "cni0", &["81/tcp", "82/tcp"])]).unwrap();
+        firewall.install(&attachment("a"), &[publish("10.1.2.3/24", "cni0", &["80/tcp", "81/tcp"])]).unwrap();
+        firewall.install(&attachment("a"), &[publish("10.1.2.9/24", "cni0", &["81/tcp", "82/tcp"])]).unwrap();
         assert_eq!(elements("ports4"), ["tcp . 81 : 10.1.2.9 . 1081", "tcp . 82 : 10.1.2.9 . 1082"]);
         assert_eq!(elements("published4").len(), 2);
         assert_eq!(elements("hairpins4").len(), 2);
-        firewall.remove(PluginRules::Portmap, &owner("a"), None).unwrap();
+        firewall.remove(PluginRules::Portmap, &attachment("a"), None).unwrap();
         assert_eq!(ruleset(), empty);
     });
 }
@@ -177,13 +181,13 @@ fn a_thousand_ports_are_published_and_deleted() {
             let empty = empty();
             let mut firewall = HostFirewall::new(linux::is_own_address);
             let intents = [many(step)];
-            firewall.install(&owner("a"), &intents).unwrap();
+            firewall.install(&attachment("a"), &intents).unwrap();
             assert_eq!((elements("ports4").len(), elements("hairpins4").len()), (1000, 500));
-            assert_eq!(firewall.compare(&owner("a"), &intents).unwrap(), Vec::<String>::new());
+            assert_eq!(firewall.compare(&attachment("a"), &intents).unwrap(), Vec::<String>::new());
             let once = ruleset();
-            firewall.install(&owner("a"), &intents).unwrap();
+            firewall.install(&attachment("a"), &intents).unwrap();
             assert_eq!(ruleset(), once);
-            firewall.remove(PluginRules::Portmap, &owner("a"), None).unwrap();
+            firewall.remove(PluginRules::Portmap, &attachment("a"), None).unwrap();
             assert_eq!(ruleset(), empty);
         });
     }
@@ -207,11 +211,13 @@ fn many(step: u16) -> Intent {
 fn two_dels_of_the_same_ports_at_once_leave_nothing() {
     in_namespace(|| {
         let empty = empty();
-        HostFirewall::new(linux::is_own_address).install(&owner("a"), &[many(1)]).unwrap();
+        HostFirewall::new(linux::is_own_address).install(&attachment("a"), &[many(1)]).unwrap();
         std::thread::scope(|scope| {
             for _ in 0..2 {
                 scope.spawn(|| {
-                    HostFirewall::new(linux::is_own_address).remove(PluginRules::Portmap, &owner("a"), None).unwrap()
+                    HostFirewall::new(linux::is_own_address)
+                        .remove(PluginRules::Portmap, &attachment("a"), None)
+                        .unwrap()
                 });
             }
         });
@@ -224,35 +230,35 @@ fn check_names_missing_elements_and_add_creates_them() {
     in_namespace(|| {
         let mut firewall = HostFirewall::new(linux::is_own_address);
         let intents = [publish("10.1.2.3/24", "cni0", &["8080/tcp", "53/udp"])];
-        firewall.install(&owner("a"), &intents).unwrap();
+        firewall.install(&attachment("a"), &intents).unwrap();
         let complete = ruleset();
         run("nft delete element inet cnm ports4 '{ tcp . 8080 }'");
         run("nft delete element inet cnm hairpins4 '{ cni0 . 10.1.2.3 . udp . 1053 }'");
         run("nft delete element inet cnm published4 '{ udp . 53 . 0x0 }'");
         assert_eq!(
-            firewall.compare(&owner("a"), &intents).unwrap(),
+            firewall.compare(&attachment("a"), &intents).unwrap(),
             [
                 "port 53/udp of the host is not published to 10.1.2.3 port 1053",
                 "element tcp . 8080 of map ports4 of table inet cnm is missing",
             ]
         );
-        firewall.install(&owner("a"), &intents).unwrap();
+        firewall.install(&attachment("a"), &intents).unwrap();
         assert_eq!(ruleset(), complete);
         run("nft flush map inet cnm publishers");
         assert_eq!(
-            firewall.compare(&owner("a"), &intents).unwrap(),
+            firewall.compare(&attachment("a"), &intents).unwrap(),
             [
                 "published port 8080/tcp of the host is missing in the nftables map publishers of table inet cnm",
                 "published port 53/udp of the host is missing in the nftables map publishers of table inet cnm"
             ]
         );
-        firewall.install(&owner("a"), &intents).unwrap();
+        firewall.install(&attachment("a"), &intents).unwrap();
         run("nft flush chain inet cnm publish-output");
         assert_eq!(
-            firewall.compare(&owner("a"), &intents).unwrap(),
+            firewall.compare(&attachment("a"), &intents).unwrap(),
             ["chain publish-output of table inet cnm has lost rules"]
         );
-        firewall.install(&owner("a"), &intents).unwrap();
+        firewall.install(&attachment("a"), &intents).unwrap();
         assert_eq!(ruleset(), complete, "ADD writes the rules again");
         for chain in ["publish", "publish-prerouting", "publish-postrouting", "publish-loopback-input"] {
             let last = format!("nft -a list chain inet cnm {chain} | sed -n 's/.* # handle //p' | tail -n 1");
@@ -261,20 +267,20 @@ fn check_names_missing_elements_and_add_creates_them() {
                 format!("nft delete rule inet cnm {chain} handle $({last})"),
             ] {
                 run(&command);
-                firewall.install(&owner("a"), &intents).unwrap();
+                firewall.install(&attachment("a"), &intents).unwrap();
                 assert_eq!(ruleset(), complete, "{command}");
             }
         }
         run("nft delete chain inet cnm publish-loopback-input");
-        firewall.install(&owner("a"), &intents).unwrap();
-        assert_eq!(firewall.compare(&owner("a"), &intents).unwrap(), Vec::<String>::new());
+        firewall.install(&attachment("a"), &intents).unwrap();
+        assert_eq!(firewall.compare(&attachment("a"), &intents).unwrap(), Vec::<String>::new());
         run("nft flush ruleset");
-        assert_eq!(firewall.compare(&owner("a"), &intents).unwrap().len(), 11);
-        firewall.install(&owner("a"), &intents).unwrap();
+        assert_eq!(firewall.compare(&attachment("a"), &intents).unwrap().len(), 11);
+        firewall.install(&attachment("a"), &intents).unwrap();
         assert_eq!(ruleset(), complete);
         // DEL succeeds after another program has deleted some elements.
         run("nft flush map inet cnm ports4");
-        firewall.remove(PluginRules::Portmap, &owner("a"), None).unwrap();
+        firewall.remove(PluginRules::Portmap, &attachment("a"), None).unwrap();
         assert!(!ruleset().contains("elements"), "{}", ruleset());
     });
 }
@@ -284,13 +290,13 @@ fn check_names_a_port_that_leads_elsewhere() {
     in_namespace(|| {
         let mut firewall = HostFirewall::new(linux::is_own_address);
         let intents = [publish("10.1.2.3/24", "cni0", &["80/tcp"])];
-        firewall.install(&owner("a"), &intents).unwrap();
+        firewall.install(&attachment("a"), &intents).unwrap();
         run(
             "nft 'delete element inet cnm ports4 { tcp . 80 }; add element inet cnm ports4 { tcp . 80 : 10.1.2.9 . 80 }'",
         );
         let expected = ["element tcp . 80 of map ports4 of table inet cnm is 10.1.2.9 . 80, not 10.1.2.3 . 1080"];
-        assert_eq!(firewall.compare(&owner("a"), &intents).unwrap(), expected);
-        firewall.install(&owner("a"), &intents).unwrap();
+        assert_eq!(firewall.compare(&attachment("a"), &intents).unwrap(), expected);
+        firewall.install(&attachment("a"), &intents).unwrap();
         assert_eq!(elements("ports4"), ["tcp . 80 : 10.1.2.3 . 1080"]);
     });
 }
@@ -302,9 +308,9 @@ fn gc_keeps_the_ports_of_valid_attachments_and_other_networks() {
         for (network, container, at) in [("web", "a", 3), ("web", "b", 4), ("db", "a", 5)] {
             let port = format!("80{at}/tcp");
             let intents = [publish(&format!("10.1.2.{at}/24"), "cni0", &[&port])];
-            firewall.install(&Owner::new(network, container, "eth0"), &intents).unwrap();
+            firewall.install(&AttachmentId::new(network, container, "eth0"), &intents).unwrap();
         }
-        firewall.remove_invalid(PluginRules::Portmap, "web", &[owner("b")]).unwrap();
+        firewall.remove_invalid(PluginRules::Portmap, "web", &[attachment("b")]).unwrap();
         assert_eq!(elements("ports4"), ["tcp . 804 : 10.1.2.4 . 1804", "tcp . 805 : 10.1.2.5 . 1805"]);
         firewall.remove_invalid(PluginRules::Portmap, "web", &[]).unwrap();
         firewall.remove_invalid(PluginRules::Firewall, "db", &[]).unwrap();
@@ -317,9 +323,9 @@ fn gc_keeps_the_ports_of_valid_attachments_and_other_networks() {
 fn del_and_gc_create_no_tables() {
     in_namespace(|| {
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.remove(PluginRules::Portmap, &owner("a"), None).unwrap();
+        firewall.remove(PluginRules::Portmap, &attachment("a"), None).unwrap();
         firewall.remove_invalid(PluginRules::Portmap, "web", &[]).unwrap();
-        firewall.install(&owner("a"), &[publish("10.1.2.3/24", "cni0", &["[::]:80/tcp"])]).unwrap();
+        firewall.install(&attachment("a"), &[publish("10.1.2.3/24", "cni0", &["[::]:80/tcp"])]).unwrap();
         assert_eq!(ruleset(), "");
     });
 }
@@ -334,7 +340,7 @@ fn concurrent_adds_and_dels_leave_nothing() {
                 scope.spawn(move || {
                     for round in 0..12 {
                         let mut firewall = HostFirewall::new(linux::is_own_address);
-                        let me = Owner::new(
+                        let me = AttachmentId::new(
                             format!("net{}", number % 3),
                             format!("c{}", number / 2),
                             format!("eth{number}"),

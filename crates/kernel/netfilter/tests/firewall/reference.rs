@@ -1,11 +1,13 @@
 //! Upgrade in place: cnm's DEL deletes the rules that the reference plugins have created.
 
-use model::{Backend, Firewall, ForwardingBackend, Ingress, Intent, Owner, PluginRules, Publication};
+use model::{
+    AttachmentId, Backend, Firewall, ForwardingBackend, Ingress, Intent, KernelNames, PluginRules, Publication,
+};
 use netfilter::HostFirewall;
 
 use crate::foreign::firewalld;
 use crate::foreign::forwarding::forward;
-use crate::namespace::{in_namespace, masquerade, owner, ruleset, run, spoof};
+use crate::namespace::{attachment, in_namespace, masquerade, ruleset, run, spoof};
 use crate::ports::publish;
 
 const BRIDGE: &str = "/usr/lib/cni/bridge";
@@ -25,7 +27,7 @@ fn attach(container: &str, last: u8) {
 }
 
 fn rules_of(container: &str) -> Vec<String> {
-    let chain = owner(container).masquerade_chain();
+    let chain = attachment(container).masquerade_chain();
     let all = ruleset() + &run("iptables-save -t nat; ip6tables-save -t nat");
     let own = all.lines().filter(|line| line.contains(container) || line.contains(&chain));
     // The counters change.
@@ -47,7 +49,7 @@ fn del_deletes_the_rules_of_the_reference_plugin() {
         for known in [Some(&known[..]), None] {
             attach("c0ffee", 3);
             assert_eq!(rules_of("c0ffee").len(), kept.len());
-            firewall.remove(PluginRules::Driver, &owner("c0ffee"), known).unwrap();
+            firewall.remove(PluginRules::Driver, &attachment("c0ffee"), known).unwrap();
             assert_eq!(rules_of("c0ffee"), Vec::<String>::new());
             assert_eq!(rules_of("keep"), kept);
             run("ip netns del c0ffee");
@@ -68,10 +70,10 @@ fn our_iptables_rules_are_those_of_the_reference_plugin() {
         let theirs = rules();
         let intents = [masquerade("10.1.2.3/24", Backend::Iptables), masquerade("fd00:1::3/64", Backend::Iptables)];
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        assert_eq!(firewall.compare(&owner("c0ffee"), &intents).unwrap(), Vec::<String>::new());
-        firewall.remove(PluginRules::Driver, &owner("c0ffee"), Some(&intents)).unwrap();
+        assert_eq!(firewall.compare(&attachment("c0ffee"), &intents).unwrap(), Vec::<String>::new());
+        firewall.remove(PluginRules::Driver, &attachment("c0ffee"), Some(&intents)).unwrap();
         assert_eq!(rules(), Vec::<String>::new());
-        firewall.install(&owner("c0ffee"), &intents).unwrap();
+        firewall.install(&attachment("c0ffee"), &intents).unwrap();
         assert_eq!(rules(), theirs);
         // After a downgrade, DEL of the reference plugin deletes cnm's rules.
         run("CNI_COMMAND=DEL CNI_CONTAINERID=c0ffee CNI_NETNS=/run/netns/c0ffee CNI_IFNAME=eth0 \
@@ -85,15 +87,15 @@ fn our_iptables_rules_are_those_of_the_reference_plugin() {
 fn del_deletes_the_nftables_rules_of_the_reference_plugin() {
     in_namespace(|| {
         run("nft 'add table inet cni_plugins_masquerade; add chain inet cni_plugins_masquerade masq_checks'");
-        let attachments = [("c0ffee", 3), ("keep", 9)].map(|(container, last)| (owner(container), last));
-        let add = |owner: &Owner, last: u8| {
+        let attachments = [("c0ffee", 3), ("keep", 9)].map(|(container, last)| (attachment(container), last));
+        let add = |attachment: &AttachmentId, last: u8| {
             for (family, address, net) in
                 [("ip", format!("10.1.2.{last}"), "10.1.2.0/24"), ("ip6", format!("fd00:1::{last}"), "fd00:1::/64")]
             {
                 run(&format!(
                     "nft 'add rule inet cni_plugins_masquerade masq_checks {family} saddr == {address} {family} daddr != \
                      {net} masquerade comment \"{}\"'",
-                    owner.comment()
+                    attachment.comment()
                 ));
             }
         };
@@ -102,12 +104,12 @@ fn del_deletes_the_nftables_rules_of_the_reference_plugin() {
         let kept = ruleset();
         add(&attachments[0].0, attachments[0].1);
         let intents = [masquerade("10.1.2.3/24", Backend::Nftables)];
-        assert_eq!(firewall.compare(&owner("c0ffee"), &intents).unwrap(), Vec::<String>::new());
-        firewall.remove(PluginRules::Driver, &owner("c0ffee"), Some(&intents)).unwrap();
+        assert_eq!(firewall.compare(&attachment("c0ffee"), &intents).unwrap(), Vec::<String>::new());
+        firewall.remove(PluginRules::Driver, &attachment("c0ffee"), Some(&intents)).unwrap();
         assert_eq!(ruleset(), kept);
         firewall.remove_invalid(PluginRules::Driver, "other", &[]).unwrap();
         assert_eq!(ruleset(), kept);
-        firewall.remove_invalid(PluginRules::Driver, "web", &[owner("c0ffee")]).unwrap();
+        firewall.remove_invalid(PluginRules::Driver, "web", &[attachment("c0ffee")]).unwrap();
         assert!(!ruleset().contains("keep"), "{}", ruleset());
     });
 }
@@ -119,7 +121,7 @@ fn del_deletes_the_ports_that_the_reference_plugin_has_published_by_nftables() {
     in_namespace(|| {
         let mut firewall = HostFirewall::new(linux::is_own_address);
         let intents = [publish("10.1.2.3/24", "cni0", &["8080/tcp"])];
-        assert_ne!(firewall.compare(&owner("c0ffee"), &intents).unwrap(), Vec::<String>::new());
+        assert_ne!(firewall.compare(&attachment("c0ffee"), &intents).unwrap(), Vec::<String>::new());
         let add = |container: &str, port: u16| {
             run(&format!(
                 "nft 'add rule ip cni_hostport hostports tcp dport {port} dnat to 10.1.2.3:80 comment \"{container}\"
@@ -133,10 +135,10 @@ fn del_deletes_the_ports_that_the_reference_plugin_has_published_by_nftables() {
              chain masquerading { type nat hook postrouting priority 100; }; }'");
         add("keep", 8081);
         let kept = ruleset();
-        assert_ne!(firewall.compare(&owner("c0ffee"), &intents).unwrap(), Vec::<String>::new());
+        assert_ne!(firewall.compare(&attachment("c0ffee"), &intents).unwrap(), Vec::<String>::new());
         add("c0ffee", 8080);
-        assert_eq!(firewall.compare(&owner("c0ffee"), &intents).unwrap(), Vec::<String>::new());
-        firewall.remove(PluginRules::Portmap, &owner("c0ffee"), None).unwrap();
+        assert_eq!(firewall.compare(&attachment("c0ffee"), &intents).unwrap(), Vec::<String>::new());
+        firewall.remove(PluginRules::Portmap, &attachment("c0ffee"), None).unwrap();
         assert_eq!(ruleset(), kept);
     });
 }
@@ -149,14 +151,14 @@ fn check_accepts_ports_that_are_published_by_iptables() {
         let intents = [publish("10.1.2.3/24", "cni0", &["8080/tcp"])];
         let Intent::Publish(publication) = &intents[0] else { unreachable!() };
         let before = [Intent::Publish(Publication { backend: Backend::Iptables, ..publication.clone() })];
-        firewall.install(&owner("c0ffee"), &before).unwrap();
-        assert_eq!(firewall.compare(&owner("c0ffee"), &intents).unwrap(), Vec::<String>::new());
-        assert_ne!(firewall.compare(&owner("other"), &intents).unwrap(), Vec::<String>::new());
-        firewall.remove_invalid(PluginRules::Portmap, "web", &[owner("c0ffee")]).unwrap();
-        assert_eq!(firewall.compare(&owner("c0ffee"), &intents).unwrap(), Vec::<String>::new());
+        firewall.install(&attachment("c0ffee"), &before).unwrap();
+        assert_eq!(firewall.compare(&attachment("c0ffee"), &intents).unwrap(), Vec::<String>::new());
+        assert_ne!(firewall.compare(&attachment("other"), &intents).unwrap(), Vec::<String>::new());
+        firewall.remove_invalid(PluginRules::Portmap, "web", &[attachment("c0ffee")]).unwrap();
+        assert_eq!(firewall.compare(&attachment("c0ffee"), &intents).unwrap(), Vec::<String>::new());
         firewall.remove_invalid(PluginRules::Portmap, "web", &[]).unwrap();
-        assert_ne!(firewall.compare(&owner("c0ffee"), &intents).unwrap(), Vec::<String>::new());
-        assert_ne!(firewall.compare(&owner("c0ffee"), &before).unwrap(), Vec::<String>::new());
+        assert_ne!(firewall.compare(&attachment("c0ffee"), &intents).unwrap(), Vec::<String>::new());
+        assert_ne!(firewall.compare(&attachment("c0ffee"), &before).unwrap(), Vec::<String>::new());
     });
 }
 
@@ -166,7 +168,7 @@ fn del_deletes_what_an_interrupted_del_of_the_reference_plugin_has_left() {
     for chain in ["cni-br-iface-c0ffee-eth0", "cni-br-iface-c0ffee-eth0-mac"] {
         in_namespace(move || {
             run(&format!("nft 'table bridge nat {{ chain PREROUTING {{ }}; chain {chain} {{ }}; }}'"));
-            HostFirewall::new(linux::is_own_address).remove(PluginRules::Driver, &owner("c0ffee"), None).unwrap();
+            HostFirewall::new(linux::is_own_address).remove(PluginRules::Driver, &attachment("c0ffee"), None).unwrap();
             assert!(!ruleset().contains(chain), "{}", ruleset());
         });
     }
@@ -195,19 +197,27 @@ fn del_deletes_the_forwarding_rules_of_the_reference_plugin() {
         let assert_only_its_rules_are_accepted = |firewall: &mut HostFirewall| {
             for backend in [ForwardingBackend::Nftables, ForwardingBackend::Iptables] {
                 let known = [forward(3, backend, Ingress::Open, false)];
-                assert_eq!(firewall.compare(&owner("c0ffee"), &known).unwrap(), Vec::<String>::new(), "{backend:?}");
+                assert_eq!(
+                    firewall.compare(&attachment("c0ffee"), &known).unwrap(),
+                    Vec::<String>::new(),
+                    "{backend:?}"
+                );
                 let missing = [forward(4, backend, Ingress::Open, false)];
-                assert_ne!(firewall.compare(&owner("c0ffee"), &missing).unwrap(), Vec::<String>::new(), "{backend:?}");
+                assert_ne!(
+                    firewall.compare(&attachment("c0ffee"), &missing).unwrap(),
+                    Vec::<String>::new(),
+                    "{backend:?}"
+                );
             }
         };
         assert_only_its_rules_are_accepted(&mut firewall);
         // With `backend: iptables`, the addresses are in no zone.
         firewalld::start(true);
         assert_only_its_rules_are_accepted(&mut HostFirewall::new(linux::is_own_address));
-        firewall.remove(PluginRules::Firewall, &owner("c0ffee"), None).unwrap();
+        firewall.remove(PluginRules::Firewall, &attachment("c0ffee"), None).unwrap();
         assert_eq!(accepted().lines().count(), 8, "the addresses are unknown");
         let known = [forward(3, ForwardingBackend::Nftables, Ingress::Open, false)];
-        firewall.remove(PluginRules::Firewall, &owner("c0ffee"), Some(&known)).unwrap();
+        firewall.remove(PluginRules::Firewall, &attachment("c0ffee"), Some(&known)).unwrap();
         let left = accepted();
         assert!(left.lines().count() == 4 && !left.contains("10.1.2.3/") && !left.contains("fd00:1::3/"), "{left}");
     });

@@ -1,9 +1,11 @@
 //! Packets that the rules masquerade or drop.
 
-use model::{Backend, Firewall, Owner, PluginRules};
+use model::{AttachmentId, Backend, Firewall, PluginRules};
 use netfilter::HostFirewall;
 
-use crate::namespace::{cannot_ping, in_namespace, isolate, masquerade, owner, pings, pings_if, run, spoof, topology};
+use crate::namespace::{
+    attachment, cannot_ping, in_namespace, isolate, masquerade, pings, pings_if, run, spoof, topology,
+};
 
 #[test]
 fn only_masqueraded_packets_are_answered() {
@@ -14,7 +16,7 @@ fn only_masqueraded_packets_are_answered() {
             let mut firewall = HostFirewall::new(linux::is_own_address);
             assert!(cannot_ping(&left, "192.0.2.2"), "the other host has no route back");
             let intents = [masquerade("10.1.2.3/24", backend), masquerade("fd00:1::3/64", backend)];
-            firewall.install(&owner("a"), &intents).unwrap();
+            firewall.install(&attachment("a"), &intents).unwrap();
             assert!(pings(&left, "192.0.2.2"), "{}", run("nft list ruleset"));
             assert!(pings(&left, "2001:db8::2"), "{}", run("nft list ruleset"));
             assert!(pings(&left, "10.1.2.4") && pings(&left, "10.1.2.1") && pings(&left, "fd00:1::4"));
@@ -25,7 +27,7 @@ fn only_masqueraded_packets_are_answered() {
             // Another subnet behind the same bridge is not masqueraded.
             run(&format!("ip addr add 10.9.0.1/24 dev cni0 && ip -n {right} addr add 10.9.0.4/24 dev eth0"));
             assert!(cannot_ping(&right, "-I 10.9.0.4 192.0.2.2"));
-            firewall.remove(PluginRules::Driver, &owner("a"), Some(&intents)).unwrap();
+            firewall.remove(PluginRules::Driver, &attachment("a"), Some(&intents)).unwrap();
             assert!(pings_if(neighbour, &left, "192.0.2.2"), "the shared rules still exist");
             firewall.remove_shared("web").unwrap();
             assert!(
@@ -47,8 +49,8 @@ fn packets_are_masqueraded_until_the_last_network_is_deleted() {
         let both = |last: u8| {
             [format!("10.1.2.{last}/24"), format!("fd00:1::{last}/64")].map(|net| masquerade(&net, Backend::Nftables))
         };
-        firewall.install(&owner("a"), &both(3)).unwrap();
-        firewall.install(&Owner::new("db", "b", "eth0"), &both(4)).unwrap();
+        firewall.install(&attachment("a"), &both(3)).unwrap();
+        firewall.install(&AttachmentId::new("db", "b", "eth0"), &both(4)).unwrap();
         for network in ["web", "db"] {
             for (side, to) in
                 [(&left, "192.0.2.2"), (&right, "192.0.2.2"), (&left, "2001:db8::2"), (&right, "2001:db8::2")]
@@ -73,10 +75,10 @@ fn packets_to_other_subnets_behind_the_same_bridge_are_masqueraded() {
         run(&format!("ip -n {right} route del default via 10.1.2.1 && ip -n {right} route del 10.1.2.0/24"));
         let mut firewall = HostFirewall::new(linux::is_own_address);
         assert!(cannot_ping(&left, "10.9.0.4"));
-        firewall.install(&owner("a"), &[masquerade("10.1.2.3/24", Backend::Nftables)]).unwrap();
+        firewall.install(&attachment("a"), &[masquerade("10.1.2.3/24", Backend::Nftables)]).unwrap();
         assert!(pings(&left, "10.9.0.4"), "comes from 10.9.0.1 now");
         firewall.remove_shared("web").unwrap();
-        firewall.install(&owner("a"), &[masquerade("10.1.2.3/8", Backend::Nftables)]).unwrap();
+        firewall.install(&attachment("a"), &[masquerade("10.1.2.3/8", Backend::Nftables)]).unwrap();
         assert!(cannot_ping(&left, "10.9.0.4"), "inside 10.0.0.0/8");
     });
 }
@@ -91,16 +93,16 @@ fn an_internal_network_is_isolated_from_other_networks() {
         assert!(pings(&left, "192.0.2.2") && pings(&outside, "10.1.2.3") && pings(&outside, "fd00:1::3"));
         let mut firewall = HostFirewall::new(linux::is_own_address);
         let intents = [isolate("cni0", true, false), masquerade("10.1.2.3/24", Backend::Nftables)];
-        firewall.install(&owner("a"), &intents).unwrap();
-        firewall.install(&owner("b"), &[isolate("cni0", true, false)]).unwrap();
+        firewall.install(&attachment("a"), &intents).unwrap();
+        firewall.install(&attachment("b"), &[isolate("cni0", true, false)]).unwrap();
         for bridged in ["0", "1"] {
             bridge_netfilter(bridged);
             assert!(cannot_ping(&left, "192.0.2.2") && cannot_ping(&left, "2001:db8::2"), "bridged {bridged}");
             assert!(cannot_ping(&outside, "10.1.2.3") && cannot_ping(&outside, "fd00:1::3"), "bridged {bridged}");
             assert!(pings(&left, "10.1.2.1") && pings(&left, "10.1.2.4") && pings(&left, "fd00:1::4"));
         }
-        firewall.remove(PluginRules::Driver, &owner("a"), Some(&intents)).unwrap();
-        firewall.remove(PluginRules::Driver, &owner("b"), None).unwrap();
+        firewall.remove(PluginRules::Driver, &attachment("a"), Some(&intents)).unwrap();
+        firewall.remove(PluginRules::Driver, &attachment("b"), None).unwrap();
         assert!(
             cannot_ping(&left, "192.0.2.2") && cannot_ping(&outside, "fd00:1::3"),
             "isolated until the shared rules are deleted"
@@ -117,7 +119,7 @@ fn isolated_endpoints_do_not_reach_each_other_through_the_host() {
         let left = format!("{name}left");
         let mut firewall = HostFirewall::new(linux::is_own_address);
         let intents = [isolate("cni0", false, true), masquerade("10.1.2.3/24", Backend::Nftables)];
-        firewall.install(&owner("a"), &intents).unwrap();
+        firewall.install(&attachment("a"), &intents).unwrap();
         bridge_netfilter("1");
         assert!(cannot_ping(&left, "10.1.2.4") && cannot_ping(&left, "fd00:1::4"));
         assert!(pings(&left, "10.1.2.1") && pings(&left, "192.0.2.2"));
@@ -143,7 +145,7 @@ fn frames_with_a_forged_source_address_are_dropped() {
         let mac = run(&format!("ip netns exec {left} cat /sys/class/net/eth0/address")).trim().to_owned();
         let intents = [spoof("left", &mac)];
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&owner("a"), &intents).unwrap();
+        firewall.install(&attachment("a"), &intents).unwrap();
         assert!(pings(&left, "10.1.2.4"));
         let forge = |mac: &str| {
             run(&format!("ip -n {left} link set eth0 address {mac} && ip -n {right} neigh flush dev eth0"));
@@ -151,9 +153,9 @@ fn frames_with_a_forged_source_address_are_dropped() {
         forge("02:00:00:00:00:99");
         assert!(cannot_ping(&left, "10.1.2.4") && cannot_ping(&left, "10.1.2.1"));
         assert!(pings(&right, "10.1.2.1"), "other ports are free");
-        firewall.remove(PluginRules::Driver, &owner("a"), Some(&intents)).unwrap();
+        firewall.remove(PluginRules::Driver, &attachment("a"), Some(&intents)).unwrap();
         assert!(pings(&left, "10.1.2.1"));
-        firewall.install(&owner("a"), &intents).unwrap();
+        firewall.install(&attachment("a"), &intents).unwrap();
         forge(&mac);
         assert!(pings(&left, "10.1.2.1"));
     });

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use model::{ControlPlane, Firewall, Intent, Owner, VxlanSenders};
+use model::{AttachmentId, ControlPlane, Firewall, Intent, VxlanSenders};
 use netfilter::HostFirewall;
 
 use crate::namespace::{in_namespace, ruleset, run};
@@ -18,8 +18,8 @@ fn assert_empty() {
     assert!(!listed.contains("4789"), "{listed}");
 }
 
-fn first_endpoint(network: &str) -> Owner {
-    Owner::new(network, "c1", "eth0")
+fn first_endpoint(network: &str) -> AttachmentId {
+    AttachmentId::new(network, "c1", "eth0")
 }
 
 fn from(hosts: &[&str]) -> [Intent; 1] {
@@ -105,8 +105,8 @@ fn hosts(texts: &[&str]) -> Vec<IpAddr> {
 fn the_agent_replaces_the_interface_by_hosts_and_add_keeps_them() {
     in_namespace(|| {
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        let owner = first_endpoint("blue");
-        firewall.install(&owner, &dynamic()).unwrap();
+        let attachment = first_endpoint("blue");
+        firewall.install(&attachment, &dynamic()).unwrap();
         let devices = || run("nft list set inet cnm vxlan_4789_42_devices");
         assert!(devices().contains("eth1"), "{}", devices());
 
@@ -116,9 +116,9 @@ fn the_agent_replaces_the_interface_by_hosts_and_add_keeps_them() {
         let first = ruleset();
         assert!(!devices().contains("eth1"), "{first}");
         assert!(first.contains("{ 192.0.2.2 }") && first.contains("{ 2001:db8::2 }"), "{first}");
-        firewall.install(&Owner::new("blue", "c2", "eth0"), &dynamic()).unwrap();
+        firewall.install(&AttachmentId::new("blue", "c2", "eth0"), &dynamic()).unwrap();
         assert_eq!(ruleset(), first);
-        assert_eq!(firewall.compare(&owner, &dynamic()).unwrap(), Vec::<String>::new());
+        assert_eq!(firewall.compare(&attachment, &dynamic()).unwrap(), Vec::<String>::new());
 
         let many: Vec<IpAddr> =
             (0..1000_u32).map(|number| IpAddr::from((0x0a00_0001 + number).to_be_bytes())).collect();

@@ -78,11 +78,11 @@ pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Re
         if let Some(caller) = callers.first() {
             location += &format!(" (from chain {}: {})", caller.chain, hop.namespace.print_rule(caller)?);
         }
-        let owner = find_managing_program(hop, rule);
-        let text = format!("{} {}, in {location}", owner.unwrap_or("the firewall"), hop.namespace.place());
+        let program = find_managing_program(hop, rule);
+        let text = format!("{} {}, in {location}", program.unwrap_or("the firewall"), hop.namespace.place());
         // For a tunnelled packet, the firewall must allow the outer UDP packet.
         let protocol = if hop.is_tunnelled { Protocol::Udp } else { protocol };
-        let advice = match owner {
+        let advice = match program {
             Some("ufw") => advise_for_ufw(hop, rule, protocol),
             Some("firewalld") => advise_for_firewalld(path, hop, protocol),
             _ => None,
@@ -145,8 +145,8 @@ fn find_managing_program(hop: &Hop<'_>, rule: &MatchedRule) -> Option<&'static s
         return Some("ufw");
     }
     let names = [rule.table_name(), &rule.chain].map(str::to_ascii_lowercase);
-    let (_, owner) = PROGRAM_PREFIXES.iter().find(|(prefix, _)| names.iter().any(|name| name.starts_with(prefix)))?;
-    Some(owner)
+    let (_, program) = PROGRAM_PREFIXES.iter().find(|(prefix, _)| names.iter().any(|name| name.starts_with(prefix)))?;
+    Some(program)
 }
 
 fn is_ufw_user_chain(chain: &str) -> bool {

@@ -72,9 +72,9 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     // The packet has gone out on a link. If its destination is in one of the traced namespaces, a route has sent it the
     // wrong way.
     let destination = headers.destination.ip();
-    if let Some(owner) = namespaces.iter().find(|namespace| namespace.link_with(destination).is_some()) {
+    if let Some(destination_netns) = namespaces.iter().find(|namespace| namespace.link_with(destination).is_some()) {
         let route = routing::describe_exit(path)?;
-        let text = format!("{route} diverts the packet away from {}, which is its destination", owner.name);
+        let text = format!("{route} diverts the packet away from {}, which is its destination", destination_netns.name);
         return Ok(Cause::new(CauseKind::Routing, text)
             .with_advice("delete or narrow that route, or give the network a subnet that the route does not cover"));
     }

@@ -12,7 +12,7 @@ use cni_runtime::runtime::Runtime;
 use ipnet::IpNet;
 use linux::{Linux, Sandbox};
 use model::Problem;
-use model::{Change, Kernel, LinkName, Netns};
+use model::{Change, Kernel, KernelNames, LinkName, Netns};
 use pod_routes::NETWORK;
 use system::log;
 
@@ -69,7 +69,7 @@ impl Pods {
                 // `cnm repair --watch` runs in cnm's container, too. Without access to the namespace, it cannot restore
                 // the pod's `hostPort` rules if they are deleted.
                 with_invisible_netns.push(format!("{pod} in {}", saved.netns));
-            } else if endpoint.is_renamed(&saved.ifname) {
+            } else if endpoint.is_renamed(&saved.id.ifname) {
                 // Skip this pod, because it has renamed its interface, as KubeVirt does. Such a pod manages the
                 // interface and its MTU itself.
             } else if let Err(error) = set_mtu(&runtime, &saved, &endpoint.netns, mtu) {
@@ -117,7 +117,7 @@ fn set_mtu(runtime: &Runtime, saved: &SavedResult, netns: &str, mtu: u32) -> any
     let _lock = cni_runtime::sandbox::lock(netns)?;
     let sandbox = Sandbox::open(netns).ok().with_context(|| format!("open {netns}"))?;
     let mut kernel = Linux::open(Some(sandbox))?;
-    for (netns, name) in [(Netns::Sandbox, saved.ifname.clone()), (Netns::Host, saved.owner().host_link())] {
+    for (netns, name) in [(Netns::Sandbox, saved.id.ifname.clone()), (Netns::Host, saved.id.host_link())] {
         kernel.apply(netns, &[Change::Mtu(LinkName::Name(name), mtu)]).into_iter().collect::<Result<(), _>>()?;
     }
 

@@ -13,7 +13,7 @@ use cni_runtime::configuration::first_file;
 use cni_runtime::runtime::Runtime;
 use linux::Linux;
 use model::Problem;
-use model::{Kernel, LinkName, Netns, Owner};
+use model::{AttachmentId, Kernel, KernelNames, LinkName, Netns};
 use pod_routes::NETWORK;
 use serde_json::Value;
 
@@ -100,9 +100,9 @@ fn examine_recent_pods(file: &Path, network: &str) -> anyhow::Result<RecentPods>
         if cache.saved_at(&pod) < changed_at || !Path::new(&pod.netns).exists() {
             continue;
         }
-        let veth = Owner::new(NETWORK, &pod.container_id, &pod.ifname).host_link();
+        let veth = AttachmentId::new(NETWORK, &pod.id.container, &pod.id.ifname).host_link();
         if host.link(Netns::Host, &LinkName::Name(veth))?.is_some()
-            || delegated.iter().any(|other| other.container_id == pod.container_id)
+            || delegated.iter().any(|other| other.id.container == pod.id.container)
         {
             return Ok(RecentPods::SomeUseCnm);
         }

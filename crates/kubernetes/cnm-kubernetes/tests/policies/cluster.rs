@@ -64,13 +64,13 @@ pub(crate) struct Cluster {
     /// The LAN's station is the outside host. It has routes to the pods.
     pub(crate) lan: Lan,
     pod_count: usize,
-    _owner_of_lan: Host,
+    _lan_host: Host,
 }
 
 impl Cluster {
     pub(crate) fn new(mode: Mode) -> Self {
-        let owner = Host::new();
-        let lan = Lan::new(&owner);
+        let lan_host = Host::new();
+        let lan = Lan::new(&lan_host);
         let mut node_objects = Nodes::from([0, 1].map(|node| {
             let pod_cidrs = pod_cidrs(node).map(|cidr| cidr.parse().unwrap()).into();
             (format!("node{node}"), Node { addresses: node_addresses(node).into(), pod_cidrs, ..Node::default() })
@@ -94,7 +94,7 @@ impl Cluster {
             object.advertisement = Some(machine.router.wiring().unwrap().advertisement.clone());
         }
 
-        let mut cluster = Self { nodes, objects: Vec::new(), lan, pod_count: 0, _owner_of_lan: owner };
+        let mut cluster = Self { nodes, objects: Vec::new(), lan, pod_count: 0, _lan_host: lan_host };
         for node in 0..2 {
             cluster.nodes[node].router.set_nodes(node_objects.clone());
             cluster.nodes[node].synchronize_routes();

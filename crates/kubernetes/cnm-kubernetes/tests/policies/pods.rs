@@ -2,6 +2,7 @@
 
 use cnm_kubernetes::policy::{Kind, ObjectEvent};
 use cnm_tests::eventually;
+use model::KernelNames;
 use model::pod_admission::{POD_FILE_PREFIX, POD_FILES};
 use serde_json::json;
 
@@ -58,7 +59,7 @@ fn add_waits_for_the_daemon_and_the_rules_hold_before_the_api_has_the_address() 
 fn a_node_that_is_behind_the_api_says_so_and_admits_no_pod() {
     let shop = Shop::new(1);
     let machine = &shop.cluster.nodes[0];
-    let link = model::Owner::new(pod_routes::NETWORK, shop.server.sandbox.name(), "eth0").host_link();
+    let link = model::AttachmentId::new(pod_routes::NETWORK, shop.server.sandbox.name(), "eth0").host_link();
     let request = format!("prepare {link}");
     machine.with_enforcer(|enforcer| {
         enforcer.handle(Kind::Policy, ObjectEvent::Failed("status 429".into()));

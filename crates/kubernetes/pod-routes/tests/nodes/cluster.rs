@@ -57,7 +57,7 @@ pub(crate) struct Cluster {
     pub(crate) machines: Vec<Machine>,
     pub(crate) lan: Lan,
     pub(crate) nodes: Nodes,
-    _owner_of_lan: Host,
+    _lan_host: Host,
 }
 
 /// The node with a number, whose first address is of IPv6 if `ipv6` is set.
@@ -75,8 +75,8 @@ impl Cluster {
     }
 
     pub(crate) fn with(modes: &[Mode], ipv6: bool, unmasqueraded: &[&str]) -> Self {
-        let owner = Host::new();
-        let lan = Lan::new(&owner);
+        let lan_host = Host::new();
+        let lan = Lan::new(&lan_host);
         let nodes = Nodes::from_iter((1..).zip(modes).map(|(number, _)| (format!("node{number}"), node(number, ipv6))));
         let start = |(number, mode): (u8, &Mode)| {
             let host = Host::new();
@@ -93,7 +93,7 @@ impl Cluster {
             Machine { pod, host, router, number }
         };
         let machines = (1..).zip(modes).map(start).collect();
-        let mut cluster = Self { machines, lan, nodes, _owner_of_lan: owner };
+        let mut cluster = Self { machines, lan, nodes, _lan_host: lan_host };
         cluster.advertise();
         cluster
     }

@@ -92,8 +92,8 @@ fn wireguard_drops_packets_of_pods_that_bypass_the_tunnel() {
 fn a_missing_kernel_module_is_named() {
     const MODPROBE_SETTINGS: &str = "/etc/modprobe.d/cnm-test.conf";
     for module in ["nft_fib_inet", "nft_masq", "vxlan"] {
-        let owner = Host::new();
-        let lan = Lan::new(&owner);
+        let lan_host = Host::new();
+        let lan = Lan::new(&lan_host);
         let host = Host::new();
         lan.connect(&host, 101);
         // The rules and links of earlier tests disappear a moment after them.

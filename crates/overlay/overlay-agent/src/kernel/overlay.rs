@@ -12,7 +12,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use linux::neighbour::{BROADCAST, Entry, ListedEntry};
-use model::{Flood, Link, LinkKind, Mac, Owner, OwnerTag, RoutingRule, Vxlan, network_group};
+use model::{Flood, Link, LinkKind, Mac, OwnerTag, RoutingRule, Vxlan, network_group, network_of_alias};
 
 use crate::host::is_wireguard_address;
 use crate::networks::{Endpoint, LinkSettings, LocalNetwork};
@@ -65,7 +65,7 @@ pub(super) struct Overlay<'a> {
 pub(super) fn control_plane_overlay(device: &Link) -> Option<(&Link, Vxlan)> {
     let LinkKind::Vxlan(vxlan) = device.kind else { return None };
     // Skip other programs' VXLAN devices: cnm's devices have the network's name in their alias.
-    Owner::network_of_alias(&device.alias)?;
+    network_of_alias(&device.alias)?;
     // If a daemon writes the overlay's FDB entries, then `learning` is off, `local` is set, and the bridge floods
     // broadcasts and multicasts to the device. No other kind of overlay has this combination:
     // - With the configuration key `peers` or `group`, the kernel learns the entries from traffic, so `learning` is on.
@@ -93,7 +93,7 @@ impl Tables {
     /// overlay with a control plane, or is not attached to a bridge.
     fn overlay<'a>(&'a self, device: &'a Link) -> Option<Overlay<'a>> {
         let (_, vxlan) = control_plane_overlay(device)?;
-        let name = Owner::network_of_alias(&device.alias)?;
+        let name = network_of_alias(&device.alias)?;
         let bridge = self.links.iter().find(|link| link.index == device.master)?;
 
         let members = self.links.iter().filter(|link| link.master == bridge.index);
@@ -189,7 +189,7 @@ impl Overlay<'_> {
 }
 
 /// Returns the container id, and the container's name if the runtime has passed one, from an alias made by
-/// [`Owner::alias`].
+/// [`model::KernelNames::alias`].
 fn parse_container_names(alias: &str) -> Vec<String> {
     let values =
         ["id: ", "name: "].into_iter().filter_map(|key| alias.split(", ").find_map(|field| field.strip_prefix(key)));

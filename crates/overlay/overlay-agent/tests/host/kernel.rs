@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use cnm_tests::cluster::{Cluster, Family, Plan};
 use cnm_tests::{Conf, Host};
-use model::Owner;
+use model::{AttachmentId, KernelNames};
 use overlay_agent::kernel::watch_overlays;
 use overlay_agent::networks::{Endpoint, LinkSettings, RemoteEndpoint, RemoteNetwork};
 use overlay_agent::notifications::Received;
@@ -161,7 +161,7 @@ fn containers_of_this_host_are_followed_without_reading_those_of_others() {
             let containers = [("one", "10.94.7.3/16"), ("two", "10.94.7.4/16")]
                 .map(|(name, address)| Overlay::open(&host).container(name, &[address]));
             check("two new containers", true).await;
-            let port = Owner::new("web", "one", "eth0").host_link();
+            let port = AttachmentId::new("web", "one", "eth0").host_link();
             for (step, is_local) in STEPS {
                 host.run(&step.replace("PORT", &port));
                 check(step, is_local).await;

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use cnm_tests::{Host, Sandbox};
 use ipnet::IpNet;
-use model::{ControlPlane, Firewall as _, Intent, Mac, Owner, VxlanSenders, network_group};
+use model::{
+    AttachmentId, ControlPlane, Firewall as _, Intent, KernelNames, Mac, VxlanSenders, network_alias, network_group,
+};
 use netfilter::HostFirewall;
 use overlay_agent::kernel::{OverlayTables, Update};
 use overlay_agent::networks::{Endpoint, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
@@ -25,7 +27,7 @@ impl<'a> Overlay<'a> {
     /// Creates the overlay. `gateways` are the addresses of the bridge.
     pub(crate) fn new(host: &'a Host, local: IpAddr, gateways: &[&str]) -> Self {
         let gateway: IpNet = gateways[0].parse().expect("a gateway has an address and a prefix length");
-        let (alias, mac) = (Owner::network_alias("web"), mac_of(gateway.addr()));
+        let (alias, mac) = (network_alias("web"), mac_of(gateway.addr()));
         let ip = |line: &str| host.run(&format!("ip {line}"));
         ip(&format!("link add ov94 address {mac} type bridge"));
         ip(&format!("link add vx94 mtu 1430 master ov94 type vxlan id {VNI} dstport 4789 local {local} nolearning"));
@@ -101,12 +103,12 @@ impl<'a> Overlay<'a> {
 
     /// Creates a container with these addresses, and returns it with its MAC address.
     pub(crate) fn container(&self, name: &str, addresses: &[&str]) -> (Sandbox, Mac) {
-        let owner = Owner::new("web", name, "eth0");
-        let (sandbox, port, group) = (self.host.sandbox(name), owner.host_link(), network_group("web"));
+        let attachment = AttachmentId::new("web", name, "eth0");
+        let (sandbox, port, group) = (self.host.sandbox(name), attachment.host_link(), network_group("web"));
         let nets: Vec<IpNet> = addresses.iter().map(|address| address.parse().expect("an address")).collect();
         let mac = mac_of(nets[0].addr());
         self.host.run(&format!("ip link add {port} group {group} mtu 1430 type veth peer name eth0 netns {name}"));
-        self.host.enter(|| set_alias(&port, &owner.alias(&nets)));
+        self.host.enter(|| set_alias(&port, &attachment.alias(&nets)));
         self.host.run(&format!("ip link set {port} master ov94 up"));
         let mut inside = vec![format!("link set eth0 mtu 1430 address {mac} up"), "link set lo up".to_owned()];
         inside.extend(addresses.iter().map(|address| {
@@ -132,7 +134,7 @@ impl<'a> Overlay<'a> {
         let intent = Intent::Vxlan { port: 4789, vni: VNI, from: VxlanSenders::Dynamic { control_plane, devices } };
         self.host.enter(|| {
             let mut firewall = HostFirewall::new(linux::is_own_address);
-            firewall.install(&Owner::new("web", "one", "eth0"), &[intent]).expect("the rules can be installed");
+            firewall.install(&AttachmentId::new("web", "one", "eth0"), &[intent]).expect("the rules can be installed");
         });
     }
 

@@ -6,9 +6,9 @@
 //! id (nsid) on the host, and recognise the link by two labels:
 //!
 //! - The link group (`IFLA_GROUP`) identifies the network. It is set when the link is created.
-//! - The link's alias (`IFLA_IFALIAS`) identifies the endpoint, which the code calls the link's `Owner`. The alias
-//!   contains the endpoint's *tag*: a hash of the network name, and a hash of the container id and interface name. ADD
-//!   sets the alias after it has created the link, so an ADD that is killed can leave a link without an alias.
+//! - The link's alias (`IFLA_IFALIAS`) identifies the endpoint. The alias contains the endpoint's *tag*: a hash of the
+//!   network name, and a hash of the container id and interface name. ADD sets the alias after it has created the link,
+//!   so an ADD that is killed can leave a link without an alias.
 //!
 //! The *host lock* is a file lock that keeps one plugin call from deleting links that a concurrent call still needs.
 
@@ -17,8 +17,8 @@ use std::collections::HashSet;
 use cni_protocol::{Error, Interface};
 use model::errno::{ENODEV, ESRCH};
 use model::{
-    ALL_LINKS, Change, HostLock, Kernel, Link, LinkInOtherNetns, LinkLifetime, LinkName, LinkSpec, LockMode,
-    LockableKernel, Netns, Network, Owner, OwnerTag, Route, compare_link, network_group,
+    ALL_LINKS, AttachmentId, Change, HostLock, Kernel, KernelNames, Link, LinkInOtherNetns, LinkLifetime, LinkName,
+    LinkSpec, LockMode, LockableKernel, Netns, Network, OwnerTag, Route, compare_link, is_route_metric, network_group,
 };
 
 use super::check_mac;
@@ -27,34 +27,39 @@ use crate::errors::{Failures, after_cleanup, apply_all, drift, missing};
 use crate::network::delete_if_unused;
 use crate::session::Session;
 
-/// Sets the alias of a new link, to show that the link belongs to the endpoint `owner`. Deletes the link if that
+/// Sets the alias of a new link, to show that the link belongs to `attachment`. Deletes the link if that
 /// fails.
-pub(super) fn set_alias(session: &mut Session<'_>, owner: &Owner, spec: &LinkSpec, index: u32) -> Result<(), Error> {
+pub(super) fn set_alias(
+    session: &mut Session<'_>,
+    attachment: &AttachmentId,
+    spec: &LinkSpec,
+    index: u32,
+) -> Result<(), Error> {
     // cnm's link aliases can also store the endpoint's IP addresses. This alias stores none, so the list is empty.
-    let set = session.apply(Netns::Sandbox, Change::Alias(LinkName::Index(index), owner.alias(&[])));
-    set.map_err(|cause| after_cleanup(cause.into(), delete_in_sandbox(session.kernel, owner, spec).map(drop)))
+    let set = session.apply(Netns::Sandbox, Change::Alias(LinkName::Index(index), attachment.alias(&[])));
+    set.map_err(|cause| after_cleanup(cause.into(), delete_in_sandbox(session.kernel, attachment, spec).map(drop)))
 }
 
 /// Deletes an endpoint's link from the container, and the host's routes to the endpoint. After the network's last
 /// endpoint, also deletes what cnm has created on the host for the whole network, such as a VLAN parent interface.
 pub(crate) fn delete(
     kernel: &mut dyn LockableKernel,
-    owner: &Owner,
+    attachment: &AttachmentId,
     spec: &LinkSpec,
     network: &Network,
     failures: &mut Failures,
 ) {
-    match delete_in_sandbox(kernel, owner, spec) {
+    match delete_in_sandbox(kernel, attachment, spec) {
         Ok(true) => {}
         // The link was not found in the sandbox, or this call has no sandbox.
-        Ok(false) => failures.add(delete_in_other_netns(kernel, owner, spec)),
+        Ok(false) => failures.add(delete_in_other_netns(kernel, attachment, spec)),
         Err(error) => failures.add(Err(error)),
     }
     // Recognise the host's routes to this endpoint by their metric, a hash of the container id and interface name.
-    let metric = owner.route_metric();
+    let metric = attachment.route_metric();
     failures.add(delete_routes(kernel, network, &|route_metric| route_metric == metric));
     if failures.or_default(may_have_links(kernel, network)) {
-        failures.add(delete_if_unused(kernel, &owner.network, network));
+        failures.add(delete_if_unused(kernel, &attachment.network, network));
     }
 }
 
@@ -80,14 +85,14 @@ fn may_have_links(kernel: &mut dyn Kernel, network: &Network) -> Result<bool, Er
 
 /// Deletes the endpoint's link in the sandbox, and returns whether the link existed. Searches by name first and then by
 /// alias, because the container may have renamed the link.
-fn delete_in_sandbox(kernel: &mut dyn Kernel, owner: &Owner, spec: &LinkSpec) -> Result<bool, Error> {
+fn delete_in_sandbox(kernel: &mut dyn Kernel, attachment: &AttachmentId, spec: &LinkSpec) -> Result<bool, Error> {
     if !kernel.has_sandbox() {
         return Ok(false);
     }
-    let tag = owner.tag();
+    let tag = attachment.tag();
     let mut links = Vec::new();
     // A killed ADD may have left the link under the temporary name that it had at creation.
-    for name in [spec.name.clone(), owner.temporary_link()] {
+    for name in [spec.name.clone(), attachment.temporary_link()] {
         links.extend(kernel.link(Netns::Sandbox, &LinkName::Name(name))?);
     }
     // Accept a link without cnm's alias, too: it comes from a reference plugin, or from an ADD that was killed.
@@ -107,9 +112,13 @@ fn delete_in_sandbox(kernel: &mut dyn Kernel, owner: &Owner, spec: &LinkSpec) ->
 /// Also deletes each link that is in the network's link group but has no alias, because a killed ADD has left it
 /// behind. The link of a running ADD is safe: that ADD holds the host lock until it has set the alias, and this
 /// function waits for the lock.
-fn delete_in_other_netns(kernel: &mut dyn LockableKernel, owner: &Owner, spec: &LinkSpec) -> Result<(), Error> {
-    let tag = owner.tag();
-    let group = network_group(&owner.network);
+fn delete_in_other_netns(
+    kernel: &mut dyn LockableKernel,
+    attachment: &AttachmentId,
+    spec: &LinkSpec,
+) -> Result<(), Error> {
+    let tag = attachment.tag();
+    let group = network_group(&attachment.network);
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     delete_selected_in_other_netns(lock.kernel(), spec.kind.name(), &|link| match OwnerTag::read(&link.alias) {
         Some(other) => other == tag,
@@ -146,7 +155,7 @@ fn delete_routes(kernel: &mut dyn Kernel, network: &Network, is_garbage: &dyn Fn
         Err(error) if error.errno == ENODEV => return Ok(()),
         other => other?,
     };
-    let is_selected = |route: &Route| Owner::is_route_metric(route.priority) && is_garbage(route.priority);
+    let is_selected = |route: &Route| is_route_metric(route.priority) && is_garbage(route.priority);
     let changes: Vec<Change> = routes.into_iter().filter(is_selected).map(Change::DeleteRoute).collect();
     apply_all(kernel, Netns::Host, &changes, &[ESRCH])
 }
@@ -161,11 +170,11 @@ pub(crate) fn remove_invalid(
     network_name: &str,
     kind: &str,
     network: &Network,
-    valid: &[Owner],
+    valid: &[AttachmentId],
 ) -> Result<(), Error> {
     let group = network_group(network_name);
-    let tags: HashSet<OwnerTag> = valid.iter().map(Owner::tag).collect();
-    let metrics: HashSet<u32> = valid.iter().map(Owner::route_metric).collect();
+    let tags: HashSet<OwnerTag> = valid.iter().map(AttachmentId::tag).collect();
+    let metrics: HashSet<u32> = valid.iter().map(AttachmentId::route_metric).collect();
     let mut failures = Failures::default();
     // A running ADD holds the host lock until it has set its link's alias. So once GC has the lock, a link without an
     // alias is left over from a killed ADD, and can be deleted.
@@ -182,11 +191,11 @@ pub(crate) fn remove_invalid(
 /// Checks that the container's link matches `spec`, and still has the MAC address from `interface`, which is the link's
 /// entry in `prevResult`.
 ///
-/// Fails if the link's alias (`IFLA_IFALIAS`) names an endpoint other than `owner`. A link without an alias is
+/// Fails if the link's alias (`IFLA_IFALIAS`) names an endpoint other than `attachment`. A link without an alias is
 /// accepted, because the reference plugins set none.
 pub(crate) fn check(
     session: &mut Session<'_>,
-    owner: &Owner,
+    attachment: &AttachmentId,
     spec: &LinkSpec,
     interface: Option<&Interface>,
     scope: Scope,
@@ -211,7 +220,7 @@ pub(crate) fn check(
     if spec.requested_in() != spec.netns && link.parent_netns.is_none() {
         return Err(drift(object, "does not have a parent interface on the host"));
     }
-    if OwnerTag::read(&link.alias).is_some_and(|tag| tag != owner.tag()) {
+    if OwnerTag::read(&link.alias).is_some_and(|tag| tag != attachment.tag()) {
         return Err(drift(object, format!("belongs to another container or network: its alias is {:?}", link.alias)));
     }
     check_mac(&object, &link, interface)

@@ -4,8 +4,7 @@
 //! There are three kinds: a veth pair with one end on the host ([`on_host`]), a link that is only in the sandbox
 //! ([`in_sandbox`]), and a host link that is moved into the sandbox ([`moved`]).
 //!
-//! An endpoint's *owner* consists of the network name, the container id and the interface name. ADD writes the owner
-//! into the link's alias (`IFLA_IFALIAS`), so that later calls recognize the link.
+//! ADD writes the `AttachmentId` into the link's alias (`IFLA_IFALIAS`), so that later calls recognize the link.
 //!
 //! The *host lock* is a lock on the file `/run/cnm.lock`, which all of cnm's plugins use. A [`Session`] gives a plugin
 //! call access to the kernel, and caches the links that the call has read or created.
@@ -17,8 +16,8 @@ pub(crate) mod on_host;
 use cni_protocol::{Error, Interface};
 use model::errno::{EEXIST, ENODEV, EXFULL};
 use model::{
-    ALL_LINKS, CreatedLink, EndpointLinks, HostLock, KernelError, Link, LinkKind, LinkLifetime, LinkName, LinkSpec,
-    LockMode, LockableKernel, Netns, Network, Owner, OwnerTag, SearchResult,
+    ALL_LINKS, AttachmentId, CreatedLink, EndpointLinks, HostLock, KernelError, KernelNames, Link, LinkKind,
+    LinkLifetime, LinkName, LinkSpec, LockMode, LockableKernel, Netns, Network, OwnerTag, SearchResult,
 };
 
 use crate::errors::{after_cleanup, drift};
@@ -44,11 +43,11 @@ pub(crate) fn create(
     kernel: &mut dyn LockableKernel,
     state: &mut CallState,
     network: &Network,
-    owner: &Owner,
+    attachment: &AttachmentId,
     link: Option<&LinkSpec>,
 ) -> Result<Option<u32>, Error> {
     if let Some(LinkSpec { kind: LinkKind::Moved { from }, .. }) = link {
-        return moved::move_into_sandbox(kernel, owner, from).map(|()| None);
+        return moved::move_into_sandbox(kernel, attachment, from).map(|()| None);
     }
 
     // Take the host lock, so that a concurrent DEL or GC does not delete a link that this ADD has just created. Only
@@ -60,17 +59,17 @@ pub(crate) fn create(
     let needs_lock = network.lifetime == LinkLifetime::UntilLastEndpoint
         || matches!(network.endpoint_links, EndpointLinks::InSandboxes { .. });
     if !needs_lock {
-        return create_link(&mut Session::new(kernel, state), network, owner, link);
+        return create_link(&mut Session::new(kernel, state), network, attachment, link);
     }
 
     let mut lock = HostLock::take(kernel, LockMode::Shared)?;
-    let outcome = create_link(&mut Session::new(lock.kernel(), state), network, owner, link);
+    let outcome = create_link(&mut Session::new(lock.kernel(), state), network, attachment, link);
     drop(lock);
     match network.lifetime {
         LinkLifetime::UntilGc => outcome,
         // On failure, delete the network's shared links again if no other endpoint uses them.
         LinkLifetime::UntilLastEndpoint => {
-            outcome.map_err(|cause| after_cleanup(cause, delete_if_unused(kernel, &owner.network, network)))
+            outcome.map_err(|cause| after_cleanup(cause, delete_if_unused(kernel, &attachment.network, network)))
         }
     }
 }
@@ -79,12 +78,12 @@ pub(crate) fn create(
 fn create_link(
     session: &mut Session<'_>,
     network: &Network,
-    owner: &Owner,
+    attachment: &AttachmentId,
     link: Option<&LinkSpec>,
 ) -> Result<Option<u32>, Error> {
     let mut attempts_left = MAX_ATTEMPTS;
     loop {
-        resources::ensure_all(session, &owner.network, network.lifetime, &network.resources)?;
+        resources::ensure_all(session, &attachment.network, network.lifetime, &network.resources)?;
         let Some(link) = link else { return Ok(None) };
 
         let mut spec = link.clone();
@@ -97,7 +96,7 @@ fn create_link(
         // the host also has an `eth0`. Provide a temporary name for that case: the link is then created under this
         // name, and renamed.
         if spec.requested_in() != spec.netns {
-            spec.temporary_name = Some(owner.temporary_link());
+            spec.temporary_name = Some(attachment.temporary_link());
         }
 
         attempts_left -= 1;
@@ -106,10 +105,10 @@ fn create_link(
                 cache_created_link(session, &spec, created);
                 return match spec.netns {
                     Netns::Host => Ok(Some(created.index)),
-                    Netns::Sandbox => in_sandbox::set_alias(session, owner, &spec, created.index).map(|()| None),
+                    Netns::Sandbox => in_sandbox::set_alias(session, attachment, &spec, created.index).map(|()| None),
                 };
             }
-            Err(error) if error.errno == EEXIST => return Err(name_taken(session, owner, &spec, error)),
+            Err(error) if error.errno == EEXIST => return Err(name_taken(session, attachment, &spec, error)),
             Err(error) if error.errno == EXFULL => return Err(bridge_is_full(&spec)),
             // A concurrent call has deleted the bridge. Clear the link cache, so that the next try creates it again.
             Err(error) if error.errno == ENODEV && attempts_left > 0 => session.clear_cache(),
@@ -182,23 +181,23 @@ fn vlan_taken(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) ->
 }
 
 /// Turns EEXIST from creating an endpoint's link into an error that says which name or VLAN ID is taken.
-fn name_taken(session: &mut Session<'_>, owner: &Owner, spec: &LinkSpec, error: KernelError) -> Error {
-    let advice = format!("the container has an interface {} already; choose another CNI_IFNAME", owner.ifname);
+fn name_taken(session: &mut Session<'_>, attachment: &AttachmentId, spec: &LinkSpec, error: KernelError) -> Error {
+    let advice = format!("the container has an interface {} already; choose another CNI_IFNAME", attachment.ifname);
     match session.kernel.link(spec.netns, &LinkName::Name(spec.name.clone())) {
-        Ok(Some(link)) if spec.netns == Netns::Sandbox && OwnerTag::read(&link.alias) != Some(owner.tag()) => {
+        Ok(Some(link)) if spec.netns == Netns::Sandbox && OwnerTag::read(&link.alias) != Some(attachment.tag()) => {
             Error::internal(format!("failed to create {} {:?}: file exists", spec.kind.name(), spec.name))
                 .with_details(advice)
         }
         Ok(Some(_)) => Error::internal(format!(
             "container {} is already attached to network {} as {}: {error}",
-            owner.container, owner.network, owner.ifname
+            attachment.container, attachment.network, attachment.ifname
         ))
         .with_details("disconnect the container from this network first (call DEL)"),
         Ok(None) if matches!(spec.kind, LinkKind::Vlan { .. }) => vlan_taken(session, spec, error),
         // The name `spec.name` is free, so the conflict is at the other end of the veth pair, in the container.
         Ok(None) => Error::internal(format!(
             "container veth name ({:?}) peer provided ({:?}) already exists",
-            owner.ifname, spec.name
+            attachment.ifname, spec.name
         ))
         .with_details(advice),
         Err(_) => Error::from(error),

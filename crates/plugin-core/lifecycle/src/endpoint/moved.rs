@@ -2,9 +2,9 @@
 //! the container's network namespace (the *sandbox*), and DEL gives it back.
 //!
 //! While the link is lent, cnm overwrites its alias (`ip link set … alias`). cnm's alias stores the attachment that
-//! uses the link (its *owner*), and the settings that the link had on the host: name, group, up state and original
-//! alias. ADD sets cnm's alias before any other change, and DEL removes it last. So DEL and GC find the link even if a
-//! plugin was killed halfway, or if the kernel has moved the link back because the sandbox was deleted.
+//! uses the link, and the settings that the link had on the host: name, group, up state and original alias. ADD sets
+//! cnm's alias before any other change, and DEL removes it last. So DEL and GC find the link even if a plugin was
+//! killed halfway, or if the kernel has moved the link back because the sandbox was deleted.
 
 use std::collections::HashSet;
 
@@ -12,35 +12,39 @@ use cni_protocol::Error;
 use model::configuration::MAX_LINK_NAME;
 use model::errno::{EEXIST, ENODEV};
 use model::{
-    ALL_LINKS, Change, HostLock, HostSettings, Kernel, KernelError, Link, LinkName, LockMode, LockableKernel, Netns,
-    Owner, OwnerTag, network_group,
+    ALL_LINKS, AttachmentId, Change, HostLock, HostSettings, Kernel, KernelError, KernelNames, Link, LinkName,
+    LockMode, LockableKernel, Netns, OwnerTag, network_group,
 };
 
 use crate::errors::{Failures, after_cleanup, apply_all};
 
 /// Moves the host's link `device` into the sandbox. If that fails, the link's settings on the host are restored.
-pub(super) fn move_into_sandbox(kernel: &mut dyn LockableKernel, owner: &Owner, device: &str) -> Result<(), Error> {
+pub(super) fn move_into_sandbox(
+    kernel: &mut dyn LockableKernel,
+    attachment: &AttachmentId,
+    device: &str,
+) -> Result<(), Error> {
     // Hold the host-wide lock until the link is in the sandbox. For a moment before the move, the link is still on the
     // host but already has cnm's alias. Without the lock, another ADD could mistake it for a link that an earlier
     // container has left behind, and take it.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let kernel = lock.kernel();
-    if kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))?.is_some() {
+    if kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))?.is_some() {
         return Err(Error::internal(format!(
             "failed to move {device}: the container has an interface {} already",
-            owner.ifname
+            attachment.ifname
         ))
         .with_details("choose another CNI_IFNAME, or call DEL first"));
     }
     let link = find(kernel, device)?;
     let Link { name, group, up, alias, .. } = link;
-    let alias = HostSettings { name, group, up, alias }.to_alias(owner);
+    let alias = HostSettings { name, group, up, alias }.to_alias(attachment);
     let index = || LinkName::Index(link.index);
     // Set cnm's alias, and put the link into the link group by which cnm finds the network's endpoints.
-    let changes = [Change::Alias(index(), alias), Change::Group(index(), network_group(&owner.network))];
+    let changes = [Change::Alias(index(), alias), Change::Group(index(), network_group(&attachment.network))];
     let moved = apply_in_order(kernel, changes);
-    let moved = moved.and_then(|()| kernel.move_link(Netns::Host, link.index, &owner.ifname));
-    moved.map_err(|cause| after_cleanup(cause.into(), give_back_locked(kernel, owner)))
+    let moved = moved.and_then(|()| kernel.move_link(Netns::Host, link.index, &attachment.ifname));
+    moved.map_err(|cause| after_cleanup(cause.into(), give_back_locked(kernel, attachment)))
 }
 
 /// Looks up the host's link `device`. If the link still has cnm's alias from an earlier attachment, first restores the
@@ -74,24 +78,24 @@ fn find(kernel: &mut dyn Kernel, device: &str) -> Result<Link, Error> {
 /// Gives the endpoint's link back to the host, with its old name and settings.
 ///
 /// If another host link has taken the old name, the link stays in the sandbox, as with the reference plugin.
-pub(crate) fn give_back(kernel: &mut dyn LockableKernel, owner: &Owner, failures: &mut Failures) {
+pub(crate) fn give_back(kernel: &mut dyn LockableKernel, attachment: &AttachmentId, failures: &mut Failures) {
     match HostLock::take(kernel, LockMode::Exclusive) {
-        Ok(mut lock) => failures.add(give_back_locked(lock.kernel(), owner)),
+        Ok(mut lock) => failures.add(give_back_locked(lock.kernel(), attachment)),
         Err(error) => failures.add(Err(error)),
     }
 }
 
-/// Does the work of [`give_back`]: moves the link of the attachment `owner` back to the host, and restores its
+/// Does the work of [`give_back`]: moves the link of `attachment` back to the host, and restores its
 /// settings. The caller must hold the host-wide lock exclusively.
-fn give_back_locked(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
-    let tag = owner.tag();
+fn give_back_locked(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<(), Error> {
+    let tag = attachment.tag();
     if kernel.has_sandbox() {
         // Search all links of the sandbox for the link that cnm or the reference plugin has moved.
         for link in kernel.links(Netns::Sandbox, ALL_LINKS)? {
             // Read the name that the link had on the host. cnm and the reference plugin both save it in the alias.
             let name = match HostSettings::read(&link.alias) {
                 Some(settings) if OwnerTag::read(&link.alias).as_ref() == Some(&tag) => settings.name,
-                None if link.name == owner.ifname && is_from_reference_plugin(&link) => link.alias.clone(),
+                None if link.name == attachment.ifname && is_from_reference_plugin(&link) => link.alias.clone(),
                 _ => continue,
             };
             refuse_taken(kernel, &name)?;
@@ -118,9 +122,13 @@ fn is_from_reference_plugin(link: &Link) -> bool {
 /// does not restore the link's original name and settings. This function restores them.
 ///
 /// It skips the links of other networks, and the links of the attachments in `valid`.
-pub(crate) fn remove_invalid(kernel: &mut dyn LockableKernel, network: &str, valid: &[Owner]) -> Result<(), Error> {
+pub(crate) fn remove_invalid(
+    kernel: &mut dyn LockableKernel,
+    network: &str,
+    valid: &[AttachmentId],
+) -> Result<(), Error> {
     let network = OwnerTag::network_hash(network);
-    let valid: HashSet<OwnerTag> = valid.iter().map(Owner::tag).collect();
+    let valid: HashSet<OwnerTag> = valid.iter().map(AttachmentId::tag).collect();
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     restore_host_links(lock.kernel(), &|tag| tag.network == network && !valid.contains(tag))
 }

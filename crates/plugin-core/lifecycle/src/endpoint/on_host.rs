@@ -3,13 +3,12 @@
 //!
 //! Most functions share these parameters:
 //!
-//! - `owner` identifies the endpoint by network name, container id and interface name.
 //! - `spec` describes the host-side veth as ADD would create it.
 //! - `previous` is prevResult, the result of the endpoint's ADD.
 //!
-//! cnm recognises a host-side veth by its name (`spec.name`) and by a *tag* in its alias. Both are derived from `owner`
-//! by hashing. A container may also have been connected by the CNI reference plugins, before cnm replaced them. Its
-//! host-side veth then has a random name.
+//! cnm recognises a host-side veth by its name (`spec.name`) and by a *tag* in its alias. Both are derived from
+//! `attachment` by hashing. A container may also have been connected by the CNI reference plugins, before cnm replaced
+//! them. Its host-side veth then has a random name.
 //!
 //! The last DEL of a network also deletes what the endpoints share, such as the network's firewall rules. To make the
 //! endpoints easy to count, ADD puts all host-side veths of a network into one link group (`IFLA_GROUP`), whose number
@@ -20,8 +19,8 @@ use std::collections::HashSet;
 use cni_protocol::{AddResult, Error, Interface};
 use model::errno::ENODEV;
 use model::{
-    Change, Intent, Kernel, Link, LinkKind, LinkName, LinkSpec, LockableKernel, Netns, Network, Owner, OwnerTag,
-    PluginRules, compare_link, leaving_group, network_group,
+    AttachmentId, Change, Intent, Kernel, KernelNames, Link, LinkKind, LinkName, LinkSpec, LockableKernel, Netns,
+    Network, OwnerTag, PluginRules, compare_link, leaving_group, network_group,
 };
 
 use super::check_mac;
@@ -47,7 +46,7 @@ use crate::veth::host_end;
 /// if the caller can reconstruct them.
 pub(crate) fn delete(
     kernel: &mut dyn LockableKernel,
-    owner: &Owner,
+    attachment: &AttachmentId,
     network: &Network,
     link: Option<&Link>,
     known_intents: Option<&[Intent]>,
@@ -55,18 +54,18 @@ pub(crate) fn delete(
 ) {
     if let Some(link) = link {
         let index = || LinkName::Index(link.index);
-        let leave = Change::Group(index(), leaving_group(&owner.network));
+        let leave = Change::Group(index(), leaving_group(&attachment.network));
         let mut replies = kernel.apply(Netns::Host, &[leave, Change::DisablePort(index())]);
         // Ignore the result of disabling the port. It fails if the link has left the bridge, or if a daemon controls
         // the spanning tree. The link is deleted anyway.
         replies.truncate(1);
         failures.add_ignoring(&[ENODEV], replies);
     }
-    failures.add(kernel.firewall().remove(PluginRules::Driver, owner, known_intents));
+    failures.add(kernel.firewall().remove(PluginRules::Driver, attachment, known_intents));
     // Some networks keep their links and rules after the last endpoint is deleted. For example, an overlay with a
     // routing mesh (the option `ingress`) still forwards connections to the containers on other hosts.
     if !network.outlives_endpoints {
-        failures.add(delete_if_unused(kernel, &owner.network, network));
+        failures.add(delete_if_unused(kernel, &attachment.network, network));
     }
     if let Some(link) = link {
         failures.add(delete_links(kernel, &[link]));
@@ -79,7 +78,7 @@ pub(crate) fn delete(
 /// instead. Such a veth is found by its name in prevResult (`previous`), or as the peer of the container's interface.
 pub(crate) fn find(
     kernel: &mut dyn Kernel,
-    owner: &Owner,
+    attachment: &AttachmentId,
     spec: &LinkSpec,
     previous: Option<&AddResult>,
 ) -> Result<Option<Link>, Error> {
@@ -94,7 +93,7 @@ pub(crate) fn find(
         //
         // Try the name from prevResult before looking into the container's namespace, which may already be deleted.
         let link = kernel.link(Netns::Host, &LinkName::Name(listed.name.clone()))?;
-        if let Some(link) = link.filter(|link| OwnerTag::read(&link.alias) == Some(owner.tag())) {
+        if let Some(link) = link.filter(|link| OwnerTag::read(&link.alias) == Some(attachment.tag())) {
             return Ok(Some(link));
         }
     }
@@ -102,7 +101,7 @@ pub(crate) fn find(
     if !kernel.has_sandbox() || spec.kind != LinkKind::Veth {
         return Ok(None);
     }
-    let Some(sandbox_end) = kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))? else {
+    let Some(sandbox_end) = kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))? else {
         return Ok(None);
     };
     let Some(host_veth) = host_end(kernel, &sandbox_end)? else { return Ok(None) };
@@ -140,9 +139,9 @@ pub(crate) fn remove_invalid(
     name: &str,
     kind: &LinkKind,
     network: &Network,
-    valid: &[Owner],
+    valid: &[AttachmentId],
 ) -> Result<(), Error> {
-    let names: HashSet<String> = valid.iter().map(Owner::host_link).collect();
+    let names: HashSet<String> = valid.iter().map(AttachmentId::host_link).collect();
     let mut failures = Failures::default();
     // Search the network's link group, and also the group to which DEL moves a veth before deleting it. A DEL that was
     // killed halfway leaves its veth in that second group.
@@ -179,7 +178,7 @@ fn is_garbage(link: &Link, network: &str, valid_names: &HashSet<String>) -> bool
 /// `sandbox_end` is prevResult's entry for the container's interface, which has the expected MAC address.
 pub(crate) fn check(
     session: &mut Session<'_>,
-    owner: &Owner,
+    attachment: &AttachmentId,
     spec: &LinkSpec,
     previous: &AddResult,
     sandbox_end: Option<&Interface>,
@@ -195,7 +194,7 @@ pub(crate) fn check(
     if let Some(mtu) = spec.mtu.filter(|mtu| link.mtu != *mtu) {
         return Err(drift(format!("veth {name} on the host"), format!("has MTU {}, not {mtu}", link.mtu)));
     }
-    if OwnerTag::read(&link.alias).is_some_and(|tag| tag != owner.tag()) {
+    if OwnerTag::read(&link.alias).is_some_and(|tag| tag != attachment.tag()) {
         let difference = format!("belongs to another container or network: its alias is {:?}", link.alias);
         return Err(drift(format!("link {name} on the host"), difference));
     }
@@ -235,7 +234,7 @@ pub(crate) fn require_host_veth(
 /// If the link does not exist any more: it cannot be created without a new ADD.
 pub(crate) fn repair(
     session: &mut Session<'_>,
-    owner: &Owner,
+    attachment: &AttachmentId,
     spec: &LinkSpec,
     previous: &AddResult,
     alias: String,
@@ -247,7 +246,7 @@ pub(crate) fn repair(
         session.queue(Netns::Host, Change::Mtu(index(), mtu));
     }
     // Decide whether the veth's alias must be rewritten. The alias begins with a tag that identifies the endpoint.
-    let is_outdated = if OwnerTag::read(&link.alias) == Some(owner.tag()) {
+    let is_outdated = if OwnerTag::read(&link.alias) == Some(attachment.tag()) {
         // The tag is right. But the alias also lists the network's *foreign* links, and that list may have changed. A
         // link is foreign if the network uses it but cnm has not created it, such as an administrator's bridge.
         !OwnerTag::foreign_links(&link.alias).eq(OwnerTag::foreign_links(&alias))

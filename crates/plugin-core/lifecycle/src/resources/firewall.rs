@@ -10,7 +10,7 @@
 
 use cni_protocol::Error;
 use model::errno::{EADDRINUSE, EEXIST};
-use model::{HostLock, Intent, Kernel, KernelError, LinkName, LockMode, LockableKernel, Netns, Owner, Resource};
+use model::{AttachmentId, HostLock, Intent, Kernel, KernelError, LinkName, LockMode, LockableKernel, Netns, Resource};
 
 use crate::errors::{DRIFT, is_different};
 use crate::session::Session;
@@ -51,7 +51,11 @@ pub(crate) fn use_kernel_names(session: &mut Session<'_>, intents: &mut [Intent]
 /// - An existing rule conflicts with the new rules, for example by publishing the same host port.
 /// - The existing rules seem to have been restored from a saved ruleset (`nft -f`). Such a ruleset can contain the
 ///   rules of containers that were deleted after it was saved.
-pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
+pub(crate) fn install(
+    kernel: &mut dyn LockableKernel,
+    attachment: &AttachmentId,
+    intents: &[Intent],
+) -> Result<(), Error> {
     if intents.is_empty() {
         return Ok(());
     }
@@ -68,13 +72,13 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
         }
     }
 
-    match install_under_lock(kernel, owner, &without_waiting) {
+    match install_under_lock(kernel, attachment, &without_waiting) {
         Err(error) if matches!(error.errno, EEXIST | EADDRINUSE) => {
             // Ignore a failure to delete stale rules: another container's rules must not make this call fail.
             // `cnm repair` reports such failures.
             let _ = stale_rules::delete(kernel, DeleteUnproven::InAllNetworks);
             // Retry even if no rule was stale: a concurrent call may have deleted the conflicting rule.
-            install_under_lock(kernel, owner, intents)?;
+            install_under_lock(kernel, attachment, intents)?;
         }
         Ok(()) if kernel.firewall().has_found_restored_rules() => {
             // A restored ruleset may contain stale rules. Ignore a failure to delete them, because this container's
@@ -90,8 +94,12 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
 
 /// Fails if [`install`] would fail because of conflicting rules. Ignores the rules of containers and networks that are
 /// gone, because `install` would delete them. Changes nothing.
-pub(crate) fn refuse_conflicts(kernel: &mut dyn Kernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
-    let conflicts = kernel.firewall().find_conflicts(owner, intents)?;
+pub(crate) fn refuse_conflicts(
+    kernel: &mut dyn Kernel,
+    attachment: &AttachmentId,
+    intents: &[Intent],
+) -> Result<(), Error> {
+    let conflicts = kernel.firewall().find_conflicts(attachment, intents)?;
     if conflicts.is_empty() {
         return Ok(());
     }
@@ -107,25 +115,37 @@ pub(crate) fn refuse_conflicts(kernel: &mut dyn Kernel, owner: &Owner, intents: 
 ///
 /// The endpoints of a network share some rules. Without the lock, this call could find such a rule and rely on it, just
 /// before a concurrent DEL of the network's last endpoint deletes the rule.
-fn install_under_lock(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
+fn install_under_lock(
+    kernel: &mut dyn LockableKernel,
+    attachment: &AttachmentId,
+    intents: &[Intent],
+) -> Result<(), KernelError> {
     let mode = if kernel.firewall().needs_exclusive_lock(intents) { LockMode::Exclusive } else { LockMode::Shared };
-    HostLock::take(kernel, mode)?.kernel().firewall().install(owner, intents)
+    HostLock::take(kernel, mode)?.kernel().firewall().install(attachment, intents)
 }
 
 /// Compares an endpoint's wanted firewall rules (`intents`) with the installed rules, and fails with the first
 /// difference.
-pub(crate) fn check(kernel: &mut dyn Kernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
+pub(crate) fn check(kernel: &mut dyn Kernel, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), Error> {
     if intents.is_empty() {
         return Ok(());
     }
-    let differences = kernel.firewall().compare(owner, intents)?;
+    let differences = kernel.firewall().compare(attachment, intents)?;
     differences.into_iter().next().map_or(Ok(()), |difference| Err(Error::new(DRIFT, difference)))
 }
 
 /// Installs an endpoint's firewall rules again if any is missing, different or outdated.
-pub(crate) fn repair(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
+pub(crate) fn repair(
+    kernel: &mut dyn LockableKernel,
+    attachment: &AttachmentId,
+    intents: &[Intent],
+) -> Result<(), Error> {
     // COMPAT(0.1.0-beta): a network that a release before 0.1.0 has set up lacks some of the current rules. `check`
     // tolerates that, but a repair must add the missing rules. So ask the firewall whether the network is that old.
-    let is_outdated = !intents.is_empty() && kernel.firewall().has_outdated_rules(&owner.network)?;
-    if is_outdated || is_different(check(kernel, owner, intents))? { install(kernel, owner, intents) } else { Ok(()) }
+    let is_outdated = !intents.is_empty() && kernel.firewall().has_outdated_rules(&attachment.network)?;
+    if is_outdated || is_different(check(kernel, attachment, intents))? {
+        install(kernel, attachment, intents)
+    } else {
+        Ok(())
+    }
 }

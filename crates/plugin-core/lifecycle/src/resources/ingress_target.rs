@@ -14,7 +14,7 @@
 //! See `docs/design/ingress.md`.
 
 use cni_protocol::Error;
-use model::{IngressTarget, Kernel, Owner};
+use model::{AttachmentId, IngressTarget, Kernel};
 
 use crate::errors::missing;
 use crate::session::Session;
@@ -31,11 +31,11 @@ pub(super) fn check(session: &mut Session<'_>, target: &IngressTarget) -> Result
 }
 
 /// Deletes the DNAT rules with which the container accepts the routing mesh's connections on the interface
-/// `owner.ifname`. The kernel does not delete these rules when the interface is deleted.
-pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
+/// `attachment.ifname`. The kernel does not delete these rules when the interface is deleted.
+pub(crate) fn delete(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<(), Error> {
     if kernel.has_sandbox() {
         // An empty list of addresses deletes the rules.
-        kernel.set_ingress_target(&IngressTarget { link: owner.ifname.clone(), addresses: Vec::new() })?;
+        kernel.set_ingress_target(&IngressTarget { link: attachment.ifname.clone(), addresses: Vec::new() })?;
     }
     Ok(())
 }

@@ -8,8 +8,8 @@
 use cni_protocol::{Code, Error};
 use model::errno::{EEXIST, EOPNOTSUPP};
 use model::{
-    Change, KernelError, Link, LinkKind, LinkLifetime, LinkName, LinkSpec, Mac, Netns, Owner, OwnerTag, SharedResource,
-    compare_link, is_shared_group, shared_group,
+    Change, KernelError, Link, LinkKind, LinkLifetime, LinkName, LinkSpec, Mac, Netns, OwnerTag, SharedResource,
+    compare_link, is_network_alias, is_shared_group, network_alias, shared_group,
 };
 
 use super::link_errors::{self, other_network};
@@ -154,7 +154,7 @@ fn set_notify_sysctls(session: &mut Session<'_>, keys: &[String], value: &str) {
 /// The alias needs its own netlink request, because the kernel ignores an alias in the request that creates a link.
 pub(super) fn set_alias(session: &mut Session<'_>, network: &str, link: &Link) -> Result<(), Error> {
     if link.alias.is_empty() && link.group == shared_group(network) {
-        session.apply(Netns::Host, Change::Alias(LinkName::Index(link.index), Owner::network_alias(network)))?;
+        session.apply(Netns::Host, Change::Alias(LinkName::Index(link.index), network_alias(network)))?;
     }
     Ok(())
 }
@@ -253,7 +253,7 @@ pub(super) fn repair(
 pub(super) fn is_created_by_cnm(link: &Link) -> bool {
     // cnm sets the link group when it creates the link, but the alias only afterwards. So the alias is missing if ADD
     // was killed in between.
-    Owner::is_network_alias(&link.alias) || (link.alias.is_empty() && is_shared_group(link.group))
+    is_network_alias(&link.alias) || (link.alias.is_empty() && is_shared_group(link.group))
 }
 
 /// Returns the names of the network's *foreign* links, which another program has created, such as an administrator's

@@ -13,8 +13,8 @@
 use cni_protocol::{Code, Error};
 use model::errno::{EBUSY, EINVAL};
 use model::{
-    ALL_LINKS, KernelError, Link, LinkInOtherNetns, LinkKind, LinkName, LinkSpec, MacvlanMode, Netns, Owner, OwnerTag,
-    Parent, SearchResult, Vxlan, is_shared_group, shared_group,
+    ALL_LINKS, KernelError, Link, LinkInOtherNetns, LinkKind, LinkName, LinkSpec, MacvlanMode, Netns, OwnerTag, Parent,
+    SearchResult, Vxlan, is_network_alias, is_shared_group, network_alias, shared_group,
 };
 
 use crate::errors::NO_VLAN_FILTERING;
@@ -86,9 +86,9 @@ fn vni_taken(session: &mut Session<'_>, wanted: &Vxlan, network: &str, error: Ke
     };
     let links = session.kernel.links(Netns::Host, ALL_LINKS).unwrap_or_default();
     let Some(device) = links.iter().find(has_vni) else { return Error::from(error) };
-    let owner = other_network(device, network).map(|owner| format!(" of {owner}")).unwrap_or_default();
+    let of_network = other_network(device, network).map(|other| format!(" of {other}")).unwrap_or_default();
     let Vxlan { vni, port, .. } = wanted;
-    Error::config(format!("vni: VNI {vni} on UDP port {port} is taken by the device {}{owner}", device.name))
+    Error::config(format!("vni: VNI {vni} on UDP port {port} is taken by the device {}{of_network}", device.name))
         .with_details("give each network a VNI of its own, or remove that device")
 }
 
@@ -249,6 +249,6 @@ pub(super) fn other_network(link: &Link, network: &str) -> Option<String> {
     if link.alias.is_empty() && is_shared_group(link.group) && link.group != shared_group(network) {
         return Some("another network".into());
     }
-    let other = Owner::is_network_alias(&link.alias) && link.alias != Owner::network_alias(network);
+    let other = is_network_alias(&link.alias) && link.alias != network_alias(network);
     other.then(|| format!("another network (the link's alias is {:?})", link.alias))
 }

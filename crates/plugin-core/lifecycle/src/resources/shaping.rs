@@ -18,8 +18,9 @@ mod ifb;
 use cni_protocol::{AddResult, Error, Interface};
 use model::errno::{EEXIST, EINVAL, ENODEV, ENOENT};
 use model::{
-    Change, Classification, HtbClass, Kernel, KernelError, LIMITED_CLASS, LimitedTraffic, Link, LinkKind, LinkName,
-    Netns, Owner, PacketAddress, QdiscChange, RateLimit, Shaping, SubnetFilter, UNLIMITED_CLASS, UNLIMITED_RATE,
+    AttachmentId, Change, Classification, HtbClass, Kernel, KernelError, KernelNames, LIMITED_CLASS, LimitedTraffic,
+    Link, LinkKind, LinkName, Netns, PacketAddress, QdiscChange, RateLimit, Shaping, SubnetFilter, UNLIMITED_CLASS,
+    UNLIMITED_RATE,
 };
 
 use crate::errors::{Failures, apply_all};
@@ -39,14 +40,14 @@ pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), 
     session.flush()?;
     let kernel = &mut *session.kernel;
     if shaping.is_unlimited() {
-        let Some(host_veth) = find_host_veth_index(kernel, &shaping.owner)? else { return Ok(()) };
+        let Some(host_veth) = find_host_veth_index(kernel, &shaping.attachment)? else { return Ok(()) };
         return earlier::delete_omitted_limits(kernel, shaping, host_veth);
     }
 
     let host_veth = find_host_veth(kernel, shaping)?;
     earlier::delete_omitted_limits(kernel, shaping, host_veth.index)?;
     let ifb = match shaping.egress {
-        Some(_) => Some(ifb::create(kernel, &shaping.owner, host_veth.mtu)?),
+        Some(_) => Some(ifb::create(kernel, &shaping.attachment, host_veth.mtu)?),
         None => None,
     };
     let changes = plan_changes(shaping, host_veth.index, ifb.as_ref());
@@ -64,13 +65,17 @@ pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), 
 ///
 /// The plugin `bandwidth` always reports the usual name, a hash of the network name and the container id. But if a
 /// container has two interfaces in one network, the second ifb device gets a different name
-/// ([`Owner::second_ifb_name`]).
-pub(crate) fn correct_ifb_name(kernel: &mut dyn Kernel, result: &mut AddResult, owner: &Owner) -> Result<(), Error> {
-    let usual = owner.ifb_name();
+/// ([`KernelNames::second_ifb_name`]).
+pub(crate) fn correct_ifb_name(
+    kernel: &mut dyn Kernel,
+    result: &mut AddResult,
+    attachment: &AttachmentId,
+) -> Result<(), Error> {
+    let usual = attachment.ifb_name();
     let is_ifb = |link: &&mut Interface| link.sandbox.is_empty() && link.name == usual;
     // Search from the end: earlier entries with this name come from earlier plugins of the chain.
     if let Some(link) = result.interfaces.iter_mut().rev().find(is_ifb)
-        && let Some(ifb) = ifb::find(kernel, owner)?
+        && let Some(ifb) = ifb::find(kernel, attachment)?
     {
         link.name = ifb.name;
     }
@@ -99,7 +104,7 @@ fn plan_changes(shaping: &Shaping, host_veth: u32, ifb: Option<&Ifb>) -> Vec<Cha
     if let (Some(limit), Some(ifb)) = (shaping.egress, ifb) {
         // Store in the ifb device's alias (`ip link set … alias`) which container interface the device belongs to.
         // `&[]` leaves the container's IP addresses out of the alias.
-        let alias = shaping.owner.alias(&[]);
+        let alias = shaping.attachment.alias(&[]);
         changes.push(Change::Alias(LinkName::Index(ifb.index), alias));
         changes.extend(
             limiting_qdisc(limit, &shaping.limited, PacketAddress::Destination).into_iter().map(on_link(ifb.index)),
@@ -141,7 +146,7 @@ fn limiting_qdisc(limit: RateLimit, limited: &LimitedTraffic, address: PacketAdd
 
 /// Finds the host's end of the veth pair. The error messages match the reference plugin's.
 fn find_host_veth(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<Link, Error> {
-    let ifname = &shaping.owner.ifname;
+    let ifname = &shaping.attachment.ifname;
     if shaping.ports.is_empty() {
         return Err(Error::config("no interfaces provided").with_details(
             "prevResult.interfaces has no host interface; put `bandwidth` after a plugin that creates a veth \
@@ -176,10 +181,10 @@ fn delete_all(kernel: &mut dyn Kernel, changes: &[Change]) -> Result<(), Error> 
 
 /// Deletes an attachment's rate limits: first the qdiscs at the host's end of the veth pair, if that can be found, then
 /// the ifb device.
-pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
+pub(crate) fn delete(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<(), Error> {
     let mut failures = Failures::default();
-    let ifb = failures.or_default(ifb::find(kernel, owner));
-    if let Some(host_veth) = failures.or_default(find_host_veth_index(kernel, owner)) {
+    let ifb = failures.or_default(ifb::find(kernel, attachment));
+    if let Some(host_veth) = failures.or_default(find_host_veth_index(kernel, attachment)) {
         let mut changes = vec![QdiscChange::DeleteTbf, QdiscChange::DeleteHtb];
         // ADD creates the ingress qdisc only together with an ifb device. Without that device, any ingress qdisc
         // belongs to another program and must stay.
@@ -201,14 +206,14 @@ pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error
 
 /// Returns the index of the host's end of the veth pair. First tries the name that cnm gives to that link. If there is
 /// no such link, looks for the peer of the container's interface.
-fn find_host_veth_index(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<u32>, Error> {
-    if let Some(host_veth) = kernel.link(Netns::Host, &LinkName::Name(owner.host_link()))? {
+fn find_host_veth_index(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<Option<u32>, Error> {
+    if let Some(host_veth) = kernel.link(Netns::Host, &LinkName::Name(attachment.host_link()))? {
         return Ok(Some(host_veth.index));
     }
     if !kernel.has_sandbox() {
         return Ok(None);
     }
-    let Some(sandbox_end) = kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))? else {
+    let Some(sandbox_end) = kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))? else {
         return Ok(None);
     };
     Ok(host_end(kernel, &sandbox_end)?.map(|host_veth| host_veth.index))

@@ -10,14 +10,17 @@ use std::fmt::Display;
 
 use cni_protocol::{Code, Error};
 use model::errno::ENOENT;
-use model::{Attributes, Kernel, KernelError, Link, LinkName, Netns, Owner, OwnerTag, SavedAttributes, Tuning};
+use model::{
+    AttachmentId, Attributes, Kernel, KernelError, KernelNames, Link, LinkName, Netns, OwnerTag, SavedAttributes,
+    Tuning,
+};
 
 use crate::errors::{DRIFT, Failures};
 use crate::session::Session;
 
-/// Looks up the link that `tuning` changes: the container's interface in the attachment `owner`.
-fn find_link(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<Link>, KernelError> {
-    kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))
+/// Looks up the link that `tuning` changes: the attachment's interface.
+fn find_link(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<Option<Link>, KernelError> {
+    kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))
 }
 
 /// Sets the sysctls, saves the settings of the link, then changes the link.
@@ -36,9 +39,9 @@ pub(super) fn apply(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
     if tuning.attributes.is_empty() {
         return Ok(());
     }
-    let owner = &tuning.owner;
-    let link = find_link(kernel, owner)?.ok_or_else(|| {
-        Error::config(format!("Cannot find container link {}", owner.ifname))
+    let attachment = &tuning.attachment;
+    let link = find_link(kernel, attachment)?.ok_or_else(|| {
+        Error::config(format!("Cannot find container link {}", attachment.ifname))
             .with_details("in `plugins`, put `tuning` after the plugin that creates the interface")
     })?;
     save(kernel, tuning, &link)?;
@@ -50,13 +53,13 @@ pub(super) fn apply(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
 /// an earlier ADD has written to the attachment's state file stay as they are.
 fn save(kernel: &mut dyn Kernel, tuning: &Tuning, link: &Link) -> Result<(), Error> {
     let directory = &tuning.directory;
-    let name = SavedAttributes::file_name(&tuning.owner);
+    let name = SavedAttributes::file_name(&tuning.attachment);
     let text = kernel.state_files().read(directory, &name)?;
     // A file that cannot be parsed is replaced.
     let saved = text.as_deref().and_then(|text| SavedAttributes::parse(text).ok()).unwrap_or_default();
     // For each configured setting that has no saved value yet, save the link's current value.
     let attributes = saved.attributes.or(&tuning.attributes.current_values(link));
-    let new = SavedAttributes { tag: Some(tuning.owner.tag()), attributes }.to_json();
+    let new = SavedAttributes { tag: Some(tuning.attachment.tag()), attributes }.to_json();
     if text.as_deref() == Some(new.as_str()) {
         return Ok(());
     }
@@ -68,23 +71,23 @@ fn save(kernel: &mut dyn Kernel, tuning: &Tuning, link: &Link) -> Result<(), Err
 ///
 /// Like the reference plugin, this function never returns an error, because an error would make the runtime skip the
 /// DEL of the remaining plugins.
-pub(crate) fn restore(kernel: &mut dyn Kernel, owner: &Owner, directory: &str) {
-    let name = SavedAttributes::file_name(owner);
+pub(crate) fn restore(kernel: &mut dyn Kernel, attachment: &AttachmentId, directory: &str) {
+    let name = SavedAttributes::file_name(attachment);
     let Ok(Some(text)) = kernel.state_files().read(directory, &name) else { return };
     let saved = SavedAttributes::parse(&text).unwrap_or_default().attributes;
     // Delete the state file once the link is restored, or if the container's network namespace is gone.
-    if !kernel.has_sandbox() || restore_link(kernel, owner, &saved) {
+    if !kernel.has_sandbox() || restore_link(kernel, attachment, &saved) {
         let _ = kernel.state_files().remove(directory, &name);
     }
 }
 
 /// Restores the saved settings of the link. Returns `true` on success, or if the link does not exist any more.
-fn restore_link(kernel: &mut dyn Kernel, owner: &Owner, saved: &Attributes) -> bool {
-    match find_link(kernel, owner) {
+fn restore_link(kernel: &mut dyn Kernel, attachment: &AttachmentId, saved: &Attributes) -> bool {
+    match find_link(kernel, attachment) {
         Ok(Some(link)) => {
             let answers = kernel.apply(Netns::Sandbox, &saved.changes(&link));
             // If a change has failed, check whether the link was deleted in the meantime. That counts as success.
-            answers.iter().all(Result::is_ok) || matches!(find_link(kernel, owner), Ok(None))
+            answers.iter().all(Result::is_ok) || matches!(find_link(kernel, attachment), Ok(None))
         }
         Ok(None) => true,
         Err(_) => false,
@@ -99,7 +102,7 @@ pub(crate) fn remove_invalid(
     kernel: &mut dyn Kernel,
     network: &str,
     directory: &str,
-    valid: &[Owner],
+    valid: &[AttachmentId],
 ) -> Result<(), Error> {
     let keep: HashSet<String> = valid.iter().map(SavedAttributes::file_name).collect();
     let network = OwnerTag::network_hash(network);
@@ -133,9 +136,9 @@ pub(super) fn check(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
             return differs(format!("configured value of /proc/sys/{key}"), wanted, &actual);
         }
     }
-    let owner = &tuning.owner;
-    let name = &owner.ifname;
-    let link = find_link(kernel, owner)?.ok_or_else(|| {
+    let attachment = &tuning.attachment;
+    let name = &attachment.ifname;
+    let link = find_link(kernel, attachment)?.ok_or_else(|| {
         Error::new(DRIFT, format!("Cannot find container link {name}"))
             .with_details("the container's interface was deleted or renamed; restart the container")
     })?;

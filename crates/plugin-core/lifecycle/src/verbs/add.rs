@@ -1,8 +1,8 @@
 //! ADD: creates the network and the endpoint's link, gets addresses from IPAM, and configures the endpoint.
 //!
-//! An *endpoint* is a container's interface in one network. The parameter `owner` identifies it. The *driver*, such as
-//! `bridge`, changes nothing itself. It only describes kernel objects (*resources*) and firewall rules (*intents*), and
-//! this module creates them. The driver describes them in three parts:
+//! An *endpoint* is a container's interface in one network. The *driver*, such as `bridge`, changes nothing itself. It
+//! only describes kernel objects (*resources*) and firewall rules (*intents*), and this module creates them. The driver
+//! describes them in three parts:
 //!
 //! - `Driver::network`: what all endpoints share, such as the bridge.
 //! - `Driver::endpoint`: the endpoint's link, and the resources that do not depend on its IP addresses.
@@ -10,7 +10,9 @@
 
 use cni_protocol::{AddResult, Error, Request};
 use model::interface::has_family;
-use model::{Change, Driver, Endpoint, Family, LinkName, LockableKernel, Netns, Network, Owner, Sysctl};
+use model::{
+    AttachmentId, Change, Driver, Endpoint, Family, KernelNames, LinkName, LockableKernel, Netns, Network, Sysctl,
+};
 
 use super::{del, report};
 use crate::errors::after_cleanup;
@@ -20,23 +22,28 @@ use crate::session::{CallState, Session};
 use crate::{Ipam, Verbs, endpoint};
 
 impl<D: Driver> Verbs<'_, D> {
-    /// Attaches the endpoint `owner` to the driver's network. `sandbox` is `CNI_NETNS`.
+    /// Attaches `attachment` to the driver's network. `sandbox` is `CNI_NETNS`.
     ///
     /// # Errors
     /// A failed ADD is rolled back. If the rollback fails, too, the error's details say what could not be removed.
-    pub fn add(&self, kernel: &mut dyn LockableKernel, owner: &Owner, sandbox: &str) -> Result<AddResult, Error> {
+    pub fn add(
+        &self,
+        kernel: &mut dyn LockableKernel,
+        attachment: &AttachmentId,
+        sandbox: &str,
+    ) -> Result<AddResult, Error> {
         let Self { driver, ipam, request, .. } = *self;
-        let endpoint = driver.endpoint(owner, kernel.random_mac());
+        let endpoint = driver.endpoint(attachment, kernel.random_mac());
         let network = driver.network();
         // `state` holds a cache of links and a queue of netlink changes for this ADD. The steps below access the kernel
         // through a `Session`, which borrows `state` and `kernel`.
         let mut state = CallState::default();
 
-        let link = endpoint::create(kernel, &mut state, &network, owner, endpoint.link.as_ref())?;
+        let link = endpoint::create(kernel, &mut state, &network, attachment, endpoint.link.as_ref())?;
 
-        let pending = PendingAdd { driver, network: &network, endpoint: &endpoint, owner, sandbox, link, request };
+        let pending = PendingAdd { driver, network: &network, endpoint: &endpoint, attachment, sandbox, link, request };
         let outcome = pending.configure(kernel, &mut state, ipam);
-        outcome.map_err(|cause| after_cleanup(cause, del::undo(driver, kernel, ipam, owner, link)))
+        outcome.map_err(|cause| after_cleanup(cause, del::undo(driver, kernel, ipam, attachment, link)))
     }
 }
 
@@ -45,7 +52,7 @@ struct PendingAdd<'a, D> {
     driver: &'a D,
     network: &'a Network,
     endpoint: &'a Endpoint,
-    owner: &'a Owner,
+    attachment: &'a AttachmentId,
     sandbox: &'a str,
     /// Index of the endpoint's link on the host. `None` if the endpoint has no link on the host.
     link: Option<u32>,
@@ -60,7 +67,7 @@ impl<D: Driver> PendingAdd<'_, D> {
         state: &mut CallState,
         ipam: Option<&dyn Ipam>,
     ) -> Result<AddResult, Error> {
-        let Self { driver, network, endpoint, owner, sandbox, .. } = *self;
+        let Self { driver, network, endpoint, attachment, sandbox, .. } = *self;
         let mut session = Session::new(kernel, state);
         if let Some(spec) = &endpoint.link {
             session.write_initial_sysctls(spec)?;
@@ -74,7 +81,7 @@ impl<D: Driver> PendingAdd<'_, D> {
         let dhcp_dns = ipam.is_some_and(Ipam::is_dhcp).then(|| ipam_result.dns.clone());
         // Ask the driver for everything that depends on the assigned IP addresses: the gateway, routes, firewall rules,
         // and the result of ADD.
-        let mut join = driver.join(owner, sandbox, ipam_result)?;
+        let mut join = driver.join(attachment, sandbox, ipam_result)?;
         // Most drivers leave an IPAM plugin's DNS settings out of the result, as the reference plugins do. Make an
         // exception for DHCP: report the DHCP server's DNS settings, unless the CNI request has its own.
         if let Some(dns) = dhcp_dns
@@ -91,15 +98,15 @@ impl<D: Driver> PendingAdd<'_, D> {
             // an administrator's bridge. If a foreign link is deleted later, the alias tells `cnm repair` not to
             // recreate it. The argument `""` is the current alias, which is still empty.
             let foreign = resources::link::foreign_links(&mut session, &network.resources, "")?;
-            let alias = owner.full_alias(&addresses, join.name.as_deref(), &foreign);
+            let alias = attachment.full_alias(&addresses, join.name.as_deref(), &foreign);
             session.queue(Netns::Host, Change::Alias(LinkName::Index(link), alias));
         }
         // The driver may have derived a new MAC address from the IP address. In that case, ask the driver for the
         // endpoint's resources again, because the firewall rule for `macspoofchk` must contain the new MAC address.
         let link_resources = match join.mac {
             Some(mac) => {
-                session.set_mac(&owner.ifname, mac)?;
-                driver.endpoint(owner, mac).resources
+                session.set_mac(&attachment.ifname, mac)?;
+                driver.endpoint(attachment, mac).resources
             }
             None => endpoint.resources.clone(),
         };
@@ -108,12 +115,12 @@ impl<D: Driver> PendingAdd<'_, D> {
         let mut intents = firewall::intents(link_resources.iter().chain(&join.endpoint));
         // The configuration may name an interface by an altname, but firewall rules match only the primary name.
         firewall::use_kernel_names(&mut session, &mut intents)?;
-        firewall::install(kernel, owner, &intents)?;
+        firewall::install(kernel, attachment, &intents)?;
 
         // A `Session` borrows `kernel` exclusively, so the first session had to end before `firewall::install` could
         // use `kernel`. Open a second session with the same `state`.
         let mut session = Session::new(kernel, state);
-        resources::ensure_all(&mut session, &owner.network, network.lifetime, &join.network)?;
+        resources::ensure_all(&mut session, &attachment.network, network.lifetime, &join.network)?;
         // The container may already have another network's default route, so choose metrics that do not collide.
         route::set_default_metrics(&mut session, self.request, &mut join.endpoint)?;
         resources::create_all(&mut session, &join.endpoint)?;

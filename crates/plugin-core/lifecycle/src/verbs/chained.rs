@@ -1,8 +1,7 @@
 //! ADD, DEL, CHECK, REPAIR and GC for chained plugins such as `portmap`, which add something to the container interface
 //! that an earlier plugin has created.
 //!
-//! REPAIR is cnm's own addition to the CNI commands. In all functions, `owner` identifies the container's interface in
-//! the network (the *attachment*).
+//! REPAIR is cnm's own addition to the CNI commands.
 //!
 //! A chained plugin changes nothing itself. Its method `adjust` returns an `Adjustment`, which lists the kernel objects
 //! (*resources*) that the plugin needs. The field `endpoint` lists the objects of one attachment, and the field
@@ -12,12 +11,12 @@
 use std::cell::RefCell;
 use std::net::IpAddr;
 
-use cni_protocol::{AddResult, Attachment, Error};
+use cni_protocol::{AddResult, Error};
 use model::{
-    Adjustment, Backend, Chained, Cleanup, Hairpin, Intent, Kernel, LinkLifetime, LockableKernel, Owner, Resource,
+    Adjustment, AttachmentId, Backend, Chained, Cleanup, Hairpin, Intent, Kernel, LinkLifetime, LockableKernel,
+    Resource,
 };
 
-use super::gc::owners_of;
 use crate::Scope;
 use crate::endpoint::on_host;
 use crate::errors::{Failures, after_cleanup};
@@ -26,28 +25,29 @@ use crate::resources::{self, firewall, ingress_target, shaping, tuning};
 use crate::session::{CallState, Session};
 
 /// ADD: creates the kernel objects and firewall rules that a chained plugin needs for the container interface that
-/// `owner` identifies. `previous` is prevResult, the result of the earlier plugins in the chain.
+/// `attachment` identifies. `previous` is prevResult, the result of the earlier plugins in the chain.
 ///
 /// # Errors
 /// A failed ADD is rolled back. If the rollback fails, too, the error's details say what could not be removed.
 pub fn add_chained<C: Chained>(
     plugin: &C,
     kernel: &mut dyn LockableKernel,
-    owner: &Owner,
+    attachment: &AttachmentId,
     previous: AddResult,
 ) -> Result<AddResult, Error> {
     let host: &mut dyn Kernel = kernel;
-    let adjustment = plugin.adjust(owner, previous, &RefCell::new(host))?;
+    let adjustment = plugin.adjust(attachment, previous, &RefCell::new(host))?;
     let intents = firewall::intents(&adjustment.endpoint);
 
-    let outcome = apply(kernel, owner, adjustment, &intents);
-    outcome.map_err(|cause| after_cleanup(cause, delete(&plugin.cleanups(owner), kernel, owner, &intents, &[])))
+    let outcome = apply(kernel, attachment, adjustment, &intents);
+    outcome
+        .map_err(|cause| after_cleanup(cause, delete(&plugin.cleanups(attachment), kernel, attachment, &intents, &[])))
 }
 
 /// Creates the kernel objects in `adjustment` and the firewall rules in `intents`. Returns the plugin's CNI result.
 fn apply(
     kernel: &mut dyn LockableKernel,
-    owner: &Owner,
+    attachment: &AttachmentId,
     adjustment: Adjustment,
     intents: &[Intent],
 ) -> Result<AddResult, Error> {
@@ -56,21 +56,21 @@ fn apply(
     // `state` caches the links that this call looks up. Each step borrows `kernel` and `state` through a `Session` of
     // its own, because `firewall::install` needs `kernel` between the steps.
     resources::create_all(&mut Session::new(kernel, &mut state), &endpoint)?;
-    firewall::install(kernel, owner, intents)?;
+    firewall::install(kernel, attachment, intents)?;
     // The objects that the network's attachments share come last. They include sysctls such as `route_localnet`, which
     // would expose the host if they were set before the firewall rules exist.
-    resources::ensure_all(&mut Session::new(kernel, &mut state), &owner.network, LinkLifetime::UntilGc, &network)?;
+    resources::ensure_all(&mut Session::new(kernel, &mut state), &attachment.network, LinkLifetime::UntilGc, &network)?;
 
     if endpoint.iter().any(|resource| matches!(resource, Resource::Shaping(_))) {
         // Correct the name of the ifb device in `result`. The plugin `bandwidth` always reports a name that is derived
         // from the network and the container id. That name is wrong for a container's second interface in the same
         // network, whose ifb device needs a different name.
-        shaping::correct_ifb_name(kernel, &mut result, owner)?;
+        shaping::correct_ifb_name(kernel, &mut result, attachment)?;
     }
     Ok(result)
 }
 
-/// DEL: removes what a chained plugin has created for the container interface that `owner` identifies.
+/// DEL: removes what a chained plugin has created for the container interface that `attachment` identifies.
 ///
 /// `previous` is prevResult, if the runtime has passed it. Rules that the reference plugins have created can be found
 /// only by the addresses in prevResult.
@@ -80,24 +80,24 @@ fn apply(
 pub fn del_chained<C: Chained>(
     plugin: &C,
     kernel: &mut dyn LockableKernel,
-    owner: &Owner,
+    attachment: &AttachmentId,
     previous: Option<AddResult>,
 ) -> Result<(), Error> {
     let host: &mut dyn Kernel = kernel;
     let addresses: Vec<IpAddr> = previous.iter().flat_map(|result| &result.ips).map(|ip| ip.address.addr()).collect();
 
     // Treat a prevResult that the plugin rejects like a missing prevResult: DEL must not fail because of it.
-    let adjustment = previous.and_then(|previous| plugin.adjust(owner, previous, &RefCell::new(host)).ok());
+    let adjustment = previous.and_then(|previous| plugin.adjust(attachment, previous, &RefCell::new(host)).ok());
     let intents = adjustment.map(|adjustment| firewall::intents(&adjustment.endpoint)).unwrap_or_default();
-    delete(&plugin.cleanups(owner), kernel, owner, &intents, &addresses)
+    delete(&plugin.cleanups(attachment), kernel, attachment, &intents, &addresses)
 }
 
 /// Removes the objects that chained plugins have created for an attachment. Does not need the plugins' configurations.
 ///
 /// # Errors
 /// Tries every step, and reports all failures in one error.
-pub fn clean_up(cleanups: &[Cleanup], kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
-    delete(cleanups, kernel, owner, &[], &[])
+pub fn clean_up(cleanups: &[Cleanup], kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<(), Error> {
+    delete(cleanups, kernel, attachment, &[], &[])
 }
 
 /// Removes an attachment's objects of the kinds that `cleanups` lists.
@@ -108,25 +108,25 @@ pub fn clean_up(cleanups: &[Cleanup], kernel: &mut dyn Kernel, owner: &Owner) ->
 fn delete(
     cleanups: &[Cleanup],
     kernel: &mut dyn Kernel,
-    owner: &Owner,
+    attachment: &AttachmentId,
     intents: &[Intent],
     addresses: &[IpAddr],
 ) -> Result<(), Error> {
     let mut failures = Failures::default();
     for cleanup in cleanups {
         match cleanup {
-            Cleanup::Firewall(plugin) => failures.add(kernel.firewall().remove(*plugin, owner, Some(intents))),
+            Cleanup::Firewall(plugin) => failures.add(kernel.firewall().remove(*plugin, attachment, Some(intents))),
             Cleanup::Tuning(directory) => {
-                tuning::restore(kernel, owner, directory);
+                tuning::restore(kernel, attachment, directory);
                 // Delete the attachment's `unreachable` routes in the sandbox. Ignore errors, because after a failed
                 // DEL the runtime would skip the DEL of the remaining plugins.
-                let _ = unreachable::delete_in_sandbox(kernel, owner);
+                let _ = unreachable::delete_in_sandbox(kernel, attachment);
             }
-            Cleanup::Shaping => failures.add(shaping::delete(kernel, owner)),
-            Cleanup::Dns => failures.add(kernel.dns_server().and_then(|dns| dns.remove(owner, addresses))),
-            Cleanup::SourceRouting => failures.add(source_routing::delete(kernel, owner)),
-            Cleanup::IngressTarget => failures.add(ingress_target::delete(kernel, owner)),
-            Cleanup::VrfPort(name) => failures.add(vrf::leave(kernel, owner, name)),
+            Cleanup::Shaping => failures.add(shaping::delete(kernel, attachment)),
+            Cleanup::Dns => failures.add(kernel.dns_server().and_then(|dns| dns.remove(attachment, addresses))),
+            Cleanup::SourceRouting => failures.add(source_routing::delete(kernel, attachment)),
+            Cleanup::IngressTarget => failures.add(ingress_target::delete(kernel, attachment)),
+            Cleanup::VrfPort(name) => failures.add(vrf::leave(kernel, attachment, name)),
         }
     }
     failures.into_result()
@@ -139,12 +139,12 @@ fn delete(
 pub fn check_chained<C: Chained>(
     plugin: &C,
     kernel: &mut dyn Kernel,
-    owner: &Owner,
+    attachment: &AttachmentId,
     previous: AddResult,
     scope: Scope,
 ) -> Result<(), Error> {
     let is_from_reference_plugin = on_host::is_from_reference_plugin(&previous);
-    let mut adjustment = plugin.adjust(owner, previous, &RefCell::new(&mut *kernel))?;
+    let mut adjustment = plugin.adjust(attachment, previous, &RefCell::new(&mut *kernel))?;
     // `scope` can limit the check, for example to the objects on the host.
     scope.retain_covered(&mut adjustment.endpoint);
 
@@ -168,7 +168,7 @@ pub fn check_chained<C: Chained>(
             publication.masquerade = Hairpin::Off;
         }
     }
-    firewall::check(session.kernel, owner, &intents)
+    firewall::check(session.kernel, attachment, &intents)
 }
 
 /// REPAIR, cnm's own addition to the CNI commands: restores a chained plugin's kernel objects and firewall rules if
@@ -176,19 +176,19 @@ pub fn check_chained<C: Chained>(
 pub fn repair_chained<C: Chained>(
     plugin: &C,
     kernel: &mut dyn LockableKernel,
-    owner: &Owner,
+    attachment: &AttachmentId,
     previous: AddResult,
     scope: Scope,
 ) -> Result<(), Error> {
     let host: &mut dyn Kernel = kernel;
-    let mut adjustment = plugin.adjust(owner, previous, &RefCell::new(host))?;
+    let mut adjustment = plugin.adjust(attachment, previous, &RefCell::new(host))?;
     scope.retain_covered(&mut adjustment.endpoint);
 
     let mut state = CallState::default();
     resources::repair_all(&mut Session::new(kernel, &mut state), &adjustment.endpoint)?;
-    firewall::repair(kernel, owner, &firewall::intents(&adjustment.endpoint))?;
+    firewall::repair(kernel, attachment, &firewall::intents(&adjustment.endpoint))?;
     let session = &mut Session::new(kernel, &mut state);
-    resources::repair_all_shared(session, &owner.network, LinkLifetime::UntilGc, &adjustment.network)
+    resources::repair_all_shared(session, &attachment.network, LinkLifetime::UntilGc, &adjustment.network)
 }
 
 /// GC: removes what a chained plugin has created for stale attachments of `network`. An attachment is stale if the
@@ -200,18 +200,17 @@ pub fn gc_chained<C: Chained>(
     plugin: &C,
     kernel: &mut dyn Kernel,
     network: &str,
-    valid: &[Attachment],
+    valid: &[AttachmentId],
 ) -> Result<(), Error> {
-    let owners = owners_of(network, valid);
     let mut failures = Failures::default();
 
     // Pass a placeholder attachment: a plugin lists the same kinds of objects to clean up for every attachment.
-    for cleanup in plugin.cleanups(&Owner::new(network, "", "")) {
+    for cleanup in plugin.cleanups(&AttachmentId::new(network, "", "")) {
         match cleanup {
-            Cleanup::Firewall(plugin) => failures.add(kernel.firewall().remove_invalid(plugin, network, &owners)),
-            Cleanup::Tuning(directory) => failures.add(tuning::remove_invalid(kernel, network, &directory, &owners)),
-            Cleanup::Shaping => failures.add(shaping::remove_invalid(kernel, network, &owners)),
-            Cleanup::Dns => failures.add(kernel.dns_server().and_then(|dns| dns.remove_invalid(network, &owners))),
+            Cleanup::Firewall(plugin) => failures.add(kernel.firewall().remove_invalid(plugin, network, valid)),
+            Cleanup::Tuning(directory) => failures.add(tuning::remove_invalid(kernel, network, &directory, valid)),
+            Cleanup::Shaping => failures.add(shaping::remove_invalid(kernel, network, valid)),
+            Cleanup::Dns => failures.add(kernel.dns_server().and_then(|dns| dns.remove_invalid(network, valid))),
             // These objects are in the sandbox, so the kernel deletes them with the namespace.
             Cleanup::SourceRouting | Cleanup::IngressTarget | Cleanup::VrfPort(_) => {}
         }

@@ -16,7 +16,7 @@
 
 use cni_protocol::{AddResult, Error};
 use model::interface::addresses_of;
-use model::{Driver, Intent, Isolation, Kernel, Mac, Netns, Owner, OwnerTag, SharedResource};
+use model::{AttachmentId, Driver, Intent, Isolation, Kernel, Mac, Netns, OwnerTag, SharedResource};
 
 use crate::endpoint::{in_sandbox, on_host};
 use crate::errors::{drift, missing};
@@ -27,7 +27,7 @@ use crate::session::{CallState, Session};
 use crate::{Scope, Verbs, upgrade};
 
 impl<D: Driver> Verbs<'_, D> {
-    /// Checks that the kernel objects of the attachment `owner` match the network's configuration and prevResult
+    /// Checks that the kernel objects of `attachment` match the network's configuration and prevResult
     /// (`previous`). `sandbox` is `CNI_NETNS`.
     ///
     /// # Errors
@@ -35,7 +35,7 @@ impl<D: Driver> Verbs<'_, D> {
     pub fn check(
         &self,
         kernel: &mut dyn Kernel,
-        owner: &Owner,
+        attachment: &AttachmentId,
         sandbox: &str,
         previous: Option<&AddResult>,
     ) -> Result<(), Error> {
@@ -47,9 +47,9 @@ impl<D: Driver> Verbs<'_, D> {
             ipam.check()?;
         }
 
-        let previous = &require_prev_result(driver, owner, previous)?;
-        let interface = previous_interface::<D>(kernel, owner, sandbox, previous)?;
-        let mut endpoint = driver.endpoint(owner, previous_mac(interface).unwrap_or(Mac::PLACEHOLDER));
+        let previous = &require_prev_result(driver, attachment, previous)?;
+        let interface = previous_interface::<D>(kernel, attachment, sandbox, previous)?;
+        let mut endpoint = driver.endpoint(attachment, previous_mac(interface).unwrap_or(Mac::PLACEHOLDER));
         scope.retain_covered(&mut endpoint.resources);
         let mut state = CallState::default();
         let session = &mut Session::new(kernel, &mut state);
@@ -62,22 +62,24 @@ impl<D: Driver> Verbs<'_, D> {
                 Some(_) => {}
                 None => return Ok(()),
             }
-            return check_addresses(session, owner, previous);
+            return check_addresses(session, attachment, previous);
         }
 
         let mut network = driver.network().resources;
         // COMPAT(0.1.0-beta): a network created by 0.1.0-beta or earlier may lack some routing rules and `unreachable`
         // routes. For such a network, remove them from the list of expected objects.
-        upgrade::omit_later_resources(session.kernel, &owner.network, &mut network)?;
+        upgrade::omit_later_resources(session.kernel, &attachment.network, &mut network)?;
         resources::check_all_shared(session, &network)?;
 
         // The reference plugin names the host-side veth differently than cnm does. If that plugin has connected the
         // container, `reference_veth` is set to the veth's actual name.
         let mut reference_veth = None;
         match &endpoint.link {
-            Some(link) if link.netns == Netns::Sandbox => in_sandbox::check(session, owner, link, interface, scope)?,
+            Some(link) if link.netns == Netns::Sandbox => {
+                in_sandbox::check(session, attachment, link, interface, scope)?
+            }
             Some(link) => {
-                let host_veth = on_host::check(session, owner, link, previous, interface, scope)?;
+                let host_veth = on_host::check(session, attachment, link, previous, interface, scope)?;
                 // ADD stores a list in the veth's alias: the names of the network's links that cnm did not create, such
                 // as an administrator's bridge. An outdated list does not affect traffic, so it must not fail a
                 // runtime's CHECK. Check the list only for `cnm repair --watch` (`Scope::Host`).
@@ -100,20 +102,20 @@ impl<D: Driver> Verbs<'_, D> {
         //
         // With a driver like `loopback`, the interface and its addresses belong to another plugin.
         if scope == Scope::All && (endpoint.link.is_some() || D::ISOLATION == Isolation::Host) {
-            check_addresses(session, owner, previous)?;
+            check_addresses(session, attachment, previous)?;
         }
 
         // `driver.join()` derives the expected gateway, routes and firewall rules from the IPAM plugin's result. CHECK
         // gets no such result, so use prevResult, which has the addresses that ADD has assigned.
         let ipam_result = AddResult { interfaces: Vec::new(), ..previous.clone() };
-        let mut join = driver.join(owner, sandbox, ipam_result)?;
+        let mut join = driver.join(attachment, sandbox, ipam_result)?;
         scope.retain_covered(&mut join.endpoint);
         // Do not expect this network's default route in a pod that has its default route through another network
         // (Multus).
         route::omit_replaced_defaults(session, request, &mut join.endpoint)?;
         // COMPAT(0.1.0-beta): do not expect routing rules and `unreachable` routes in a network that 0.1.0-beta or
         // earlier has created.
-        upgrade::omit_later_resources(session.kernel, &owner.network, &mut join.network)?;
+        upgrade::omit_later_resources(session.kernel, &attachment.network, &mut join.network)?;
         resources::check_all_shared(session, &join.network)?;
         if let (Some(link), Some(host_veth)) = (&endpoint.link, &reference_veth) {
             replace_link_name(&mut join.endpoint, &link.name, host_veth);
@@ -126,25 +128,25 @@ impl<D: Driver> Verbs<'_, D> {
         intents.retain(|intent| reference_veth.is_none() || !matches!(intent, Intent::SpoofCheck { .. }));
         // Use the interface names that netfilter matches, for example the primary name instead of an altname.
         firewall::use_kernel_names(session, &mut intents)?;
-        firewall::check(session.kernel, owner, &intents)
+        firewall::check(session.kernel, attachment, &intents)
     }
 }
 
 /// Checks that the interface in the sandbox has the addresses that prevResult lists.
-fn check_addresses(session: &mut Session<'_>, owner: &Owner, previous: &AddResult) -> Result<(), Error> {
-    let mut ips = addresses_of(previous, &owner.ifname);
+fn check_addresses(session: &mut Session<'_>, attachment: &AttachmentId, previous: &AddResult) -> Result<(), Error> {
+    let mut ips = addresses_of(previous, &attachment.ifname);
     // Skip the addresses that prevResult does not assign to any interface.
     ips.retain(|ip| ip.interface.is_some());
     if ips.is_empty() {
         return Ok(());
     }
 
-    let Some(link) = session.link(Netns::Sandbox, &owner.ifname)? else {
-        return Err(missing(format!("interface {} in the sandbox", owner.ifname)));
+    let Some(link) = session.link(Netns::Sandbox, &attachment.ifname)? else {
+        return Err(missing(format!("interface {} in the sandbox", attachment.ifname)));
     };
     let addresses = session.kernel.addresses(Netns::Sandbox, link.index)?;
     match ips.iter().find(|ip| !addresses.contains(&ip.address)) {
-        Some(ip) => Err(missing(format!("address {} on {} in the sandbox", ip.address, owner.ifname))),
+        Some(ip) => Err(missing(format!("address {} on {} in the sandbox", ip.address, attachment.ifname))),
         None => Ok(()),
     }
 }

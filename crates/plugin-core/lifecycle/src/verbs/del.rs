@@ -1,16 +1,19 @@
 //! DEL, and the clean-up after a failed ADD. Both try every step even if one fails, and ignore objects that do not
 //! exist.
 //!
-//! An *endpoint* is a container's interface in a network, and the parameter `owner` identifies it. The plugin's driver
-//! only describes the endpoint's kernel objects (`Driver::endpoint`, `Driver::join`); this module deletes them. The
-//! driver describes firewall rules as *intents*, such as "masquerade this address".
+//! An *endpoint* is a container's interface in a network. The plugin's driver only describes the endpoint's kernel
+//! objects (`Driver::endpoint`, `Driver::join`); this module deletes them. The driver describes firewall rules as
+//! *intents*, such as "masquerade this address".
 //!
 //! DEL uses the container's IP addresses to find its firewall rules and neighbour entries. The runtime may call DEL
 //! without prevResult, so ADD also stores these addresses in the alias of the host-side veth.
 
 use cni_protocol::{AddResult, Error, Ip};
 use model::errno::ENODEV;
-use model::{Change, Driver, Intent, Kernel, Link, LinkName, LockableKernel, Mac, Netns, Owner, OwnerTag, Resource};
+use model::{
+    AttachmentId, Change, Driver, Intent, Kernel, KernelNames, Link, LinkName, LockableKernel, Mac, Netns, OwnerTag,
+    Resource,
+};
 
 use crate::endpoint::{in_sandbox, is_moved, moved, on_host};
 use crate::errors::Failures;
@@ -20,8 +23,8 @@ use crate::resources::firewall::intents;
 use crate::{Ipam, Verbs};
 
 impl<D: Driver> Verbs<'_, D> {
-    /// Disconnects a container's interface (`owner`) from the network. `previous` is the result of ADD, if the runtime
-    /// has kept it.
+    /// Disconnects a container's interface from the network. `previous` is the result of ADD, if the runtime has kept
+    /// it.
     ///
     /// With DHCP, the lease is released first, because the release is sent through the container's link. Any other IPAM
     /// plugin is called last, so that no other container gets an address that is still in use.
@@ -31,13 +34,13 @@ impl<D: Driver> Verbs<'_, D> {
     pub fn del(
         &self,
         kernel: &mut dyn LockableKernel,
-        owner: &Owner,
+        attachment: &AttachmentId,
         previous: Option<&AddResult>,
     ) -> Result<(), Error> {
         let Self { driver, ipam, .. } = *self;
         let mut failures = Failures::default();
         // The MAC address is not needed to find the link.
-        let endpoint = driver.endpoint(owner, Mac::PLACEHOLDER);
+        let endpoint = driver.endpoint(attachment, Mac::PLACEHOLDER);
 
         if let Some(ipam) = ipam
             && ipam.is_dhcp()
@@ -47,21 +50,22 @@ impl<D: Driver> Verbs<'_, D> {
 
         match &endpoint.link {
             // ADD has moved an existing host link into the sandbox, so move the link back.
-            Some(spec) if is_moved(spec) => moved::give_back(kernel, owner, &mut failures),
+            Some(spec) if is_moved(spec) => moved::give_back(kernel, attachment, &mut failures),
             // ADD has created the link in the sandbox, as `macvlan` does.
             Some(spec) if spec.netns == Netns::Sandbox => {
-                in_sandbox::delete(kernel, owner, spec, &driver.network(), &mut failures);
+                in_sandbox::delete(kernel, attachment, spec, &driver.network(), &mut failures);
             }
             // The driver describes a link on the host: the host's end of a veth pair.
             Some(spec) => {
-                let link = failures.or_default(on_host::find(kernel, owner, spec, previous));
+                let link = failures.or_default(on_host::find(kernel, attachment, spec, previous));
                 // Work out from the container's addresses which firewall rules ADD has created. Otherwise the firewall
                 // would have to search all of its rules for them.
-                let intents = link.as_ref().and_then(|link| intents_of_alias(driver, owner, link));
-                let intents = intents.or_else(|| previous.and_then(|result| intents_of_result(driver, owner, result)));
+                let intents = link.as_ref().and_then(|link| intents_of_alias(driver, attachment, link));
+                let intents =
+                    intents.or_else(|| previous.and_then(|result| intents_of_result(driver, attachment, result)));
 
                 let network = driver.network();
-                on_host::delete(kernel, owner, &network, link.as_ref(), intents.as_deref(), &mut failures);
+                on_host::delete(kernel, attachment, &network, link.as_ref(), intents.as_deref(), &mut failures);
                 // Delete the bridge's neighbour entries after the veth: while the veth exists, `overlay-agent` would
                 // create the entries again.
                 if let Some(bridge) = &network.bridge_entries {
@@ -90,7 +94,7 @@ pub(crate) fn undo<D: Driver>(
     driver: &D,
     kernel: &mut dyn LockableKernel,
     ipam: Option<&dyn Ipam>,
-    owner: &Owner,
+    attachment: &AttachmentId,
     link_index: Option<u32>,
 ) -> Result<(), Error> {
     let mut failures = Failures::default();
@@ -101,10 +105,10 @@ pub(crate) fn undo<D: Driver>(
     }
 
     // The MAC address is not needed to find the link.
-    match driver.endpoint(owner, Mac::PLACEHOLDER).link {
-        Some(spec) if is_moved(&spec) => moved::give_back(kernel, owner, &mut failures),
+    match driver.endpoint(attachment, Mac::PLACEHOLDER).link {
+        Some(spec) if is_moved(&spec) => moved::give_back(kernel, attachment, &mut failures),
         Some(spec) if spec.netns == Netns::Sandbox => {
-            in_sandbox::delete(kernel, owner, &spec, &driver.network(), &mut failures);
+            in_sandbox::delete(kernel, attachment, &spec, &driver.network(), &mut failures);
         }
         Some(_) => {
             let link = link_index.map(|index| Link { index, ..Link::default() });
@@ -121,7 +125,7 @@ pub(crate) fn undo<D: Driver>(
 
             // It is not known which firewall rules the failed ADD has created, so pass `None` as the list of intents.
             // The firewall then searches the whole ruleset for this container's rules.
-            on_host::delete(kernel, owner, &network, link.as_ref(), None, &mut failures);
+            on_host::delete(kernel, attachment, &network, link.as_ref(), None, &mut failures);
             if let (Some(bridge), Some(_)) = (&network.bridge_entries, &link) {
                 failures.add(bridge::entries::delete(kernel, bridge, link_with_alias.as_ref(), None));
             }
@@ -153,16 +157,16 @@ fn bring_down(kernel: &mut dyn Kernel, resources: &[Resource]) -> Result<(), Err
 /// alias of `link`, the host-side veth.
 ///
 /// Returns `None` if the alias belongs to another attachment or does not list the addresses.
-fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option<Vec<Intent>> {
+fn intents_of_alias<D: Driver>(driver: &D, attachment: &AttachmentId, link: &Link) -> Option<Vec<Intent>> {
     // ADD lists the container's IP addresses in the veth's alias. If the list does not fit, ADD writes `[?]` instead.
-    if OwnerTag::read(&link.alias) != Some(owner.tag()) || link.alias.contains("[?]") {
+    if OwnerTag::read(&link.alias) != Some(attachment.tag()) || link.alias.contains("[?]") {
         return None;
     }
     let ips = OwnerTag::addresses(&link.alias)
         .into_iter()
         .map(|address| Ip { address, gateway: None, interface: None })
         .collect();
-    intents_of_result(driver, owner, &AddResult { ips, ..AddResult::default() })
+    intents_of_result(driver, attachment, &AddResult { ips, ..AddResult::default() })
 }
 
 /// Reconstructs the firewall requests (intents) that ADD has made for a container's interface, so that DEL knows which
@@ -171,13 +175,13 @@ fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option
 ///
 /// Returns `None` if `result` lacks necessary data, such as the MAC address for the `macspoofchk` rules. DEL must then
 /// search the whole ruleset for the container's rules.
-fn intents_of_result<D: Driver>(driver: &D, owner: &Owner, result: &AddResult) -> Option<Vec<Intent>> {
-    let mac = previous_mac(sandbox_interface(result, owner));
-    let endpoint = driver.endpoint(owner, mac.unwrap_or(Mac::PLACEHOLDER));
+fn intents_of_result<D: Driver>(driver: &D, attachment: &AttachmentId, result: &AddResult) -> Option<Vec<Intent>> {
+    let mac = previous_mac(sandbox_interface(result, attachment));
+    let endpoint = driver.endpoint(attachment, mac.unwrap_or(Mac::PLACEHOLDER));
     let ipam_result = AddResult { ips: result.ips.clone(), ..AddResult::default() };
     // `join` changes nothing in the kernel: it only lists the objects that ADD creates for these addresses. Pass an
     // empty path for the sandbox, because no firewall rule depends on that path.
-    let join = driver.join(owner, "", ipam_result).ok()?;
+    let join = driver.join(attachment, "", ipam_result).ok()?;
 
     let intents = intents(endpoint.resources.iter().chain(&join.endpoint));
     let needs_mac = intents.iter().any(|intent| matches!(intent, Intent::SpoofCheck { .. }));

@@ -1,8 +1,8 @@
 //! The CNI command GC. The runtime lists the attachments of a network that are still valid. GC removes the links,
 //! firewall rules and address reservations of all other attachments.
 
-use cni_protocol::{Attachment, Error};
-use model::{Driver, EndpointLinks, LinkLifetime, LockableKernel, Mac, Owner};
+use cni_protocol::Error;
+use model::{AttachmentId, Driver, EndpointLinks, LinkLifetime, LockableKernel, Mac};
 
 use crate::Verbs;
 use crate::endpoint::{in_sandbox, is_moved, moved, on_host};
@@ -15,10 +15,9 @@ impl<D: Driver> Verbs<'_, D> {
     ///
     /// # Errors
     /// Tries every step, and reports all failures in one error.
-    pub fn gc(&self, kernel: &mut dyn LockableKernel, name: &str, valid: &[Attachment]) -> Result<(), Error> {
+    pub fn gc(&self, kernel: &mut dyn LockableKernel, name: &str, valid: &[AttachmentId]) -> Result<(), Error> {
         let Self { driver, ipam, .. } = *self;
         let mut failures = Failures::default();
-        let valid_owners = owners_of(name, valid);
         let network = driver.network();
 
         // Call the IPAM plugin `dhcp` before the links are deleted, because it sends each DHCPRELEASE through the
@@ -31,16 +30,16 @@ impl<D: Driver> Verbs<'_, D> {
 
         // The cleanup depends on where the driver puts a container's link. To find that out, ask the driver to describe
         // the link of a placeholder container.
-        match (&network.endpoint_links, driver.endpoint(&Owner::new(name, "", ""), Mac::PLACEHOLDER).link) {
+        match (&network.endpoint_links, driver.endpoint(&AttachmentId::new(name, "", ""), Mac::PLACEHOLDER).link) {
             // The container's link has no counterpart on the host (ipvlan).
             (EndpointLinks::InSandboxes { kind }, _) => {
-                failures.add(in_sandbox::remove_invalid(kernel, name, kind, &network, &valid_owners));
+                failures.add(in_sandbox::remove_invalid(kernel, name, kind, &network, valid));
             }
             // ADD has moved a link of the host into the container's network namespace (host-device).
-            (_, Some(link)) if is_moved(&link) => failures.add(moved::remove_invalid(kernel, name, &valid_owners)),
+            (_, Some(link)) if is_moved(&link) => failures.add(moved::remove_invalid(kernel, name, valid)),
             // Each container has a link on the host, such as one end of its veth pair.
             (_, Some(link)) => {
-                failures.add(on_host::remove_invalid(kernel, name, &link.kind, &network, &valid_owners));
+                failures.add(on_host::remove_invalid(kernel, name, &link.kind, &network, valid));
                 // Some networks keep their shared links, such as the bridge, until GC finds no valid attachment.
                 if valid.is_empty() && network.lifetime == LinkLifetime::UntilGc {
                     failures.add(delete_unused_links(kernel, name, &network.resources));
@@ -57,9 +56,4 @@ impl<D: Driver> Verbs<'_, D> {
         }
         failures.into_result()
     }
-}
-
-/// Converts attachments (container id and interface name) to `Owner` values, which also carry the network name.
-pub(crate) fn owners_of(network: &str, attachments: &[Attachment]) -> Vec<Owner> {
-    attachments.iter().map(|Attachment { container_id, ifname }| Owner::new(network, container_id, ifname)).collect()
 }

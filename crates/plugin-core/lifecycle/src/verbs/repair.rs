@@ -12,8 +12,8 @@
 
 use cni_protocol::{AddResult, Code, Error, Interface, Request};
 use model::{
-    Driver, Endpoint, HostLock, Intent, Join, Kernel, Link, LinkKind, LinkSpec, LockMode, LockableKernel, Mac, Netns,
-    Network, Owner, OwnerTag, SharedResource, leaving_group,
+    AttachmentId, Driver, Endpoint, HostLock, Intent, Join, Kernel, KernelNames, Link, LinkKind, LinkSpec, LockMode,
+    LockableKernel, Mac, Netns, Network, OwnerTag, SharedResource, leaving_group,
 };
 
 use crate::endpoint::{in_sandbox, on_host};
@@ -34,17 +34,17 @@ impl<D: Driver> Verbs<'_, D> {
     pub fn repair(
         &self,
         kernel: &mut dyn LockableKernel,
-        owner: &Owner,
+        attachment: &AttachmentId,
         sandbox: &str,
         previous: Option<&AddResult>,
     ) -> Result<(), Error> {
         let Self { driver, ipam, request, scope } = *self;
-        let previous = &require_prev_result(driver, owner, previous)?;
-        let interface = previous_interface::<D>(kernel, owner, sandbox, previous)?;
+        let previous = &require_prev_result(driver, attachment, previous)?;
+        let interface = previous_interface::<D>(kernel, attachment, sandbox, previous)?;
         // Ask the driver which objects ADD creates for this container. These two calls change nothing in the kernel.
-        let mut endpoint = driver.endpoint(owner, previous_mac(interface).unwrap_or(Mac::PLACEHOLDER));
-        let mut join = driver.join(owner, sandbox, AddResult { interfaces: Vec::new(), ..previous.clone() })?;
-        let link = PendingRepair { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope }
+        let mut endpoint = driver.endpoint(attachment, previous_mac(interface).unwrap_or(Mac::PLACEHOLDER));
+        let mut join = driver.join(attachment, sandbox, AddResult { interfaces: Vec::new(), ..previous.clone() })?;
+        let link = PendingRepair { attachment, endpoint: &endpoint, join: &join, previous, interface, request, scope }
             .find_link(kernel)?;
 
         // Reserve the container's addresses again. A failure normally ends the repair at once. DHCP is the exception:
@@ -64,7 +64,8 @@ impl<D: Driver> Verbs<'_, D> {
         scope.retain_covered(&mut endpoint.resources);
         scope.retain_covered(&mut join.endpoint);
 
-        let pending = PendingRepair { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope };
+        let pending =
+            PendingRepair { attachment, endpoint: &endpoint, join: &join, previous, interface, request, scope };
         pending.repair(kernel, driver.network(), &link.unwrap_or_default().alias).and(ipam_outcome)
     }
 }
@@ -72,7 +73,7 @@ impl<D: Driver> Verbs<'_, D> {
 /// Everything that is needed to repair one attachment: the driver's description of the attachment's kernel objects, and
 /// the result of ADD.
 struct PendingRepair<'a> {
-    owner: &'a Owner,
+    attachment: &'a AttachmentId,
     endpoint: &'a Endpoint,
     /// The kernel objects that ADD derives from the container's IP addresses, such as the gateway address, routes and
     /// masquerading rules.
@@ -92,7 +93,7 @@ impl PendingRepair<'_> {
     ///
     /// `alias` is the current alias of the link that [`Self::find_link`] returns, such as the host-side veth.
     fn repair(&self, kernel: &mut dyn LockableKernel, mut network: Network, alias: &str) -> Result<(), Error> {
-        let Self { owner, endpoint, join, previous, .. } = *self;
+        let Self { attachment, endpoint, join, previous, .. } = *self;
         let mut state = CallState::default();
 
         // Hold the host-wide lock, so that another container's DEL cannot delete shared links, such as the bridge, that
@@ -107,12 +108,12 @@ impl PendingRepair<'_> {
         let foreign = link::foreign_links(session, &network.resources, alias)?;
         link::require_foreign(session, &network.resources, &foreign)?;
         self.keep_bridge_macs(session, &mut network)?;
-        resources::repair_all_shared(session, &owner.network, network.lifetime, &network.resources)?;
+        resources::repair_all_shared(session, &attachment.network, network.lifetime, &network.resources)?;
         let addresses: Vec<_> = previous.ips.iter().map(|ip| ip.address).collect();
         // Restore the container's link, including the host-side veth's alias. Keep the list of `foreign` links (links
         // that other programs have created) in that alias. Later repairs need the list, so that they do not recreate a
         // deleted link that belongs to another program.
-        let host_veth = self.repair_link(session, owner.full_alias(&addresses, join.name.as_deref(), &foreign))?;
+        let host_veth = self.repair_link(session, attachment.full_alias(&addresses, join.name.as_deref(), &foreign))?;
         drop(lock);
 
         let mut link_resources = endpoint.resources.clone();
@@ -135,11 +136,11 @@ impl PendingRepair<'_> {
         // Rules must use the interface names that netfilter sees. So replace an altname with the primary name. In
         // masquerading rules, also replace an interface that is in a VRF with the VRF's name.
         firewall::use_kernel_names(&mut Session::new(kernel, &mut state), &mut intents)?;
-        firewall::repair(kernel, owner, &intents)?;
+        firewall::repair(kernel, attachment, &intents)?;
 
         let session = &mut Session::new(kernel, &mut state);
         // Restore the objects that depend on the IP addresses: first the network's, then the container's.
-        resources::repair_all_shared(session, &owner.network, network.lifetime, &join.network)?;
+        resources::repair_all_shared(session, &attachment.network, network.lifetime, &join.network)?;
         route::omit_replaced_defaults(session, self.request, &mut address_resources)?;
         route::set_missing_default_metrics(session, self.request, &mut address_resources)?;
         resources::repair_all(session, &address_resources)
@@ -160,8 +161,8 @@ impl PendingRepair<'_> {
         };
 
         // DEL moves the host-side veth into this link group before it deletes the veth.
-        if link.group == leaving_group(&self.owner.network) {
-            let msg = format!("{} of {} is being disconnected", self.owner.ifname, self.owner.container);
+        if link.group == leaving_group(&self.attachment.network) {
+            let msg = format!("{} of {} is being disconnected", self.attachment.ifname, self.attachment.container);
             return Err(Error::new(Code::UnknownContainer, msg)
                 .with_details("it needs no repair; if this persists, disconnect the container again (CNI DEL)"));
         }
@@ -172,13 +173,13 @@ impl PendingRepair<'_> {
             // is repaired. `parent_netns` is the id of the peer's namespace.
             (Netns::Host, _) => self.scope == Scope::Host || link.parent_netns == session.kernel.sandbox_id()?,
             // `link` is in the container. The tag in its alias identifies the attachment to which it belongs.
-            (Netns::Sandbox, Some(tag)) => tag == self.owner.tag(),
+            (Netns::Sandbox, Some(tag)) => tag == self.attachment.tag(),
             // The reference plugins set no alias, so recognise their link by the MAC address in prevResult.
             (Netns::Sandbox, None) => previous_mac(self.interface).is_none_or(|mac| link.mac == Some(mac)),
         };
         if !is_original {
             return Err(drift(
-                format!("{} in the sandbox", self.owner.ifname),
+                format!("{} in the sandbox", self.attachment.ifname),
                 "is not the interface that was set up when the container was connected",
             )
             .with_details("the interface or the network namespace has been replaced; restart the container"));
@@ -205,13 +206,13 @@ impl PendingRepair<'_> {
     /// Restores the settings of the container's link, and then verifies them as CHECK does. `alias` is the alias that
     /// the host-side veth should have. Returns the name of that veth, if there is one.
     fn repair_link(&self, session: &mut Session<'_>, alias: String) -> Result<Option<String>, Error> {
-        let Self { owner, endpoint, previous, interface, scope, .. } = *self;
+        let Self { attachment, endpoint, previous, interface, scope, .. } = *self;
         let Some(spec) = &endpoint.link else { return Ok(None) };
         // `session` caches the links that it has read. Clear that cache here, so that the repair sees the current
         // links. Clear it again after the repair, so that the final check sees the changes.
         session.clear_cache();
         if spec.netns == Netns::Host {
-            on_host::repair(session, owner, spec, previous, alias)?;
+            on_host::repair(session, attachment, spec, previous, alias)?;
         }
         if scope == Scope::All {
             self.repair_mac(session, spec)?;
@@ -219,19 +220,19 @@ impl PendingRepair<'_> {
 
         session.clear_cache();
         match spec.netns {
-            Netns::Host => on_host::check(session, owner, spec, previous, interface, scope).map(Some),
-            Netns::Sandbox => in_sandbox::check(session, owner, spec, interface, scope).map(|()| None),
+            Netns::Host => on_host::check(session, attachment, spec, previous, interface, scope).map(Some),
+            Netns::Sandbox => in_sandbox::check(session, attachment, spec, interface, scope).map(|()| None),
         }
     }
 
     /// Restores the container interface's MAC address from prevResult, unless the interface with that name belongs to
     /// another attachment by now.
     fn repair_mac(&self, session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
-        let Some(link) = session.link(Netns::Sandbox, &self.owner.ifname)? else { return Ok(()) };
-        let has_other_owner = OwnerTag::read(&link.alias).is_some_and(|tag| tag != self.owner.tag());
+        let Some(link) = session.link(Netns::Sandbox, &self.attachment.ifname)? else { return Ok(()) };
+        let has_other_owner = OwnerTag::read(&link.alias).is_some_and(|tag| tag != self.attachment.tag());
         match previous_mac(self.interface) {
             Some(mac) if link.mac != Some(mac) && link.is_a(&spec.kind) && !has_other_owner => {
-                session.set_mac(&self.owner.ifname, mac)?;
+                session.set_mac(&self.attachment.ifname, mac)?;
                 session.flush()
             }
             _ => Ok(()),

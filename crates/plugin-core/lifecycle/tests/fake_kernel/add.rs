@@ -4,8 +4,8 @@ use fake_kernel::{FakeKernel, Fault, Faults, FaultyKernel};
 use model::errno::{EBUSY, EOPNOTSUPP, EROFS};
 use model::interface::sandbox_sysctl;
 use model::{
-    Address, Change, ExistingLinks, Family, Kernel, LinkKind, LinkLifetime, LinkSpec, Mac, MacvlanMode, Netns, Peer,
-    Resource, Route, RoutingRule, SharedResource, Sysctl,
+    Address, Change, ExistingLinks, Family, Kernel, KernelNames, LinkKind, LinkLifetime, LinkSpec, Mac, MacvlanMode,
+    Netns, Peer, Resource, Route, RoutingRule, SharedResource, Sysctl,
 };
 
 use crate::described::{Described, bridge, calls, eth0, refuse};
@@ -36,7 +36,7 @@ fn add_makes_only_these_calls() {
     let (result, first) = calls(&mut memory, |kernel| driver.add(kernel));
     result.unwrap();
     memory.add_sandbox();
-    let other = model::Owner::new("web", "decaf", "eth0");
+    let other = model::AttachmentId::new("web", "decaf", "eth0");
     let mut driver = driver.clone();
     driver.addresses = vec!["10.1.0.3/24"];
     driver.join.port = Some(other.host_link());
@@ -311,7 +311,7 @@ fn add_completes_a_bridge_that_exists() {
     let link = memory.link(Netns::Host, &name("cni0")).unwrap().unwrap();
     assert_eq!((link.mac, link.promisc, link.up), (mac, true, true));
     memory.add_sandbox();
-    let other = model::Owner::new("web", "decaf", "eth0");
+    let other = model::AttachmentId::new("web", "decaf", "eth0");
     let (result, calls) = calls(&mut memory, |kernel| driver.add_as(&other, kernel));
     result.unwrap();
     let on_bridge = format!("of link {} ", link.index);
@@ -358,7 +358,7 @@ fn nothing_is_changed_if_one_of_the_networks_links_cannot_be_used() {
     let before = memory.snapshot();
     let filtering = LinkSpec::new("cni1", LinkKind::Bridge { vlan_filtering: true });
     driver.network.resources = vec![with_mac(2), SharedResource::Link(filtering)];
-    driver.add_as(&model::Owner::new("web", "decaf", "eth0"), &mut memory).unwrap_err();
+    driver.add_as(&model::AttachmentId::new("web", "decaf", "eth0"), &mut memory).unwrap_err();
     assert_eq!(before.difference(&memory.snapshot()), Vec::<String>::new());
 }
 
@@ -370,7 +370,7 @@ fn the_new_mac_of_a_bridge_is_announced_to_its_endpoints() {
     driver.network.resources =
         vec![SharedResource::Link(LinkSpec { mac: Some(Mac([2, 0, 0, 0, 0, 2])), ..bridge("cni0") })];
     memory.add_sandbox();
-    let other = model::Owner::new("web", "decaf", "eth0");
+    let other = model::AttachmentId::new("web", "decaf", "eth0");
     let (result, calls) = calls(&mut memory, |kernel| driver.add_as(&other, kernel));
     result.unwrap();
     let at =

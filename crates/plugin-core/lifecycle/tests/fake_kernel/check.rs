@@ -3,8 +3,8 @@
 use cni_protocol::{AddResult, Code, Interface, Ip};
 use fake_kernel::FakeKernel;
 use model::{
-    Address, Change, FdbEntry, Intent, IpvlanFlag, IpvlanMode, Kernel, LinkKind, LinkSpec, Mac, MacvlanMode, Netns,
-    Peer, PortFlags, Resource, Route, RoutingRule, SharedResource, VlanRange, Vxlan,
+    Address, Change, FdbEntry, Intent, IpvlanFlag, IpvlanMode, Kernel, KernelNames, LinkKind, LinkSpec, Mac,
+    MacvlanMode, Netns, Peer, PortFlags, Resource, Route, RoutingRule, SharedResource, VlanRange, Vxlan,
 };
 
 use crate::described::{Described, SANDBOX, bridge, eth0, interface, refuse};

@@ -2,7 +2,7 @@
 
 use fake_kernel::FakeKernel;
 use lifecycle::connected_endpoints;
-use model::{Change, LinkKind, LinkName, MacvlanMode, Owner, leaving_group};
+use model::{AttachmentId, Change, KernelNames, LinkKind, LinkName, MacvlanMode, leaving_group};
 
 use crate::described::{Described, eth0};
 use crate::{add_card, change};
@@ -12,7 +12,7 @@ fn endpoints_are_connected_while_their_sandbox_exists() {
     let mut memory = FakeKernel::new();
     add_card(&mut memory, "up0", 1);
     Described::bridge().add(&mut memory).unwrap();
-    let lan = Owner::new("lan", "decaf", "eth1");
+    let lan = AttachmentId::new("lan", "decaf", "eth1");
     let kind = LinkKind::Macvlan { mode: MacvlanMode::Bridge, broadcast_queue: None, broadcast_cutoff: None };
     let mut macvlan = Described::on_parent(kind);
     macvlan.endpoint.link.as_mut().unwrap().group = model::network_group("lan");

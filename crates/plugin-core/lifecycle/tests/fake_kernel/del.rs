@@ -3,12 +3,12 @@
 use cni_protocol::AddResult;
 use fake_kernel::{EBUSY, ENODEV, FakeKernel, FaultyKernel};
 use model::{
-    BridgeEntries, Change, EndpointLinks, Kernel, LinkKind, LinkLifetime, LinkSpec, Mac, MacvlanMode, Netns, Owner,
-    Peer, Resource, RoutingRule, SharedResource,
+    AttachmentId, BridgeEntries, Change, EndpointLinks, Kernel, KernelNames, LinkKind, LinkLifetime, LinkSpec, Mac,
+    MacvlanMode, Netns, Peer, Resource, RoutingRule, SharedResource,
 };
 
 use crate::described::{Described, bridge, calls, eth0, refuse};
-use crate::{add_card, change, change_in, exists, name, parent, valid};
+use crate::{add_card, change, change_in, exists, name, parent};
 
 /// The lines of the snapshot about the firewall.
 fn firewall(memory: &FakeKernel) -> Vec<String> {
@@ -16,8 +16,8 @@ fn firewall(memory: &FakeKernel) -> Vec<String> {
 }
 
 /// The second interface of the same container.
-fn eth1() -> Owner {
-    Owner { ifname: "eth1".into(), ..eth0() }
+fn eth1() -> AttachmentId {
+    AttachmentId { ifname: "eth1".into(), ..eth0() }
 }
 
 /// The interfaces of a container have one iptables chain, so DEL must know which addresses are of its interface: from
@@ -166,14 +166,14 @@ fn del_keeps_a_link_that_has_only_the_index_of_the_other_end() {
 }
 
 /// An internal network with two endpoints, and the second of them.
-fn internal_network(lifetime: LinkLifetime) -> (Described, FakeKernel, Owner) {
+fn internal_network(lifetime: LinkLifetime) -> (Described, FakeKernel, AttachmentId) {
     let mut driver = Described::bridge();
     let rules = RoutingRule::of_internal_network("web", "cni0", &["10.1.0.0/24".parse().unwrap()]);
     driver.join.network = rules.into_iter().map(SharedResource::Rule).collect();
     driver.network.lifetime = lifetime;
     let mut memory = FakeKernel::new();
     driver.add(&mut memory).unwrap();
-    let other = Owner::new("web", "decaf", "eth0");
+    let other = AttachmentId::new("web", "decaf", "eth0");
     memory.add_sandbox();
     driver.add_as(&other, &mut memory).unwrap();
     (driver, memory, other)
@@ -244,7 +244,7 @@ fn del_finds_a_renamed_macvlan_by_its_alias() {
 #[test]
 fn del_keeps_an_interface_that_is_not_the_endpoints() {
     let driver = Described::on_parent(macvlan());
-    for (kind, owner, is_deleted) in [
+    for (kind, attachment, is_deleted) in [
         (macvlan(), Some(eth0()), true),
         (macvlan(), None, true),
         (macvlan(), Some(eth1()), false),
@@ -254,10 +254,10 @@ fn del_keeps_an_interface_that_is_not_the_endpoints() {
         add_card(&mut memory, "up0", 1);
         let parent = parent("up0").filter(|_| kind != LinkKind::Dummy);
         memory.create(&LinkSpec { netns: Netns::Sandbox, parent, ..LinkSpec::new("eth0", kind.clone()) }).unwrap();
-        let alias = owner.as_ref().map(|owner| owner.alias(&[])).unwrap_or_default();
+        let alias = attachment.as_ref().map(|attachment| attachment.alias(&[])).unwrap_or_default();
         change_in(&mut memory, Netns::Sandbox, Change::Alias(name("eth0"), alias));
         driver.del(&mut memory, &eth0(), None);
-        assert_eq!(!exists(&mut memory, Netns::Sandbox, "eth0"), is_deleted, "{kind:?} {owner:?}");
+        assert_eq!(!exists(&mut memory, Netns::Sandbox, "eth0"), is_deleted, "{kind:?} {attachment:?}");
     }
 }
 
@@ -345,17 +345,17 @@ fn del_and_gc_delete_the_neighbour_entries_of_the_endpoint() {
     for (link_exists, has_result, by_gc) in
         [(true, false, false), (true, true, false), (false, true, false), (false, false, false), (false, false, true)]
     {
-        let attach = |owner: &Owner, address: &'static str, memory: &mut FakeKernel| {
+        let attach = |attachment: &AttachmentId, address: &'static str, memory: &mut FakeKernel| {
             let mut driver = Described::bridge();
             driver.addresses = vec![address];
             driver.network.bridge_entries = Some("cni0".into());
             driver.join.endpoint.push(Resource::BridgeEntries(BridgeEntries {
                 bridge: "cni0".into(),
-                port: owner.host_link(),
-                link: owner.ifname.clone(),
+                port: attachment.host_link(),
+                link: attachment.ifname.clone(),
                 addresses: vec![address.parse::<ipnet::IpNet>().unwrap().addr()],
             }));
-            let result = driver.add_as(owner, memory).unwrap();
+            let result = driver.add_as(attachment, memory).unwrap();
             (driver, result)
         };
         let mut memory = FakeKernel::new();
@@ -365,7 +365,7 @@ fn del_and_gc_delete_the_neighbour_entries_of_the_endpoint() {
             change(&mut memory, Change::DeleteLink(name(&eth0().host_link())));
         }
         if by_gc {
-            lifecycle::Verbs::new(&driver, None).gc(&mut memory, "web", &valid(&[eth1()])).unwrap();
+            lifecycle::Verbs::new(&driver, None).gc(&mut memory, "web", &[eth1()]).unwrap();
         } else {
             driver.del(&mut memory, &eth0(), Some(&result).filter(|_| has_result));
         }

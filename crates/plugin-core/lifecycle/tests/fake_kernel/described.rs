@@ -1,11 +1,11 @@
 //! A driver that describes what a test wants.
 
-use cni_protocol::{AddResult, Attachment, Error, Interface, Ip, Request};
+use cni_protocol::{AddResult, Error, Interface, Ip, Request};
 use fake_kernel::{FakeKernel, Fault, Faults, FaultyKernel};
 use lifecycle::Ipam;
 use model::{
-    Address, Backend, Context, Driver, Endpoint, EndpointLinks, Intent, Join, LinkKind, LinkSpec, LockableKernel, Mac,
-    Netns, Network, Owner, Peer, Resource, SharedResource, network_group,
+    Address, AttachmentId, Backend, Context, Driver, Endpoint, EndpointLinks, Intent, Join, KernelNames, LinkKind,
+    LinkSpec, LockableKernel, Mac, Netns, Network, Peer, Resource, SharedResource, network_group,
 };
 
 /// `CNI_NETNS` of every call.
@@ -15,7 +15,7 @@ pub(crate) const SANDBOX: &str = "/run/netns/web1";
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Described {
     pub(crate) network: Network,
-    /// If its link has a peer, both ends get the names and the MAC address for the owner.
+    /// If its link has a peer, both ends get the names and the MAC address for the attachment.
     pub(crate) endpoint: Endpoint,
     pub(crate) join: Join,
     /// What the IPAM plugin gives. If it is empty, the driver adds no addresses.
@@ -39,23 +39,23 @@ impl Driver for Described {
         self.network.clone()
     }
 
-    fn endpoint(&self, owner: &Owner, mac: Mac) -> Endpoint {
+    fn endpoint(&self, attachment: &AttachmentId, mac: Mac) -> Endpoint {
         let mut endpoint = self.endpoint.clone();
         if let Some(link) = endpoint.link.as_mut().filter(|link| link.peer.is_some()) {
-            link.name = owner.host_link();
-            link.peer = Some(Peer { name: owner.ifname.clone(), netns: Netns::Sandbox, mac: Some(mac) });
+            link.name = attachment.host_link();
+            link.peer = Some(Peer { name: attachment.ifname.clone(), netns: Netns::Sandbox, mac: Some(mac) });
         }
         if self.spoof_check {
-            endpoint.resources.push(Resource::Firewall(Intent::SpoofCheck { port: owner.host_link(), mac }));
+            endpoint.resources.push(Resource::Firewall(Intent::SpoofCheck { port: attachment.host_link(), mac }));
         }
         endpoint
     }
 
-    fn join(&self, owner: &Owner, _: &str, ipam_result: AddResult) -> Result<Join, Error> {
+    fn join(&self, attachment: &AttachmentId, _: &str, ipam_result: AddResult) -> Result<Join, Error> {
         assert!(ipam_result.interfaces.is_empty(), "an IPAM plugin knows no interfaces: {ipam_result:?}");
         let mut join = self.join.clone();
         for ip in ipam_result.ips.iter().filter(|_| !self.addresses.is_empty()) {
-            let (netns, link, address) = (Netns::Sandbox, owner.ifname.clone(), Address::without_dad(ip.address));
+            let (netns, link, address) = (Netns::Sandbox, attachment.ifname.clone(), Address::without_dad(ip.address));
             join.endpoint.insert(0, Resource::Address { netns, link, address });
             if self.masquerade {
                 let (device, backend) = ("cni0".into(), Backend::Iptables);
@@ -87,7 +87,7 @@ impl Ipam for Described {
         Ok(())
     }
 
-    fn gc(&self, _: &[Attachment]) -> Result<(), Error> {
+    fn gc(&self, _: &[AttachmentId]) -> Result<(), Error> {
         Ok(())
     }
 
@@ -97,8 +97,8 @@ impl Ipam for Described {
 }
 
 /// The attachment of most tests.
-pub(crate) fn eth0() -> Owner {
-    Owner::new("web", "c0ffee", "eth0")
+pub(crate) fn eth0() -> AttachmentId {
+    AttachmentId::new("web", "c0ffee", "eth0")
 }
 
 pub(crate) fn interface(name: &str, sandbox: &str) -> Interface {
@@ -142,8 +142,12 @@ impl Described {
     }
 
     /// ADD of an interface.
-    pub(crate) fn add_as(&self, owner: &Owner, kernel: &mut dyn LockableKernel) -> Result<AddResult, Error> {
-        lifecycle::Verbs::new(self, Some(self)).add(kernel, owner, SANDBOX)
+    pub(crate) fn add_as(
+        &self,
+        attachment: &AttachmentId,
+        kernel: &mut dyn LockableKernel,
+    ) -> Result<AddResult, Error> {
+        lifecycle::Verbs::new(self, Some(self)).add(kernel, attachment, SANDBOX)
     }
 
     /// ADD of eth0.
@@ -157,8 +161,8 @@ impl Described {
     }
 
     /// DEL.
-    pub(crate) fn del(&self, kernel: &mut dyn LockableKernel, owner: &Owner, previous: Option<&AddResult>) {
-        lifecycle::Verbs::new(self, Some(self)).del(kernel, owner, previous).unwrap();
+    pub(crate) fn del(&self, kernel: &mut dyn LockableKernel, attachment: &AttachmentId, previous: Option<&AddResult>) {
+        lifecycle::Verbs::new(self, Some(self)).del(kernel, attachment, previous).unwrap();
     }
 
     /// CHECK of eth0 on a copy of `memory`.

@@ -4,8 +4,9 @@ use cni_protocol::{Code, Error};
 use fake_kernel::{FakeKernel, Fault, Faults, FaultyKernel};
 use model::errno::{EBUSY, EINVAL, ENETUNREACH, EPERM, EXFULL};
 use model::{
-    Address, Attributes, Change, IpvlanFlag, IpvlanMode, Kernel, LinkKind, LinkLifetime, LinkSpec, Mac, MacvlanMode,
-    Netns, Owner, Peer, Resource, Route, SharedResource, Tuning, Vxlan, shared_group,
+    Address, AttachmentId, Attributes, Change, IpvlanFlag, IpvlanMode, Kernel, KernelNames, LinkKind, LinkLifetime,
+    LinkSpec, Mac, MacvlanMode, Netns, Peer, Resource, Route, SharedResource, Tuning, Vxlan, network_alias,
+    shared_group,
 };
 
 use crate::described::{Described, bridge, eth0};
@@ -103,7 +104,7 @@ fn the_gateway_of_a_route_must_be_in_a_subnet_of_the_interface() {
 fn add_explains_a_sysctl_that_the_kernel_does_not_have() {
     let mut driver = Described::bridge();
     driver.join.endpoint.push(Resource::Tuning(Tuning {
-        owner: eth0(),
+        attachment: eth0(),
         variables: vec![("net/ipv4/conf/eth7/arp_filter".into(), "1".into())],
         attributes: Attributes::default(),
         directory: String::new(),
@@ -176,15 +177,15 @@ fn add_refuses_links_of_another_network_that_deletes_them_with_its_last_endpoint
         change(&mut memory, Change::Alias(name("cni0"), alias));
         memory
     };
-    for (mut taken, owner) in [
+    for (mut taken, message) in [
         (create(shared_group("db"), String::new()), "belongs to another network"),
-        (create(0, Owner::network_alias("db")), "belongs to another network (the link's alias is \"cnm network "),
+        (create(0, network_alias("db")), "belongs to another network (the link's alias is \"cnm network "),
     ] {
-        assert_says(&driver.add(&mut taken).unwrap_err(), owner, "give each network devices of its own");
+        assert_says(&driver.add(&mut taken).unwrap_err(), message, "give each network devices of its own");
     }
     for mut free in [
         create(shared_group("web"), String::new()),
-        create(shared_group("db"), Owner::network_alias("web")),
+        create(shared_group("db"), network_alias("web")),
         create(0, "the administrator's".into()),
     ] {
         driver.add(&mut free).unwrap();
@@ -202,7 +203,7 @@ fn add_explains_a_vni_that_another_device_has() {
         [("vx1", "db", vxlan(7, 8472)), ("vx2", "", vxlan(8, 4789)), ("vx3", "db", vxlan(7, 4789))]
     {
         memory.create(&LinkSpec::new(name, kind)).unwrap();
-        let alias = if network.is_empty() { String::new() } else { Owner::network_alias(network) };
+        let alias = if network.is_empty() { String::new() } else { network_alias(network) };
         change(&mut memory, Change::Alias(crate::name(name), alias));
     }
     let mut driver = Described::bridge();
@@ -322,7 +323,11 @@ fn add_explains_a_second_macvlan_on_the_parent_of_one_in_mode_passthru() {
             "must be the only one on its parent",
         );
 
-        change_in(&mut memory, netns, Change::Alias(name("other"), Owner::new("db", "decaf", "eth1").alias(&[])));
+        change_in(
+            &mut memory,
+            netns,
+            Change::Alias(name("other"), AttachmentId::new("db", "decaf", "eth1").alias(&[])),
+        );
         let error = driver.add(&mut memory).unwrap_err();
         assert_says(
             &error,

@@ -3,31 +3,31 @@
 use cni_protocol::AddResult;
 use fake_kernel::FakeKernel;
 use model::{
-    Change, Kernel, LinkKind, LinkLifetime, LinkSpec, Netns, Owner, Peer, SharedResource, network_group, shared_group,
+    AttachmentId, Change, Kernel, KernelNames, LinkKind, LinkLifetime, LinkSpec, Netns, Peer, SharedResource,
+    network_group, shared_group,
 };
 
 use crate::described::{Described, calls, eth0};
-use crate::{change, exists, name, valid};
+use crate::{change, exists, name};
 
 #[test]
 fn gc_deletes_several_links_by_one_request() {
     let driver = Described::bridge();
     for (count, requests) in [(1, 0), (2, 1), (3, 1)] {
         let mut memory = FakeKernel::new();
-        let owners = ["a", "b", "c"].map(|container| Owner::new("web", container, "eth0"));
-        for owner in &owners {
+        let attachments = ["a", "b", "c"].map(|container| AttachmentId::new("web", container, "eth0"));
+        for attachment in &attachments {
             memory.add_sandbox();
             let mut driver = driver.clone();
             driver.join.result = AddResult::default();
-            driver.add_as(owner, &mut memory).unwrap();
+            driver.add_as(attachment, &mut memory).unwrap();
         }
-        let keep = valid(&owners[count..]);
-        let (result, calls) =
-            calls(&mut memory, |kernel| lifecycle::Verbs::new(&driver, None).gc(kernel, "web", &keep));
+        let keep = &attachments[count..];
+        let (result, calls) = calls(&mut memory, |kernel| lifecycle::Verbs::new(&driver, None).gc(kernel, "web", keep));
         result.unwrap();
         let by_group = calls.iter().filter(|call| call.starts_with("delete the links of group")).count();
         assert_eq!(by_group, requests, "{count} links: {calls:#?}");
-        let left = owners.map(|owner| exists(&mut memory, Netns::Host, &owner.host_link()));
+        let left = attachments.map(|attachment| exists(&mut memory, Netns::Host, &attachment.host_link()));
         assert_eq!(left.iter().filter(|exists| !**exists).count(), count);
     }
 }
@@ -45,7 +45,7 @@ fn gc_without_valid_attachments_deletes_only_shared_links_that_add_created() {
             memory.create(&LinkSpec::new("extra", LinkKind::Dummy)).unwrap();
         }
         driver.add(&mut memory).unwrap();
-        lifecycle::Verbs::new(&driver, None).gc(&mut memory, "web", &valid(&[eth0()])).unwrap();
+        lifecycle::Verbs::new(&driver, None).gc(&mut memory, "web", &[eth0()]).unwrap();
         assert!(exists(&mut memory, Netns::Host, "extra") && exists(&mut memory, Netns::Host, "cni0"));
         lifecycle::Verbs::new(&driver, None).gc(&mut memory, "web", &[]).unwrap();
         assert_eq!(!exists(&mut memory, Netns::Host, "extra"), is_deleted, "created before: {created_before}");
@@ -62,7 +62,7 @@ fn gc_keeps_links_that_are_no_endpoints_of_the_network() {
     let others = [
         ("vethabcdefghijk", 0, String::new()),
         ("vethabcdefghijl", shared_group("web"), String::new()),
-        ("vethabcdefghijm", group, Owner::new("db", "c0ffee", "eth0").alias(&[])),
+        ("vethabcdefghijm", group, AttachmentId::new("db", "c0ffee", "eth0").alias(&[])),
         ("vethshort", group, String::new()),
         ("fifteenletters0", group, String::new()),
     ];

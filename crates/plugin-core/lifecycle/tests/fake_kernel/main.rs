@@ -14,9 +14,8 @@ mod shaping;
 mod status;
 mod unused_links;
 
-use cni_protocol::Attachment;
 use fake_kernel::FakeKernel;
-use model::{Address, Change, Kernel, LinkName, Netns, Owner, Parent, Route};
+use model::{Address, Change, Kernel, LinkName, Netns, Parent, Route};
 
 /// Applies a change on the host. It must succeed.
 fn change(memory: &mut FakeKernel, change: Change) {
@@ -55,9 +54,4 @@ fn name(name: &str) -> LinkName {
 
 fn exists(memory: &mut FakeKernel, netns: Netns, link: &str) -> bool {
     memory.link(netns, &name(link)).unwrap().is_some()
-}
-
-/// The attachments of these endpoints, which GC keeps.
-fn valid(owners: &[Owner]) -> Vec<Attachment> {
-    owners.iter().map(|one| Attachment { container_id: one.container.clone(), ifname: one.ifname.clone() }).collect()
 }

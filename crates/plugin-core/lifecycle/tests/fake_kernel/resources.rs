@@ -2,8 +2,8 @@
 
 use fake_kernel::FakeKernel;
 use model::{
-    Change, Family, Kernel, LinkName, LinkSpec, Mac, Neighbour, Netns, PortFlags, PortVlan, Resource, Route,
-    SharedResource, Sysctl, VlanRange,
+    Change, Family, Kernel, KernelNames, LinkName, LinkSpec, Mac, Neighbour, Netns, PortFlags, PortVlan, Resource,
+    Route, SharedResource, Sysctl, VlanRange,
 };
 
 use crate::described::{Described, SANDBOX, bridge, eth0};
@@ -185,11 +185,11 @@ fn del_and_gc_delete_the_hosts_routes_to_endpoints_that_are_gone() {
     driver.network.access_link = Some("up0".into());
     let mut memory = FakeKernel::new();
     let link = add_card(&mut memory, "up0", 1);
-    let owners = ["a", "b", "c"].map(|container| model::Owner::new("web", container, "eth0"));
-    let metrics = [owners[0].route_metric(), owners[1].route_metric(), owners[2].route_metric(), 7];
-    let sandboxes = owners.clone().map(|owner| {
+    let attachments = ["a", "b", "c"].map(|container| model::AttachmentId::new("web", container, "eth0"));
+    let metrics = [attachments[0].route_metric(), attachments[1].route_metric(), attachments[2].route_metric(), 7];
+    let sandboxes = attachments.clone().map(|attachment| {
         let sandbox = memory.add_sandbox();
-        driver.add_as(&owner, &mut memory).unwrap();
+        driver.add_as(&attachment, &mut memory).unwrap();
         sandbox
     });
     for priority in metrics {
@@ -208,9 +208,9 @@ fn del_and_gc_delete_the_hosts_routes_to_endpoints_that_are_gone() {
         (routes, links)
     };
     memory.select_sandbox(None);
-    driver.del(&mut memory, &owners[0], None);
+    driver.del(&mut memory, &attachments[0], None);
     assert_eq!(left(&mut memory), ([false, true, true, true], [false, true, true]));
-    let valid = [cni_protocol::Attachment { container_id: "b".into(), ifname: "eth0".into() }];
+    let valid = [attachments[1].clone()];
     lifecycle::Verbs::new(&driver, None).gc(&mut memory, "db", &[]).unwrap();
     assert_eq!(left(&mut memory).1, [false, true, true]);
     lifecycle::Verbs::new(&driver, None).gc(&mut memory, "web", &valid).unwrap();
@@ -228,7 +228,7 @@ fn repair_does_not_take_a_link_away_from_another_network() {
     let result = driver.add(&mut memory).unwrap();
     let other_bridge = memory.create(&bridge("cni1")).unwrap().index;
     change(&mut memory, Change::Master(name("tunnel"), other_bridge));
-    change(&mut memory, Change::Alias(name("tunnel"), model::Owner::network_alias("db")));
+    change(&mut memory, Change::Alias(name("tunnel"), model::network_alias("db")));
 
     let verbs = lifecycle::Verbs::new(&driver, Some(&driver));
     let error = verbs.repair(&mut memory, &eth0(), SANDBOX, Some(&result)).unwrap_err();

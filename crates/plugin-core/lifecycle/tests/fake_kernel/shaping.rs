@@ -1,12 +1,12 @@
 //! Limits for the traffic of a sandbox.
 
-use cni_protocol::{AddResult, Attachment, Error, Request};
+use cni_protocol::{AddResult, Error, Request};
 use fake_kernel::{EBUSY, FakeKernel, FaultyKernel};
 use lifecycle::{del_chained, gc_chained};
 use model::{
-    Adjustment, Chained, Change, Cleanup, Context, Host, HtbClass, IngressQdisc, Kernel, LIMITED_CLASS, LimitedTraffic,
-    LinkKind, LinkSpec, MacvlanMode, Netns, Owner, PacketAddress, QdiscChange, Qdiscs, RateLimit, Resource, RootQdisc,
-    Shaping, SubnetFilter, UNLIMITED_CLASS, network_group,
+    Adjustment, AttachmentId, Chained, Change, Cleanup, Context, Host, HtbClass, IngressQdisc, Kernel, KernelNames,
+    LIMITED_CLASS, LimitedTraffic, LinkKind, LinkSpec, MacvlanMode, Netns, PacketAddress, QdiscChange, Qdiscs,
+    RateLimit, Resource, RootQdisc, Shaping, SubnetFilter, UNLIMITED_CLASS, network_group,
 };
 
 use crate::described::{Described, eth0, refuse};
@@ -17,8 +17,8 @@ const LIMIT: RateLimit = RateLimit { rate: 1_000_000, burst: 100_000 };
 /// A network that limits the traffic of its endpoints in both directions.
 fn limited(limited: LimitedTraffic) -> Described {
     let mut driver = Described::bridge();
-    let (owner, ports, limit) = (eth0(), vec![eth0().host_link()], Some(LIMIT));
-    let shaping = Shaping { owner, ports, ingress: limit, egress: limit, limited };
+    let (attachment, ports, limit) = (eth0(), vec![eth0().host_link()], Some(LIMIT));
+    let shaping = Shaping { attachment, ports, ingress: limit, egress: limit, limited };
     driver.join.endpoint.push(Resource::Shaping(shaping));
     driver
 }
@@ -36,11 +36,11 @@ impl Chained for Limiter {
         Ok(Self)
     }
 
-    fn adjust(&self, _: &Owner, result: AddResult, _: &dyn Host) -> Result<Adjustment, Error> {
+    fn adjust(&self, _: &AttachmentId, result: AddResult, _: &dyn Host) -> Result<Adjustment, Error> {
         Ok(Adjustment { network: Vec::new(), endpoint: limited(LimitedTraffic::All).join.endpoint, result })
     }
 
-    fn cleanups(&self, _: &Owner) -> Vec<Cleanup> {
+    fn cleanups(&self, _: &AttachmentId) -> Vec<Cleanup> {
         vec![Cleanup::Shaping]
     }
 }
@@ -176,7 +176,7 @@ fn del_and_gc_keep_devices_of_other_programs() {
     // The device of a valid attachment.
     let mut memory = FakeKernel::new();
     limited(LimitedTraffic::All).add(&mut memory).unwrap();
-    let valid = [Attachment { container_id: eth0().container, ifname: eth0().ifname }];
+    let valid = [eth0()];
     gc_chained(&Limiter, &mut memory, "web", &valid).unwrap();
     assert!(memory.link(Netns::Host, &name(&eth0().ifb_name())).unwrap().is_some());
     gc_chained(&Limiter, &mut memory, "web", &[]).unwrap();

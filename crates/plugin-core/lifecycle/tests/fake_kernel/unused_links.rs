@@ -3,7 +3,7 @@
 use fake_kernel::FakeKernel;
 use lifecycle::{delete_unused_links, networks_with_links, unused_links};
 use model::{
-    Change, Kernel, LinkKind, LinkName, LinkSpec, MacvlanMode, Netns, Owner, Peer, network_group, shared_group,
+    Change, Kernel, LinkKind, LinkName, LinkSpec, MacvlanMode, Netns, Peer, network_alias, network_group, shared_group,
 };
 
 use crate::{add_card, change, parent};
@@ -18,7 +18,7 @@ fn host() -> FakeKernel {
     {
         let parent = parent("up0").filter(|_| name == "up0.10");
         memory.create(&LinkSpec { group: shared_group(network), parent, ..LinkSpec::new(name, kind) }).unwrap();
-        change(&mut memory, Change::Alias(LinkName::Name(name.into()), Owner::network_alias(network)));
+        change(&mut memory, Change::Alias(LinkName::Name(name.into()), network_alias(network)));
     }
     memory
 }

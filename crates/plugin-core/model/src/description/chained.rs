@@ -2,12 +2,12 @@
 //! container's interface.
 //!
 //! A chained plugin changes nothing itself. It returns a list of the kernel objects that it wants, and the crate
-//! `lifecycle` creates them. An *attachment* is one interface of a container in one network; an `Owner` identifies it.
-//! The *sandbox* is the container's network namespace.
+//! `lifecycle` creates them. An *attachment* is one interface of a container in one network. The *sandbox* is the
+//! container's network namespace.
 
 use cni_protocol::{AddResult, Error, Request};
 
-use crate::{Context, Host, Need, Owner, PluginRules, Resource, SharedResource};
+use crate::{AttachmentId, Context, Host, Need, PluginRules, Resource, SharedResource};
 
 /// What a chained plugin adds to an attachment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -64,16 +64,16 @@ pub trait Chained: Sized {
     /// `Code::InvalidConfig` or `Code::UnsupportedField`, with the key's JSON path and its value.
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error>;
 
-    /// Describes what the plugin adds to the container interface that `owner` identifies. `previous` is prevResult. The
-    /// plugin may read the state of the host, but changes nothing.
+    /// Describes what the plugin adds to the container interface that `attachment` identifies. `previous` is
+    /// prevResult. The plugin may read the state of the host, but changes nothing.
     ///
     /// # Errors
     /// If `previous` lacks a value that the plugin needs. The error names the JSON path of that value.
-    fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error>;
+    fn adjust(&self, attachment: &AttachmentId, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error>;
 
     /// Returns what DEL and GC remove: the kinds of objects that the plugin may have created for the attachment
-    /// `owner`.
-    fn cleanups(&self, owner: &Owner) -> Vec<Cleanup>;
+    /// `attachment`.
+    fn cleanups(&self, attachment: &AttachmentId) -> Vec<Cleanup>;
 
     /// Returns what ADD needs from the host. STATUS checks it.
     fn needs(&self) -> Vec<Need> {

@@ -15,7 +15,7 @@ use std::path::Path;
 use cni_protocol::json::Json;
 use cni_protocol::{AddResult, Error, Request};
 
-use crate::{Backend, ForwardingBackend, Host, KernelFeature, Mac, Owner, Resource, SharedResource};
+use crate::{AttachmentId, Backend, ForwardingBackend, Host, KernelFeature, Mac, Resource, SharedResource};
 
 /// The read-only access to the host that a driver has while it parses its configuration.
 pub struct Context<'a> {
@@ -50,7 +50,8 @@ pub struct Network {
     /// use.
     pub endpoint_links: EndpointLinks,
     /// Name of the link through which the host reaches the containers of a macvlan network with `hostAccess`. The link
-    /// has one route for each endpoint. DEL recognises an endpoint's route by its metric ([`Owner::route_metric`]).
+    /// has one route for each endpoint. DEL recognises an endpoint's route by its metric
+    /// ([`route_metric`](crate::KernelNames::route_metric)).
     pub access_link: Option<String>,
     /// Name of the bridge that has static FDB and neighbour entries for each container ([`Resource::BridgeEntries`]).
     pub bridge_entries: Option<String>,
@@ -224,20 +225,20 @@ pub trait Driver: Sized {
         Network::default()
     }
 
-    /// Describes the objects, such as the veth pair, that an endpoint needs before it gets IP addresses. `owner`
+    /// Describes the objects, such as the veth pair, that an endpoint needs before it gets IP addresses. `attachment`
     /// identifies the endpoint. The container's interface gets the MAC address `mac`, unless the configuration
     /// specifies one.
-    fn endpoint(&self, _owner: &Owner, _mac: Mac) -> Endpoint {
+    fn endpoint(&self, _attachment: &AttachmentId, _mac: Mac) -> Endpoint {
         Endpoint::default()
     }
 
-    /// Describes the kernel objects that depend on the IP addresses of the endpoint `owner`, and the result of ADD.
+    /// Describes the kernel objects that depend on the IP addresses of `attachment`, and the result of ADD.
     ///
     /// `ipam_result` is empty without an IPAM plugin. `sandbox` is `CNI_NETNS`.
     ///
     /// # Errors
     /// When the IPAM result cannot be used, for example if it has no address.
-    fn join(&self, owner: &Owner, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error>;
+    fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error>;
 
     /// Returns ADD's additional requirements on the host, such as a firewall backend. STATUS checks them.
     fn needs(&self) -> Vec<Need> {

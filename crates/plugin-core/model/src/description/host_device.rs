@@ -3,7 +3,7 @@
 
 use cni_protocol::{AddResult, Interface};
 
-use crate::{Host, KernelError, LinkName, Owner};
+use crate::{AttachmentId, Host, KernelError, KernelNames, LinkName};
 
 /// Returns whether one of cnm's plugins has created the container's interface. That is the case if `previous`
 /// (`prevResult`) lists a host interface with the name that cnm gives to the container's veth.
@@ -12,20 +12,24 @@ use crate::{Host, KernelError, LinkName, Owner};
 /// cnm's main plugins, such as `bridge`, delete shared rules when the last container leaves the network. Other
 /// projects' plugins would leave them behind.
 #[must_use]
-pub fn is_attached_by_cnm(previous: &AddResult, owner: &Owner) -> bool {
-    let port = owner.host_link();
+pub fn is_attached_by_cnm(previous: &AddResult, attachment: &AttachmentId) -> bool {
+    let port = attachment.host_link();
     previous.interfaces.iter().any(|interface| is_on_host(interface) && interface.name == port)
 }
 
 /// Returns the name of the host interface that leads to the container, usually the bridge. `previous` is `prevResult`.
 ///
 /// Returns `None` if neither `prevResult` nor the host's routes reveal such an interface.
-pub fn host_device(previous: &AddResult, owner: &Owner, host: &dyn Host) -> Result<Option<String>, KernelError> {
+pub fn host_device(
+    previous: &AddResult,
+    attachment: &AttachmentId,
+    host: &dyn Host,
+) -> Result<Option<String>, KernelError> {
     let mut host_interfaces = previous.interfaces.iter().filter(|interface| is_on_host(interface));
     let Some(first) = host_interfaces.next().map(|interface| &interface.name) else {
         return find_device_by_route(previous, host);
     };
-    if is_attached_by_cnm(previous, owner) {
+    if is_attached_by_cnm(previous, attachment) {
         // cnm's plugins list the right interface first. The exception is a bridge network in a VLAN: its gateway
         // interface, such as `cni0.100`, comes later in the list.
         let gateway = host_interfaces.find(|interface| is_vlan_of(&interface.name, first));

@@ -166,7 +166,7 @@ pub enum Resource {
     /// An `unreachable` route in the sandbox, which rejects the container's packets to a subnet.
     ///
     /// The route has no link, so it outlives the container's interface. DEL finds the route by its metric, which is a
-    /// hash of the container id and the interface name ([`Owner::route_metric`](crate::Owner::route_metric)).
+    /// hash of the container id and the interface name ([`route_metric`](crate::KernelNames::route_metric)).
     Unreachable(Route),
     /// A sysctl below `/proc/sys/net`.
     Sysctl(Sysctl),

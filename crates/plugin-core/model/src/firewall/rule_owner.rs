@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::{KernelError, Owner, OwnerTag};
+use crate::{AttachmentId, KernelError, OwnerTag};
 
 /// The owner of a group of firewall rules: the network, endpoint, container or subnet for which they were created.
 /// `device` and `address` help to find out whether that owner still exists.
@@ -45,7 +45,7 @@ pub enum RuleOwnerId {
         network: String,
     },
     /// A container in one network owns the rules. The rules do not store the name of its interface.
-    Container(Owner),
+    Container(AttachmentId),
     /// A subnet owns the rules. They are accept rules, which cnm has added to another program's firewall to let the
     /// subnet's packets through. cnm's entry for the network that needed them is gone.
     Subnet {
@@ -100,8 +100,8 @@ impl RuleOwner {
     /// The CNI reference plugins create such chains, too, so the chain may not be cnm's. The result therefore has
     /// [`RuleOwner::is_traceable`] set to false, which restricts when cnm deletes the chain as stale.
     #[must_use]
-    pub const fn of_container(owner: Owner, address: IpAddr) -> Self {
-        Self { id: RuleOwnerId::Container(owner), device: None, address: Some(address), is_traceable: false }
+    pub const fn of_container(attachment: AttachmentId, address: IpAddr) -> Self {
+        Self { id: RuleOwnerId::Container(attachment), device: None, address: Some(address), is_traceable: false }
     }
 }
 
@@ -110,7 +110,7 @@ impl RuleOwnerId {
     #[must_use]
     pub fn network(&self) -> Option<&str> {
         match self {
-            Self::Network(network) | Self::Endpoint { network, .. } | Self::Container(Owner { network, .. }) => {
+            Self::Network(network) | Self::Endpoint { network, .. } | Self::Container(AttachmentId { network, .. }) => {
                 Some(network)
             }
             Self::Subnet { .. } => None,
@@ -122,7 +122,7 @@ impl fmt::Display for RuleOwnerId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Network(network) => write!(f, "network {network}"),
-            Self::Endpoint { network, .. } | Self::Container(Owner { network, .. }) => {
+            Self::Endpoint { network, .. } | Self::Container(AttachmentId { network, .. }) => {
                 write!(f, "a container in network {network}")
             }
             Self::Subnet { subnet, .. } => write!(f, "subnet {subnet}"),

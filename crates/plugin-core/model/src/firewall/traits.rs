@@ -4,21 +4,16 @@
 //! An *attachment*, or *endpoint* in Docker's terms, is one container's connection to one network. A rule belongs
 //! either to one endpoint, or is *shared* by all endpoints of a network.
 //!
-//! Two types have similar names:
-//!
-//! - An [`Owner`] (the parameter `owner`) is the attachment for which a plugin was called. It consists of the network
-//!   name, the container id and the interface name.
-//! - A [`RuleOwner`] is the network, endpoint, container or subnet to which existing rules belong. cnm uses it to find
-//!   stale rules.
+//! A [`RuleOwner`] is the network, endpoint, container or subnet to which existing rules belong. cnm uses it to find
+//! stale rules.
 //!
 //! The *host lock* is a file lock that protects shared rules and links from concurrent plugin calls.
 
-use crate::{Backend, ForwardingBackend, Intent, KernelError, Owner, RuleConflict, RuleOwner, RuleOwnerId};
+use crate::{AttachmentId, Backend, ForwardingBackend, Intent, KernelError, RuleConflict, RuleOwner, RuleOwnerId};
 
 /// The plugin to which firewall rules belong.
 ///
-/// A rule's `Owner` names only the attachment, which is the same for all plugins of a conflist. This value says which
-/// plugin's DEL deletes the rule.
+/// An `AttachmentId` is the same for all plugins of a conflist. This value says which plugin's DEL deletes the rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum PluginRules {
     /// The network's main plugin, for example `bridge`.
@@ -69,7 +64,11 @@ pub trait Firewall {
     /// # Errors
     /// If the existing rules cannot be read. If `intents` require accept rules in other programs' firewalls, an invalid
     /// `/etc/cni/cnm-firewall.json` is an error, too ([`Firewall::check_settings`]).
-    fn find_conflicts(&mut self, _owner: &Owner, _intents: &[Intent]) -> Result<Vec<RuleConflict>, KernelError> {
+    fn find_conflicts(
+        &mut self,
+        _attachment: &AttachmentId,
+        _intents: &[Intent],
+    ) -> Result<Vec<RuleConflict>, KernelError> {
         Ok(Vec::new())
     }
 
@@ -95,15 +94,16 @@ pub trait Firewall {
         Ok(false)
     }
 
-    /// Installs the rules that the attachment `owner` requests in `intents`. Rules that exist already stay as they are.
+    /// Installs the rules that `attachment` requests in `intents`. Rules that exist already stay as they are.
     ///
     /// The caller must hold the [host lock](crate::HostLock): exclusively if [`Firewall::needs_exclusive_lock`] says
     /// so, otherwise shared. The lock prevents this race: `install` finds that a shared rule of the network exists, and
-    /// skips it. Then a concurrent DEL of the network's last endpoint deletes the rule, and `owner` is left without it.
+    /// skips it. Then a concurrent DEL of the network's last endpoint deletes the rule, and `attachment` is left
+    /// without it.
     ///
     /// # Errors
     /// The first error. Rules that were already installed stay until the caller calls [`Firewall::remove`].
-    fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError>;
+    fn install(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError>;
 
     /// Adds subnets to firewalld zones, if the rules of the preceding [`Firewall::install`] need that. This is a
     /// separate step because firewalld can be slow: the caller releases the [host lock](crate::HostLock) first.
@@ -117,21 +117,26 @@ pub trait Firewall {
     /// Compares the requested rules (`intents`) with the existing rules. Returns one message for each intent whose
     /// rules are missing or different. Reports nothing while the network's rules are still from an earlier release
     /// ([`Firewall::has_outdated_rules`]).
-    fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError>;
+    fn compare(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<Vec<String>, KernelError>;
 
-    /// Deletes `plugin`'s rules for the attachment `owner` from all firewall backends, such as nftables and iptables.
+    /// Deletes `plugin`'s rules for `attachment` from all firewall backends, such as nftables and iptables.
     /// This includes rules that the corresponding reference plugin has created.
     ///
     /// The caller does not hold the [host lock](crate::HostLock). The network's shared rules stay. Missing rules are
     /// not an error.
     ///
-    /// `known` has the intents that ADD has installed for `owner`, or is `None` if the caller cannot reconstruct them.
-    /// These intents provide the container's addresses. Some rules of the reference plugins can only be found by those
-    /// addresses.
+    /// `known` has the intents that ADD has installed for `attachment`, or is `None` if the caller cannot reconstruct
+    /// them. These intents provide the container's addresses. Some rules of the reference plugins can only be found by
+    /// those addresses.
     ///
     /// # Errors
     /// Continues after a failure, then reports everything that could not be deleted.
-    fn remove(&mut self, plugin: PluginRules, owner: &Owner, known: Option<&[Intent]>) -> Result<(), KernelError>;
+    fn remove(
+        &mut self,
+        plugin: PluginRules,
+        attachment: &AttachmentId,
+        known: Option<&[Intent]>,
+    ) -> Result<(), KernelError>;
 
     /// Deletes the rules that the endpoints of `network` share.
     ///
@@ -158,7 +163,8 @@ pub trait Firewall {
     ///
     /// # Errors
     /// Continues after a failure, then reports everything that could not be deleted.
-    fn remove_invalid(&mut self, plugin: PluginRules, network: &str, valid: &[Owner]) -> Result<(), KernelError>;
+    fn remove_invalid(&mut self, plugin: PluginRules, network: &str, valid: &[AttachmentId])
+    -> Result<(), KernelError>;
 
     /// Returns whether an earlier call of [`Firewall::install`] has seen a reason to suspect that a saved ruleset was
     /// restored, for example with `nft -f`. Such a ruleset may contain the rules of containers that were deleted after

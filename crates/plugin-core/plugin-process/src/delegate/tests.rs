@@ -2,7 +2,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::sync::Mutex;
 
 use cni_protocol::json::Json;
-use cni_protocol::{Code, Version};
+use cni_protocol::{AttachmentId, Code, Version};
 
 use super::*;
 
@@ -170,7 +170,7 @@ impl Plugin for Recorder {
     fn check(&self, request: &Request) -> Result<(), Error> {
         self.record(request)
     }
-    fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {
+    fn gc(&self, request: &Request, valid: &[AttachmentId]) -> Result<(), Error> {
         assert_eq!(valid.len(), 1);
         self.record(request)
     }
@@ -202,7 +202,7 @@ fn the_own_executable_is_called_without_a_child_process() {
     let request = request(Command::Add, directory.path());
     let delegate = Delegate::find(Cow::Borrowed(&request), "recorder", &[&recorder]).unwrap();
     assert!(delegate.built_in.is_some());
-    let valid = [Attachment { container_id: "c1".into(), ifname: "eth0".into() }];
+    let valid = [AttachmentId::new(&request.network, "c1", "eth0")];
     delegate.add().unwrap();
     delegate.del().unwrap();
     delegate.check().unwrap();

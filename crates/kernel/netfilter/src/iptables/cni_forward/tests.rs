@@ -1,6 +1,6 @@
 //! Plans for forwarding, applied to a simple iptables.
 
-use model::{Family, ForwardingBackend};
+use model::{AttachmentId, Family, ForwardingBackend, KernelNames};
 
 use super::*;
 
@@ -17,17 +17,18 @@ fn forwarding(addresses: &[&str], ingress: Ingress) -> Forwarding {
     }
 }
 
-fn attachment(forwarding: &Forwarding) -> FamilyForwarding<'_> {
+fn of_family(forwarding: &Forwarding) -> FamilyForwarding<'_> {
     FamilyForwarding { forwarding, family: Family::V4 }
 }
 
-fn create(tables: &mut Tables<'_>, owner: &Owner, forwarding: &Forwarding) {
-    let changes = attachment(forwarding).install(tables, owner, Some(&FirewallSettings::default())).unwrap();
+fn create(tables: &mut Tables<'_>, attachment: &AttachmentId, forwarding: &Forwarding) {
+    let changes = of_family(forwarding).install(tables, attachment, Some(&FirewallSettings::default())).unwrap();
     tables.apply(changes);
 }
 
-fn remove(tables: &mut Tables<'_>, owner: Option<&Owner>, known: &[FamilyForwarding<'_>]) {
-    let changes = plan_deletion(tables, known, &|tag| owner.is_some_and(|owner| owner.tag() == *tag)).unwrap();
+fn remove(tables: &mut Tables<'_>, attachment: Option<&AttachmentId>, known: &[FamilyForwarding<'_>]) {
+    let changes =
+        plan_deletion(tables, known, &|tag| attachment.is_some_and(|attachment| attachment.tag() == *tag)).unwrap();
     tables.apply(changes);
 }
 
@@ -44,10 +45,10 @@ fn all(tables: &mut Tables<'_>) -> Vec<String> {
 
 #[test]
 fn chains_and_their_order_are_those_of_the_reference() {
-    let owner = Owner::new("web", "c0ffee", "eth0");
+    let attachment = AttachmentId::new("web", "c0ffee", "eth0");
     let isolated = forwarding(&["10.1.2.3/24", "fd00::3/64"], Ingress::Isolated);
     let mut tables = Tables::parse("");
-    create(&mut tables, &owner, &isolated);
+    create(&mut tables, &attachment, &isolated);
     let all = "-m comment --comment \"CNI firewall plugin rules (ingressPolicy: same-bridge|isolated)\"";
     let own = "-m comment --comment \"CNI firewall plugin rules (ingressPolicy: isolated)\"";
     assert_eq!(
@@ -82,27 +83,27 @@ fn chains_and_their_order_are_those_of_the_reference() {
         ["-s 10.1.2.3/32 -o cni0 -m comment --comment \"cbead8fe640f4d4a-a9bcd915bbe82469, net: web, if: eth0, \
              id: c0ffee\""]
     );
-    assert_eq!(attachment(&isolated).install(&mut tables, &owner, Some(&FirewallSettings::default())).unwrap(), []);
-    assert_eq!(attachment(&isolated).compare(&mut tables).unwrap(), [""; 0]);
+    assert_eq!(of_family(&isolated).install(&mut tables, &attachment, Some(&FirewallSettings::default())).unwrap(), []);
+    assert_eq!(of_family(&isolated).compare(&mut tables).unwrap(), [""; 0]);
     lose(&mut tables, "-o cni0 -m comment --comment \"CNI firewall plugin rules (ingressPolicy: same-bridge|isolated)");
-    assert_eq!(attachment(&isolated).compare(&mut tables).unwrap().len(), 1);
+    assert_eq!(of_family(&isolated).compare(&mut tables).unwrap().len(), 1);
 }
 
 /// Only cnm has a rule for published ports, so the reference plugin's attachments are complete without that rule.
 #[test]
 fn the_rule_for_published_ports_is_missing_only_for_our_attachments() {
-    let owner = Owner::new("web", "c0ffee", "eth0");
+    let attachment = AttachmentId::new("web", "c0ffee", "eth0");
     let open = forwarding(&["10.1.2.3/24"], Ingress::Open);
     let mut tables = Tables::parse("*filter\n:FORWARD DROP [0:0]\nCOMMIT\n");
-    create(&mut tables, &owner, &open);
-    assert!(!attachment(&open).is_by_reference(&mut tables).unwrap());
+    create(&mut tables, &attachment, &open);
+    assert!(!of_family(&open).is_by_reference(&mut tables).unwrap());
     lose(&mut tables, "DNAT");
-    assert_eq!(attachment(&open).compare(&mut tables).unwrap().len(), 1);
-    assert!(!attachment(&open).is_by_reference(&mut tables).unwrap());
+    assert_eq!(of_family(&open).compare(&mut tables).unwrap().len(), 1);
+    assert!(!of_family(&open).is_by_reference(&mut tables).unwrap());
     lose(&mut tables, "id: c0ffee");
-    assert!(attachment(&open).is_by_reference(&mut tables).unwrap());
+    assert!(of_family(&open).is_by_reference(&mut tables).unwrap());
     lose(&mut tables, "-s 10.1.2.3");
-    assert!(!attachment(&open).is_by_reference(&mut tables).unwrap());
+    assert!(!of_family(&open).is_by_reference(&mut tables).unwrap());
 }
 
 /// Versions of the reference plugin differ in their comments.
@@ -120,35 +121,35 @@ fn rules_of_an_older_reference_plugin_are_used_and_deleted() {
          -A CNI-ISOLATION-STAGE-2 -o cni0 -m comment --comment \"CNI firewall plugin rules (ingressPolicy: same-bridge)\" -j DROP\n\
          -A CNI-ISOLATION-STAGE-2 -m comment --comment \"CNI firewall plugin rules (ingressPolicy: same-bridge)\" -j RETURN\n\
          COMMIT\n";
-    let owner = Owner::new("web", "a", "eth0");
+    let attachment = AttachmentId::new("web", "a", "eth0");
     let (first, second) =
         (forwarding(&["10.1.2.3/24"], Ingress::SameBridge), forwarding(&["10.1.2.4/24"], Ingress::SameBridge));
     let mut tables = Tables::parse(saved);
     let old = all(&mut tables);
-    assert!(attachment(&first).is_by_reference(&mut tables).unwrap());
-    create(&mut tables, &owner, &second);
+    assert!(of_family(&first).is_by_reference(&mut tables).unwrap());
+    create(&mut tables, &attachment, &second);
     assert_eq!(all(&mut tables).len(), old.len() + 6, "three rules, two jumps and the owner: {:?}", all(&mut tables));
     // The policy stays for the attachment of the reference plugin, which has no owner.
-    remove(&mut tables, Some(&owner), &[]);
+    remove(&mut tables, Some(&attachment), &[]);
     assert_eq!(all(&mut tables), old);
     assert!(!tables.has_chain(FILTER, CNM_FORWARD).unwrap());
     // Its address is known from prevResult.
-    remove(&mut tables, None, &[attachment(&first)]);
+    remove(&mut tables, None, &[of_family(&first)]);
     let left = all(&mut tables);
     assert!(left.iter().all(|rule| !rule.contains("10.1.2.3") && !rule.contains("cni0")), "{left:?}");
-    assert_eq!(plan_deletion(&mut tables, &[attachment(&first)], &|_| false).unwrap(), []);
+    assert_eq!(plan_deletion(&mut tables, &[of_family(&first)], &|_| false).unwrap(), []);
 }
 
 #[test]
 fn rules_that_another_attachment_needs_stay() {
-    let (a, b) = (Owner::new("web", "a", "eth0"), Owner::new("web", "b", "eth0"));
+    let (a, b) = (AttachmentId::new("web", "a", "eth0"), AttachmentId::new("web", "b", "eth0"));
     // The address was given to another container.
     let same = forwarding(&["10.1.2.3/24"], Ingress::SameBridge);
     let mut tables = Tables::parse("");
     create(&mut tables, &a, &same);
     create(&mut tables, &b, &same);
-    remove(&mut tables, Some(&a), &[attachment(&same)]);
-    assert_eq!(attachment(&same).compare(&mut tables).unwrap(), [""; 0]);
+    remove(&mut tables, Some(&a), &[of_family(&same)]);
+    assert_eq!(of_family(&same).compare(&mut tables).unwrap(), [""; 0]);
     assert_eq!(tables.texts(FILTER, CNM_FORWARD).len(), 1);
     remove(&mut tables, Some(&b), &[]);
     assert!(!tables.has_chain(FILTER, CNM_FORWARD).unwrap());

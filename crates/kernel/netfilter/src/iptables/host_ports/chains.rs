@@ -1,7 +1,7 @@
 //! The names of the iptables chains that publish ports, and a parser for their DNAT rules. cnm uses the same chains as
 //! the reference plugin `portmap`.
 
-use model::{Owner, Protocol};
+use model::{AttachmentId, KernelNames, Protocol};
 
 use crate::iptables::rule::{Match, Rule, Target};
 use crate::redirection::Redirection;
@@ -21,20 +21,20 @@ pub(super) const OLD_SNAT: &str = "CNI-HOSTPORT-SNAT";
 pub(super) const PROTOCOLS: [Protocol; 3] = [Protocol::Sctp, Protocol::Tcp, Protocol::Udp];
 
 /// Returns the name of the chain that holds a container's DNAT rules for its published ports in one network.
-pub(crate) fn dnat_chain(owner: &Owner) -> String {
-    format!("CNI-DN-{}", chain_hash(owner))
+pub(crate) fn dnat_chain(attachment: &AttachmentId) -> String {
+    format!("CNI-DN-{}", chain_hash(attachment))
 }
 
 /// Returns the name of a container's SNAT chain, which only reference plugins before 0.7 create.
-pub(super) fn old_snat_chain(owner: &Owner) -> String {
-    format!("CNI-SN-{}", chain_hash(owner))
+pub(super) fn old_snat_chain(attachment: &AttachmentId) -> String {
+    format!("CNI-SN-{}", chain_hash(attachment))
 }
 
 /// Returns the hash that identifies a container in the chain names `CNI-DN-<hash>` and `CNI-SN-<hash>`.
 ///
 /// The container's masquerading chain, `CNI-<hash>`, has the same hash with 24 digits. Here it is cut to 21 digits.
-fn chain_hash(owner: &Owner) -> String {
-    owner.masquerade_chain().chars().skip("CNI-".len()).take(21).collect()
+fn chain_hash(attachment: &AttachmentId) -> String {
+    attachment.masquerade_chain().chars().skip("CNI-".len()).take(21).collect()
 }
 
 /// Parses the host port and the target of a DNAT rule. Returns `None` for other rules.

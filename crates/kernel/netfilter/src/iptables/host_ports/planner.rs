@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 
 use ipnet::IpNet;
 use model::errno::{EADDRINUSE, ENOENT};
-use model::{Family, Hairpin, KernelError, Owner, Publication, PublishedPort, SetMark};
+use model::{AttachmentId, Family, Hairpin, KernelError, KernelNames, Publication, PublishedPort, SetMark};
 
 use super::chains::{
     HOSTPORT_DNAT, HOSTPORT_MASQ, HOSTPORT_SETMARK, NAT, PROTOCOLS, RAW, dnat_chain, parse_redirection,
@@ -35,15 +35,15 @@ pub(super) const NO_DEFAULT_ROUTE: &str = "CNI portfwd no default route";
 
 /// Plans the iptables rules for the published ports of one container address.
 pub(super) struct Planner<'a> {
-    owner: &'a Owner,
+    attachment: &'a AttachmentId,
     publication: &'a Publication,
     chain: String,
     pub(super) family: Family,
 }
 
 impl<'a> Planner<'a> {
-    pub(super) fn new(owner: &'a Owner, publication: &'a Publication) -> Self {
-        Self { owner, publication, chain: dnat_chain(owner), family: Family::of(publication.target.addr()) }
+    pub(super) fn new(attachment: &'a AttachmentId, publication: &'a Publication) -> Self {
+        Self { attachment, publication, chain: dnat_chain(attachment), family: Family::of(publication.target.addr()) }
     }
 
     fn ports(&self) -> impl Iterator<Item = &'a PublishedPort> {
@@ -144,7 +144,7 @@ impl<'a> Planner<'a> {
     /// As with the reference plugin, the rules list all of the container's host ports, regardless of address family.
     /// For example, the IPv6 rules also list a port whose `hostIP` is an IPv4 address.
     fn jumps(&self) -> Vec<RequiredRule> {
-        let comment = comment_with_ellipsis(&format!("dnat {}", self.owner.iptables_comment()));
+        let comment = comment_with_ellipsis(&format!("dnat {}", self.attachment.iptables_comment()));
         // The conditions are the iptables arguments from `conditionsV4` or `conditionsV6`. Quote those that contain
         // special characters.
         let is_plain = |word: &str| word.chars().all(|c| c.is_ascii_alphanumeric() || "!-_./:,@=+%".contains(c));
@@ -279,7 +279,7 @@ impl<'a> Planner<'a> {
         }
 
         // A jump's comment ends with a container id. That id shows whether the chain belongs to this container.
-        let container_suffix = format!("id: {:?}", self.owner.container);
+        let container_suffix = format!("id: {:?}", self.attachment.container);
         let mut existing = ExistingPorts::default();
         for (chain, ChainJumps { owner_comment, has_unconditional }) in chains {
             let rules = tables.rules(NAT, chain, &|_| true)?;

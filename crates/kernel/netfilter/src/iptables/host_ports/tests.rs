@@ -1,6 +1,6 @@
 //! Plans for published ports, applied to a simple iptables.
 
-use model::{Backend, Hairpin, Protocol, PublishedPort, SetMark};
+use model::{AttachmentId, Backend, Hairpin, Protocol, PublishedPort, SetMark};
 
 use super::planner::NO_DEFAULT_ROUTE;
 use super::*;
@@ -53,8 +53,8 @@ fn publication(target: &str) -> Publication {
 }
 
 /// Publishes ports. Fails if another container has one of them.
-fn publish(tables: &mut Tables<'_>, owner: &Owner, publication: &Publication) -> Result<(), KernelError> {
-    let (changes, _) = Planner::new(owner, publication).install(tables)?;
+fn publish(tables: &mut Tables<'_>, attachment: &AttachmentId, publication: &Publication) -> Result<(), KernelError> {
+    let (changes, _) = Planner::new(attachment, publication).install(tables)?;
     tables.apply(changes);
     Ok(())
 }
@@ -69,10 +69,10 @@ fn listing(tables: &mut Tables<'_>, table: &'static str) -> Vec<String> {
 
 #[test]
 fn rules_are_those_of_the_reference() {
-    let (owner, publication) = (Owner::new("web", "c0ffee", "eth0"), publication("10.1.2.2/24"));
-    let planner = Planner::new(&owner, &publication);
+    let (attachment, publication) = (AttachmentId::new("web", "c0ffee", "eth0"), publication("10.1.2.2/24"));
+    let planner = Planner::new(&attachment, &publication);
     let (mut theirs, mut ours) = (Tables::parse(REFERENCE), Tables::parse(""));
-    publish(&mut ours, &owner, &publication).unwrap();
+    publish(&mut ours, &attachment, &publication).unwrap();
     let (added, same): (Vec<_>, Vec<_>) = listing(&mut ours, NAT).into_iter().partition(|rule| rule.contains("RETURN"));
     assert_eq!(same, listing(&mut theirs, NAT));
     assert_eq!(added.len(), 1, "{added:?}");
@@ -81,22 +81,22 @@ fn rules_are_those_of_the_reference() {
     assert!(missing.len() == 2 && missing.iter().all(|one| one.table == RAW), "{missing:?}");
     assert_eq!(planner.missing(&mut ours).unwrap(), []);
     let before = listing(&mut ours, NAT);
-    publish(&mut ours, &owner, &publication).unwrap();
+    publish(&mut ours, &attachment, &publication).unwrap();
     assert_eq!(listing(&mut ours, NAT), before);
     assert_eq!(
-        find_stale_owners(&mut theirs, "web", &|_| false).unwrap(),
-        HashSet::from([Owner::new("web", "c0ffee", "")])
+        find_stale_attachments(&mut theirs, "web", &|_| false).unwrap(),
+        HashSet::from([AttachmentId::new("web", "c0ffee", "")])
     );
-    assert_eq!(find_stale_owners(&mut theirs, "web", &|id| id == "c0ffee").unwrap(), HashSet::new());
-    assert_eq!(find_stale_owners(&mut theirs, "db", &|_| false).unwrap(), HashSet::new());
+    assert_eq!(find_stale_attachments(&mut theirs, "web", &|id| id == "c0ffee").unwrap(), HashSet::new());
+    assert_eq!(find_stale_attachments(&mut theirs, "db", &|_| false).unwrap(), HashSet::new());
 }
 
 #[test]
 fn ports_are_deleted_by_names_alone() {
     let mut tables = Tables::parse(REFERENCE);
     let mut deleted = Vec::new();
-    assert_eq!(plan_deletion(&mut tables, &Owner::new("web", "other", "eth0"), &mut deleted).unwrap(), []);
-    let changes = plan_deletion(&mut tables, &Owner::new("web", "c0ffee", "eth7"), &mut deleted).unwrap();
+    assert_eq!(plan_deletion(&mut tables, &AttachmentId::new("web", "other", "eth0"), &mut deleted).unwrap(), []);
+    let changes = plan_deletion(&mut tables, &AttachmentId::new("web", "c0ffee", "eth7"), &mut deleted).unwrap();
     tables.apply(changes);
     assert_eq!(tables.texts(NAT, HOSTPORT_DNAT), Vec::<String>::new());
     assert!(!tables.has_chain(NAT, "CNI-DN-6fa081a84f4feb16e3c81").unwrap());
@@ -111,7 +111,7 @@ fn the_chains_of_old_reference_plugins_are_deleted() {
                -A CNI-HOSTPORT-SNAT -s 127.0.0.1/32 -d 10.1.2.2/32 -j CNI-SN-6fa081a84f4feb16e3c81\n\
                -A CNI-SN-6fa081a84f4feb16e3c81 -p tcp -m tcp --dport 80 -j MASQUERADE\nCOMMIT\n";
     let mut tables = Tables::parse(old);
-    let changes = plan_deletion(&mut tables, &Owner::new("web", "c0ffee", "eth0"), &mut Vec::new()).unwrap();
+    let changes = plan_deletion(&mut tables, &AttachmentId::new("web", "c0ffee", "eth0"), &mut Vec::new()).unwrap();
     tables.apply(changes);
     assert_eq!(listing(&mut tables, NAT), Vec::<String>::new());
     assert!(!tables.has_chain(NAT, "CNI-SN-6fa081a84f4feb16e3c81").unwrap());
@@ -121,7 +121,7 @@ fn the_chains_of_old_reference_plugins_are_deleted() {
 fn a_port_of_another_container_is_refused() {
     let mut tables = Tables::parse(REFERENCE);
     let publication = publication("10.9.9.2/24");
-    let other = Owner::new("db", "other", "eth0");
+    let other = AttachmentId::new("db", "other", "eth0");
     let error = publish(&mut tables, &other, &publication).unwrap_err().to_string();
     assert!(error.contains("port 8080/tcp") && error.contains(r#"name: "web" id: "c0ffee""#), "{error}");
     // A port that is published at all addresses conflicts with the same port at one address.
@@ -142,23 +142,23 @@ fn a_port_of_another_container_is_refused() {
 fn a_port_is_free_if_the_other_container_has_it_only_under_conditions() {
     for condition in ["-i eth7", "-m limit --limit 5/sec"] {
         let mut tables = Tables::parse("");
-        publish(&mut tables, &Owner::new("web", "c0ffee", "eth0"), &publication("10.1.2.2/24")).unwrap();
+        publish(&mut tables, &AttachmentId::new("web", "c0ffee", "eth0"), &publication("10.1.2.2/24")).unwrap();
         let saved = listing(&mut tables, NAT).join("\n").replace("-m multiport", &format!("{condition} -m multiport"));
         let mut tables = Tables::parse(Box::leak(format!("*nat\n{saved}\nCOMMIT\n").into_boxed_str()));
-        publish(&mut tables, &Owner::new("db", "other", "eth0"), &publication("10.9.9.2/24")).unwrap();
+        publish(&mut tables, &AttachmentId::new("db", "other", "eth0"), &publication("10.9.9.2/24")).unwrap();
     }
 }
 
 /// iptables prints conditions in its own form, so CHECK compares only the ports.
 #[test]
 fn check_finds_missing_jumps_of_ports_with_conditions() {
-    let owner = Owner::new("web", "c0ffee", "eth0");
+    let attachment = AttachmentId::new("web", "c0ffee", "eth0");
     let conditional =
         Publication { conditions: vec!["--source".into(), "10.0.0.0/8".into()], ..publication("10.1.2.2/24") };
-    let planner = Planner::new(&owner, &conditional);
+    let planner = Planner::new(&attachment, &conditional);
     let mut tables = Tables::parse("");
-    publish(&mut tables, &owner, &conditional).unwrap();
-    let jumps = tables.jumps(NAT, &[HOSTPORT_DNAT], &dnat_chain(&owner)).unwrap();
+    publish(&mut tables, &attachment, &conditional).unwrap();
+    let jumps = tables.jumps(NAT, &[HOSTPORT_DNAT], &dnat_chain(&attachment)).unwrap();
     tables.apply(jumps.iter().map(|jump| Change::Delete(NAT, jump.clone())).collect());
     let printed = jumps[1..].iter().map(|jump| Rule::parse(&jump.rule.to_string().replace("--source", "-s")));
     tables.apply(printed.map(|rule| Change::Append(NAT, HOSTPORT_DNAT.into(), rule)).collect());
@@ -171,7 +171,7 @@ fn check_finds_missing_jumps_of_ports_with_conditions() {
 #[test]
 fn packets_from_a_second_network_go_to_the_address_there() {
     let mut tables = Tables::parse(REFERENCE);
-    publish(&mut tables, &Owner::new("db", "c0ffee", "eth1"), &publication("10.9.9.2/24")).unwrap();
+    publish(&mut tables, &AttachmentId::new("db", "c0ffee", "eth1"), &publication("10.9.9.2/24")).unwrap();
     let jumps = tables.texts(NAT, HOSTPORT_DNAT);
     assert!(jumps[..3].iter().all(|rule| rule.starts_with("-i cni0 -p ")) && jumps.len() == 9, "{jumps:?}");
 }
@@ -182,9 +182,9 @@ fn packets_from_outside_go_to_the_first_network_with_a_default_route() {
     let networks = |order: [(&str, bool); 3]| {
         let mut tables = Tables::parse("");
         for (network, has_default_route) in order {
-            let (owner, device) = (Owner::new(network, "c0ffee", "eth0"), Some(format!("{network}0")));
+            let (attachment, device) = (AttachmentId::new(network, "c0ffee", "eth0"), Some(format!("{network}0")));
             let publication = Publication { device, has_default_route, ..publication("10.9.9.2/24") };
-            publish(&mut tables, &owner, &publication).unwrap();
+            publish(&mut tables, &attachment, &publication).unwrap();
         }
         let jumps = tables.texts(NAT, HOSTPORT_DNAT);
         let jump = jumps.iter().find(|rule| rule.starts_with("-p tcp")).expect("a jump for all interfaces");
@@ -224,7 +224,7 @@ fn other_loopback_addresses_belong_to_programs_of_the_host() {
 /// Returns the rules of one publication on a host without others.
 fn rules_of(publication: &Publication) -> String {
     let mut tables = Tables::parse("*nat\n:KUBE-MARK-MASQ - [0:0]\nCOMMIT\n");
-    publish(&mut tables, &Owner::new("web", "c0ffee", "eth0"), publication).unwrap();
+    publish(&mut tables, &AttachmentId::new("web", "c0ffee", "eth0"), publication).unwrap();
     [listing(&mut tables, RAW), listing(&mut tables, NAT)].concat().join("\n")
 }
 
@@ -237,7 +237,7 @@ fn packets_are_marked_as_configured() {
     let rules = rules_of(&Publication { masquerade: Hairpin::Off, ..publication("10.1.2.2/24") });
     assert!(!rules.contains("MASQ") && !rules.contains("MARK") && !rules.contains("127.0.0.1"), "{rules}");
     let external = Publication { mark: SetMark::Chain("KUBE-MARK-MASQ".into()), ..publication("10.1.2.2/24") };
-    let error = publish(&mut Tables::parse(""), &Owner::new("web", "c0ffee", "eth0"), &external).unwrap_err();
+    let error = publish(&mut Tables::parse(""), &AttachmentId::new("web", "c0ffee", "eth0"), &external).unwrap_err();
     assert!(error.to_string().contains("KUBE-MARK-MASQ") && error.message.contains("externalSetMarkChain"), "{error}");
     let rules = rules_of(&external);
     assert!(rules.contains("--dport 8080 -j KUBE-MARK-MASQ") && !rules.contains("CNI-HOSTPORT-MASQ"), "{rules}");

@@ -1,5 +1,7 @@
 //! Plans for masquerading, applied to a simple iptables.
 
+use model::AttachmentId;
+
 use super::*;
 
 const CHAIN: &str = "CNI-6fa081a84f4feb16e3c81d3f";
@@ -8,12 +10,12 @@ fn nets(list: &[&str]) -> Vec<IpNet> {
     list.iter().map(|text| text.parse().unwrap()).collect()
 }
 
-fn owner() -> Owner {
-    Owner::new("web", "c0ffee", "eth0")
+fn attachment() -> AttachmentId {
+    AttachmentId::new("web", "c0ffee", "eth0")
 }
 
-fn create(tables: &mut Tables<'_>, owner: &Owner, addresses: &[&str]) {
-    let missing = tables.missing(required_rules(owner, &nets(addresses), None)).unwrap();
+fn create(tables: &mut Tables<'_>, attachment: &AttachmentId, addresses: &[&str]) {
+    let missing = tables.missing(required_rules(attachment, &nets(addresses), None)).unwrap();
     let changes = tables.create(missing).unwrap();
     tables.apply(changes);
 }
@@ -21,7 +23,7 @@ fn create(tables: &mut Tables<'_>, owner: &Owner, addresses: &[&str]) {
 #[test]
 fn accepts_come_before_masquerade() {
     let mut tables = Tables::parse("");
-    create(&mut tables, &owner(), &["10.1.2.3/24", "10.9.0.3/16", "10.1.2.4/24"]);
+    create(&mut tables, &attachment(), &["10.1.2.3/24", "10.9.0.3/16", "10.1.2.4/24"]);
     let comment = "-m comment --comment \"name: \\\"web\\\" id: \\\"c0ffee\\\"\"";
     let own = [
         format!("-d 10.1.2.0/24 {comment} -j ACCEPT"),
@@ -32,7 +34,7 @@ fn accepts_come_before_masquerade() {
     let jumps = ["10.1.2.3/32", "10.9.0.3/32", "10.1.2.4/32"].map(|source| format!("-s {source} {comment} -j {CHAIN}"));
     assert_eq!(tables.texts(NAT, POSTROUTING), jumps);
     let mut tables = Tables::parse("");
-    create(&mut tables, &owner(), &["fd00::3/64"]);
+    create(&mut tables, &attachment(), &["fd00::3/64"]);
     assert!(tables.texts(NAT, CHAIN)[1].starts_with("! -d ff00::/8 "));
     assert!(tables.texts(NAT, POSTROUTING)[0].starts_with("-s fd00::3/128 "));
 }
@@ -41,8 +43,8 @@ fn accepts_come_before_masquerade() {
 fn an_outbound_address_replaces_that_of_the_interface() {
     let masqueraded =
         Masqueraded { addresses: nets(&["10.1.2.3/24", "fd00::3/64"]), outbound: vec!["192.0.2.7".parse().unwrap()] };
-    let owner = owner();
-    let rules = by_family(&owner, &masqueraded).map(|(_, rules)| rules[1].to_string());
+    let attachment = attachment();
+    let rules = by_family(&attachment, &masqueraded).map(|(_, rules)| rules[1].to_string());
     let rules: Vec<String> = rules.collect();
     assert!(rules[0].contains("-j SNAT --to-source 192.0.2.7") && rules[1].contains("-j MASQUERADE"), "{rules:?}");
 }
@@ -50,10 +52,10 @@ fn an_outbound_address_replaces_that_of_the_interface() {
 #[test]
 fn a_second_interface_uses_the_same_chain() {
     let mut tables = Tables::parse("");
-    create(&mut tables, &owner(), &["10.1.2.3/24"]);
-    let second = required_rules(&owner(), &nets(&["10.9.0.3/16"]), None);
+    create(&mut tables, &attachment(), &["10.1.2.3/24"]);
+    let second = required_rules(&attachment(), &nets(&["10.9.0.3/16"]), None);
     assert_eq!(tables.missing(second.clone()).unwrap().len(), 2);
-    create(&mut tables, &owner(), &["10.9.0.3/16"]);
+    create(&mut tables, &attachment(), &["10.9.0.3/16"]);
     assert_eq!(tables.missing(second).unwrap(), []);
     let own = tables.texts(NAT, CHAIN);
     assert_eq!(own.iter().filter(|rule| rule.ends_with("-j ACCEPT")).count(), 2, "{own:?}");
@@ -64,7 +66,7 @@ fn a_second_interface_uses_the_same_chain() {
 #[test]
 fn the_chain_is_deleted_with_the_last_interface() {
     let mut tables = Tables::parse("");
-    create(&mut tables, &owner(), &["10.1.2.3/24", "10.9.0.3/16"]);
+    create(&mut tables, &attachment(), &["10.1.2.3/24", "10.9.0.3/16"]);
     let first = nets(&["10.1.2.3/24"]);
     let changes = plan_deletion(&mut tables, CHAIN, &first).unwrap();
     assert!(matches!(&changes[..], [Change::Delete(..)]), "{changes:?}");
@@ -99,8 +101,8 @@ fn containers_are_found_by_their_comments() {
     let saved =
         "*nat\n-A POSTROUTING -m comment --comment \"name: \\\"web\\\" id: \\\"forged\\\"\" -j ACCEPT\nCOMMIT\n";
     let mut tables = Tables::parse(saved);
-    create(&mut tables, &owner(), &["10.1.2.3/24"]);
-    create(&mut tables, &Owner::new("other", "x", "eth0"), &["10.1.2.4/24"]);
+    create(&mut tables, &attachment(), &["10.1.2.3/24"]);
+    create(&mut tables, &AttachmentId::new("other", "x", "eth0"), &["10.1.2.4/24"]);
     assert_eq!(unused_chains(&mut tables, "web", &|_| false).unwrap(), BTreeSet::from([CHAIN.to_owned()]));
     assert_eq!(unused_chains(&mut tables, "web", &|id| id == "c0ffee").unwrap(), BTreeSet::new());
 }

@@ -5,9 +5,9 @@
 //! `CHECKED_PORTS`.
 //!
 //! ADD puts the container's bridge port (the host's end of its veth pair) into both sets. Each element's comment
-//! identifies the attachment (`owner`), so that DEL and GC find the element.
+//! identifies the attachment, so that DEL and GC find the element.
 
-use model::{Mac, Owner};
+use model::{AttachmentId, KernelNames, Mac};
 
 use crate::nftables::definition::{BRIDGE, Base, Chain};
 use crate::wire::{DataType, Element, Hook, Key, Rule, Selector, Set, Value, Verdict};
@@ -45,13 +45,16 @@ pub(crate) static BASE: Base = Base {
 };
 
 /// Returns the set elements that restrict the bridge port `port` to the source address `mac`.
-pub(crate) fn elements(owner: &Owner, port: &str, mac: Mac) -> [Element; 2] {
+pub(crate) fn elements(attachment: &AttachmentId, port: &str, mac: Mac) -> [Element; 2] {
     let source = Key::default().ifname(port).bytes(&mac.0);
-    [Element { comment: owner.comment(), ..Element::new(&ALLOWED_SOURCES, source) }, port_element(owner, port)]
+    [
+        Element { comment: attachment.comment(), ..Element::new(&ALLOWED_SOURCES, source) },
+        port_element(attachment, port),
+    ]
 }
 
 /// Returns the set element that enables `macspoofchk` for a bridge port. Its key is only the port's name, so DEL can
 /// look it up without knowing the container's MAC address.
-pub(crate) fn port_element(owner: &Owner, port: &str) -> Element {
-    Element { comment: owner.comment(), ..Element::new(&CHECKED_PORTS, Key::default().ifname(port)) }
+pub(crate) fn port_element(attachment: &AttachmentId, port: &str) -> Element {
+    Element { comment: attachment.comment(), ..Element::new(&CHECKED_PORTS, Key::default().ifname(port)) }
 }

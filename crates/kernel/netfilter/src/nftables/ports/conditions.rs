@@ -8,10 +8,9 @@
 //! The conditions are written in the syntax of nft(8), so ADD runs that binary to add the rules. DEL needs only
 //! netlink: it finds the chain by its name, and the jump rules by their comment.
 //!
-//! In the code, an `Owner` identifies the attachment, and a `Publication` holds the ports and conditions for one
-//! address of the container.
+//! A `Publication` holds the ports and conditions for one address of the container.
 
-use model::{Family, KernelError, Owner, OwnerTag, Publication};
+use model::{AttachmentId, Family, KernelError, KernelNames, OwnerTag, Publication};
 
 use crate::nftables::definition::INET;
 use crate::nftables::port_maps::CONDITIONAL_CHAIN;
@@ -31,20 +30,24 @@ fn with_conditions<'a>(publications: &[&'a Publication]) -> Vec<&'a Publication>
 /// chain [`CONDITIONAL_CHAIN`] must exist.
 ///
 /// Each item of `publications` holds the ports for one address of the container. Items without conditions are ignored.
-pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication]) -> Result<(), KernelError> {
+pub(crate) fn install(
+    nft: &mut Nft,
+    attachment: &AttachmentId,
+    publications: &[&Publication],
+) -> Result<(), KernelError> {
     let publications = with_conditions(publications);
     if publications.is_empty() {
         return Ok(());
     }
 
-    let chain = chain_name(&owner.tag());
+    let chain = chain_name(&attachment.tag());
     let mut script = format!("add chain inet cnm {chain}\nflush chain inet cnm {chain}\n");
     // Delete the jumps of an earlier ADD, so that they are not duplicated.
-    for handle in jump_handles(nft, &owner.tag())? {
+    for handle in jump_handles(nft, &attachment.tag())? {
         script.push_str(&format!("delete rule inet cnm {CONDITIONAL_CHAIN} handle {handle}\n"));
     }
     for publication in publications {
-        script.push_str(&rules_script(owner, publication));
+        script.push_str(&rules_script(attachment, publication));
     }
 
     let result = programs::find("nft", "nftables").and_then(|binary| programs::run(&binary, &["-f", "-"], &script));
@@ -60,9 +63,9 @@ pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication
 }
 
 /// Returns the nft commands that add the DNAT rules for one container address, and the conditional jump to them.
-fn rules_script(owner: &Owner, publication: &Publication) -> String {
+fn rules_script(attachment: &AttachmentId, publication: &Publication) -> String {
     let target = publication.target.addr();
-    let chain = chain_name(&owner.tag());
+    let chain = chain_name(&attachment.tag());
     let family = Family::of(target);
     let (ip_keyword, nfproto) = if family.is_v6() { ("ip6", "ipv6") } else { ("ip", "ipv4") };
 
@@ -80,7 +83,7 @@ fn rules_script(owner: &Owner, publication: &Publication) -> String {
 
     // Replace line breaks and semicolons, so that a condition cannot inject another command into the nft script.
     let conditions = publication.conditions.join(" ").replace(['\n', '\r', ';'], " ");
-    let comment = owner.comment();
+    let comment = attachment.comment();
     text.push_str(&format!(
         "add rule inet cnm {CONDITIONAL_CHAIN} meta nfproto {nfproto} {conditions} jump {chain} comment \"{comment}\"\n"
     ));
@@ -111,13 +114,17 @@ pub(super) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<(), KernelError> {
 
 /// Checks the rules of an attachment's ports that are published with `conditionsV4` or `conditionsV6`. Returns a
 /// message if a DNAT rule, or a jump to the DNAT rules, is missing.
-pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication]) -> Result<Vec<String>, KernelError> {
+pub(crate) fn compare(
+    nft: &mut Nft,
+    attachment: &AttachmentId,
+    publications: &[&Publication],
+) -> Result<Vec<String>, KernelError> {
     let publications = with_conditions(publications);
-    let chain = chain_name(&owner.tag());
+    let chain = chain_name(&attachment.tag());
     if publications.is_empty() {
         return Ok(Vec::new());
     }
-    if publications.len() > jump_handles(nft, &owner.tag())?.len() {
+    if publications.len() > jump_handles(nft, &attachment.tag())?.len() {
         return Ok(vec![format!("a rule of chain {CONDITIONAL_CHAIN} of {INET} that jumps to {chain} is missing")]);
     }
     let ports = publications.iter().flat_map(|publication| {

@@ -17,7 +17,7 @@
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use model::{Family, Hairpin, Owner, OwnerTag, Protocol, Publication, PublishedPort};
+use model::{AttachmentId, Family, Hairpin, KernelNames, OwnerTag, Protocol, Publication, PublishedPort};
 
 use crate::nftables::definition::hash_to_key;
 use crate::nftables::port_maps::{PUBLISHERS, maps};
@@ -143,7 +143,7 @@ pub(super) struct Entry {
     pub(super) has_default_route: bool,
     /// Whether all hosts of the overlay publish this port (routing mesh). Several containers may then share the port.
     pub(super) ingress: bool,
-    /// The element's comment, which identifies the attachment and its container ([`Owner::container_comment`]).
+    /// The element's comment, which identifies the attachment and its container ([`KernelNames::container_comment`]).
     pub(super) comment: String,
 }
 
@@ -156,9 +156,9 @@ const INGRESS_FLAG: u32 = 0x400;
 
 impl Entry {
     /// Returns one entry for each port that an attachment publishes, per address family.
-    pub(super) fn of(owner: &Owner, publications: &[&Publication]) -> Vec<Self> {
+    pub(super) fn of(attachment: &AttachmentId, publications: &[&Publication]) -> Vec<Self> {
         let mut entries: Vec<Self> =
-            publications.iter().flat_map(|publication| Self::of_publication(owner, publication)).collect();
+            publications.iter().flat_map(|publication| Self::of_publication(attachment, publication)).collect();
         // Remove duplicates: a port without a hostIP is the same as a port with the hostIP 0.0.0.0.
         let mut seen = HashSet::with_capacity(entries.len());
         entries.retain(|entry| seen.insert((entry.host_port, entry.host, entry.target_port)));
@@ -167,10 +167,10 @@ impl Entry {
 
     /// Returns an entry for each port that `publication` redirects to its container address. Skips the ports of the
     /// other address family.
-    fn of_publication(owner: &Owner, publication: &Publication) -> Vec<Self> {
+    fn of_publication(attachment: &AttachmentId, publication: &Publication) -> Vec<Self> {
         let target = publication.target.addr();
         let family = Family::of(target);
-        let comment = owner.container_comment();
+        let comment = attachment.container_comment();
         let entry = |port: &PublishedPort| Self {
             host_port: HostPort { family, protocol: port.protocol, port: port.port },
             host: port.address(),

@@ -11,7 +11,7 @@
 //!
 //! Terms:
 //!
-//! - `owner` is the attachment for which the plugin runs, and `tag` is the hash that identifies an attachment.
+//! - `tag` is the hash that identifies an attachment.
 //! - A host port can have several publishers, for example if a container publishes it on two networks.
 //! - With `may_wait`, ADD accepts a host port that another container already uses. The new publisher then *waits*: it
 //!   gets the port's traffic once the other container is deleted.
@@ -26,7 +26,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::net::SocketAddr;
 
 use model::errno::EADDRINUSE;
-use model::{Family, KernelError, Owner, OwnerTag, Protocol, Publication, RuleOwner};
+use model::{AttachmentId, Family, KernelError, KernelNames, OwnerTag, Protocol, Publication, RuleOwner};
 
 use crate::nftables::port_maps::{BASE, PUBLISHERS, maps};
 use crate::nftables::ports::entry::{Entry, PortRange, publisher};
@@ -44,9 +44,9 @@ const MAX_COMPARISONS: usize = 40;
 
 /// Returns the entries that the maps `published4` and `published6` need for one attachment's published ports, grouped
 /// by host port.
-fn wanted_entries(owner: &Owner, publications: &[&Publication]) -> Entries {
+fn wanted_entries(attachment: &AttachmentId, publications: &[&Publication]) -> Entries {
     let mut wanted = Entries::new();
-    for entry in Entry::of(owner, publications) {
+    for entry in Entry::of(attachment, publications) {
         wanted.entry(entry.host_port).or_default().push(entry);
     }
     wanted
@@ -69,11 +69,11 @@ fn range_elements(tag: &OwnerTag, ranges: &[PortRange], first_index: usize) -> i
 /// If another attachment publishes one of the same host ports, that attachment's redirection is returned, too.
 pub(crate) fn install(
     nft: &mut Nft,
-    owner: &Owner,
+    attachment: &AttachmentId,
     publications: &[&Publication],
 ) -> Result<Vec<Redirection>, KernelError> {
-    let wanted = wanted_entries(owner, publications);
-    let tag = owner.tag();
+    let wanted = wanted_entries(attachment, publications);
+    let tag = attachment.tag();
     let base = required_base();
     let may_wait = publications.iter().all(|publication| publication.may_wait);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
@@ -192,12 +192,16 @@ fn port_in_use_error(entry: &Entry, publisher: &Entry) -> KernelError {
 ///
 /// The iptables backend calls this before it publishes ports. Packets pass the iptables rules before cnm's nftables
 /// rules. So without this check, a new iptables rule would take the port away from the other container.
-pub(crate) fn check_ports_free(nft: &mut Nft, owner: &Owner, publication: &Publication) -> Result<(), KernelError> {
-    let wanted = wanted_entries(owner, &[publication]);
+pub(crate) fn check_ports_free(
+    nft: &mut Nft,
+    attachment: &AttachmentId,
+    publication: &Publication,
+) -> Result<(), KernelError> {
+    let wanted = wanted_entries(attachment, &[publication]);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
-    // Read which attachments publish `ports`. `Registry::read` also returns the port ranges of `owner`, which are not
-    // needed here.
-    for (port, publishers) in Registry::read(nft, &RequiredObjects::default(), &owner.tag(), 0, &ports)?.entries {
+    // Read which attachments publish `ports`. `Registry::read` also returns the port ranges of `attachment`, which are
+    // not needed here.
+    for (port, publishers) in Registry::read(nft, &RequiredObjects::default(), &attachment.tag(), 0, &ports)?.entries {
         for entry in &wanted[&port] {
             if let Some(publisher) = publishers.iter().find(|publisher| publisher.conflicts(entry)) {
                 return Err(port_in_use_error(entry, publisher));
@@ -341,8 +345,12 @@ fn list_entries(nft: &mut Nft) -> Result<Vec<Entry>, KernelError> {
 
 /// Compares an attachment's published ports in nftables with `publications`, for CHECK. Returns a message for each
 /// difference, such as a missing port, chain or map element.
-pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication]) -> Result<Vec<String>, KernelError> {
-    let wanted = wanted_entries(owner, publications);
+pub(crate) fn compare(
+    nft: &mut Nft,
+    attachment: &AttachmentId,
+    publications: &[&Publication],
+) -> Result<Vec<String>, KernelError> {
+    let wanted = wanted_entries(attachment, publications);
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
@@ -350,7 +358,7 @@ pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut differences = Vec::new();
     for _ in 0..MAX_COMPARISONS {
-        let registry = Registry::read(nft, &required_base(), &owner.tag(), 0, &ports)?;
+        let registry = Registry::read(nft, &required_base(), &attachment.tag(), 0, &ports)?;
         differences = compare_entries(nft, &wanted, &registry)?;
         // The kernel increments the ruleset's generation with each transaction. If the generation has changed, a
         // concurrent transaction may have caused the differences, so compare again.

@@ -1,4 +1,4 @@
-use model::Mac;
+use model::{AttachmentId, Mac};
 
 use super::*;
 
@@ -14,21 +14,21 @@ fn endpoints_in_a_subnet_share_a_chain_and_iptables_needs_none() {
         outbound: None,
         backend,
     };
-    let owner = Owner::new("web", "c0ffee", "eth0");
+    let attachment = AttachmentId::new("web", "c0ffee", "eth0");
     let intents = [
         masquerade("10.1.2.3/24", Backend::Nftables),
         masquerade("10.1.2.4/24", Backend::Nftables),
         masquerade("10.1.3.4/24", Backend::Iptables),
         Intent::Isolate { device: "cni0".into(), internal: false, isolated: false },
     ];
-    let required = RequiredObjects::for_intents(&owner, &intents);
+    let required = RequiredObjects::for_intents(&attachment, &intents);
     assert_eq!(names(&required), ["ipmasq-cni0-10.1.2.0/24"]);
     assert_eq!(required.elements, [required.chains[0].network_owner_element("web")]);
     assert_eq!(required.bases.len(), 2);
-    assert_eq!(endpoint_elements(&owner, &intents), []);
+    assert_eq!(endpoint_elements(&attachment, &intents), []);
     let spoof = [Intent::SpoofCheck { port: "veth1".into(), mac: Mac([2, 0, 0, 0, 0, 1]) }];
-    assert_eq!(RequiredObjects::for_intents(&owner, &spoof).elements, endpoint_elements(&owner, &spoof));
-    assert_eq!(endpoint_elements(&owner, &spoof).len(), 2);
+    assert_eq!(RequiredObjects::for_intents(&attachment, &spoof).elements, endpoint_elements(&attachment, &spoof));
+    assert_eq!(endpoint_elements(&attachment, &spoof).len(), 2);
 }
 
 #[test]
@@ -89,10 +89,10 @@ fn other_names_are_refused() {
 /// Some kernels have no nftables for bridges.
 #[test]
 fn only_the_rule_for_router_advertisements_can_be_omitted() {
-    let owner = Owner::new("web", "c0ffee", "eth0");
+    let attachment = AttachmentId::new("web", "c0ffee", "eth0");
     let isolate = Intent::Isolate { device: "cni0".into(), internal: true, isolated: false };
-    let mut required = RequiredObjects::for_intents(&owner, &[Intent::DropRouterAdvertisements, isolate.clone()]);
-    let rest = RequiredObjects::for_intents(&owner, std::slice::from_ref(&isolate));
+    let mut required = RequiredObjects::for_intents(&attachment, &[Intent::DropRouterAdvertisements, isolate.clone()]);
+    let rest = RequiredObjects::for_intents(&attachment, std::slice::from_ref(&isolate));
     assert!(required.remove_router_advertisements());
     assert!(required.bases.len() == 1 && std::ptr::eq(required.bases[0], rest.bases[0]));
     assert_eq!(required.elements, rest.elements);

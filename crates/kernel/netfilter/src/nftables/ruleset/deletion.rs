@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use model::{Intent, KernelError, Owner, OwnerTag};
+use model::{AttachmentId, Intent, KernelError, KernelNames, OwnerTag};
 
 use super::snapshot::{has_same_range_and_verdict, look_up};
 use crate::foreign::forward_accept::ForwardAccept;
@@ -33,15 +33,19 @@ pub(crate) type OwnerFilter<'a> = &'a dyn Fn(&OwnerTag) -> bool;
 ///
 /// `known` lists the firewall rules that the endpoint's ADD has requested. From this list, the function can usually
 /// compute the elements' keys. If `known` is `None`, the function must search the whole sets.
-pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Intent]>) -> Result<(), KernelError> {
-    let tag = owner.tag();
+pub(crate) fn delete_endpoint(
+    nft: &mut Nft,
+    attachment: &AttachmentId,
+    known: Option<&[Intent]>,
+) -> Result<(), KernelError> {
+    let tag = attachment.tag();
     let is_endpoint_tag = |other: &OwnerTag| *other == tag;
     if let Some(intents) = known {
         // Look up the elements that ADD should have created. A lookup may miss, because one key contains the MAC
         // address, and ADD may have stored a different address than the one in `intents`. So also look up `port`, whose
         // key is only the veth's name. That element exists whenever the MAC check is on for this container.
-        let port = port_element(owner, &owner.host_link());
-        let elements = endpoint_elements(owner, intents);
+        let port = port_element(attachment, &attachment.host_link());
+        let elements = endpoint_elements(attachment, intents);
         let requests: Vec<Request<'_>> = std::iter::once(&port).chain(&elements).map(Request::Element).collect();
         let replies = nft.ask(&requests)?.replies;
 

@@ -1,12 +1,14 @@
 //! The calls to firewalld over D-Bus. A script replaces `busctl`: it records the calls, and answers as firewalld
 //! does. `tests/tests/plugins/firewall` has tests with the real firewalld.
 
-use model::{Firewall, Forwarding, ForwardingBackend, Ingress, Intent, KernelError, Owner, PluginRules};
+use model::{
+    AttachmentId, Firewall, Forwarding, ForwardingBackend, Ingress, Intent, KernelError, KernelNames, PluginRules,
+};
 use netfilter::HostFirewall;
 
 use crate::foreign::forwarding::forward;
 use crate::layout::load_first_layout;
-use crate::namespace::{in_namespace, our_tables, owner, ruleset, run};
+use crate::namespace::{attachment, in_namespace, our_tables, ruleset, run};
 
 /// Each source is a file in `/run/zone`, with its zone. `/run/refuse` contains the error of all calls for the zone.
 const BUSCTL: &str = r#"#!/bin/sh
@@ -53,8 +55,8 @@ fn intents(backend: ForwardingBackend, shared: bool) -> [Intent; 1] {
 }
 
 /// Installs the rules, then adds the subnets to their zone.
-fn install(firewall: &mut HostFirewall, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
-    firewall.install(owner, intents)?;
+fn install(firewall: &mut HostFirewall, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError> {
+    firewall.install(attachment, intents)?;
     firewall.add_to_zones()
 }
 
@@ -72,21 +74,21 @@ fn subnets_are_in_the_zone_until_the_last_attachment_is_deleted() {
         let mut firewall = HostFirewall::new(linux::is_own_address);
         firewall.can_forward(ForwardingBackend::Firewalld).unwrap();
         calls();
-        install(&mut firewall, &owner("a"), &intents).unwrap();
+        install(&mut firewall, &attachment("a"), &intents).unwrap();
         assert_eq!(calls(), Vec::<String>::new(), "firewalld has no table");
         let added = ["addSource ss trusted 10.1.2.0/24", "addSource ss trusted fd00:1::/64"];
         // When firewalld is reloaded, it creates its table again and forgets the subnets.
         for _ in 0..2 {
             run("nft 'add table inet firewalld; delete table inet firewalld; add table inet firewalld'");
-            install(&mut firewall, &owner("b"), &intents).unwrap();
+            install(&mut firewall, &attachment("b"), &intents).unwrap();
             assert_eq!(calls(), added);
-            install(&mut firewall, &owner("c"), &intents).unwrap();
+            install(&mut firewall, &attachment("c"), &intents).unwrap();
             assert_eq!(calls(), Vec::<String>::new());
         }
-        assert_eq!(firewall.compare(&owner("a"), &intents).unwrap(), Vec::<String>::new());
+        assert_eq!(firewall.compare(&attachment("a"), &intents).unwrap(), Vec::<String>::new());
         run("rm /run/zone/10.1.2.0_24");
         assert_eq!(
-            firewall.compare(&owner("a"), &intents).unwrap(),
+            firewall.compare(&attachment("a"), &intents).unwrap(),
             ["the address 10.1.2.0/24 is not in firewalld's zone trusted"]
         );
         calls();
@@ -106,7 +108,7 @@ fn the_next_del_or_add_completes_a_killed_del() {
             run("nft add table inet firewalld");
             let intents = intents(ForwardingBackend::Auto, true);
             let mut killed = HostFirewall::new(linux::is_own_address);
-            install(&mut killed, &owner("a"), &intents).unwrap();
+            install(&mut killed, &attachment("a"), &intents).unwrap();
             calls();
             killed.remove_shared("web").unwrap();
             assert_eq!(calls(), Vec::<String>::new(), "the caller holds the host lock");
@@ -116,7 +118,7 @@ fn the_next_del_or_add_completes_a_killed_del() {
 
             let mut next = HostFirewall::new(linux::is_own_address);
             if is_followed_by_add {
-                install(&mut next, &owner("b"), &intents).unwrap();
+                install(&mut next, &attachment("b"), &intents).unwrap();
                 remove_shared(&mut next, "another");
                 assert_eq!(run("ls /run/zone"), "10.1.2.0_24\nfd00:1::_64\n");
             }
@@ -132,7 +134,7 @@ fn kill_last_del(intents: &[Intent]) -> HostFirewall {
     start(true);
     run("nft add table inet firewalld");
     let mut killed = HostFirewall::new(linux::is_own_address);
-    install(&mut killed, &owner("a"), intents).unwrap();
+    install(&mut killed, &attachment("a"), intents).unwrap();
     killed.remove_shared("web").unwrap();
     calls();
     HostFirewall::new(linux::is_own_address)
@@ -166,7 +168,7 @@ fn a_subnet_of_a_killed_del_moves_to_the_zone_of_the_next_add() {
     in_namespace(|| {
         let [Intent::Forward(forwarding)] = intents(ForwardingBackend::Auto, true) else { unreachable!() };
         let mut firewall = kill_last_del(&[Intent::Forward(forwarding.clone())]);
-        install(&mut firewall, &owner("b"), &[Intent::Forward(Forwarding { zone: "pods".into(), ..forwarding })])
+        install(&mut firewall, &attachment("b"), &[Intent::Forward(Forwarding { zone: "pods".into(), ..forwarding })])
             .unwrap();
         assert_eq!(run("cat /run/zone/*"), "pods\npods\n");
         remove_shared(&mut firewall, "web");
@@ -180,7 +182,7 @@ fn a_subnet_in_use_stays_although_saved_rules_say_that_it_is_leaving() {
         let intents = intents(ForwardingBackend::Auto, true);
         let mut firewall = kill_last_del(&intents);
         run("nft list set inet cnm firewalld_subnets >/run/saved");
-        install(&mut firewall, &owner("b"), &intents).unwrap();
+        install(&mut firewall, &attachment("b"), &intents).unwrap();
         run("nft -f /run/saved");
         assert!(ruleset().contains("leaving"), "{}", ruleset());
 
@@ -200,7 +202,7 @@ fn concurrent_adds_call_firewalld_once_for_each_subnet() {
             for name in ["a", "b", "c", "d"] {
                 let intents = intents(ForwardingBackend::Auto, true);
                 scope.spawn(move || {
-                    install(&mut HostFirewall::new(linux::is_own_address), &owner(name), &intents).unwrap()
+                    install(&mut HostFirewall::new(linux::is_own_address), &attachment(name), &intents).unwrap()
                 });
             }
         });
@@ -214,7 +216,7 @@ fn a_repair_that_the_last_del_overtakes_leaves_no_subnet_in_the_zone() {
         start(true);
         run("nft add table inet firewalld");
         let mut repair = HostFirewall::new(linux::is_own_address);
-        repair.install(&owner("a"), &intents(ForwardingBackend::Auto, true)).unwrap();
+        repair.install(&attachment("a"), &intents(ForwardingBackend::Auto, true)).unwrap();
         remove_shared(&mut HostFirewall::new(linux::is_own_address), "web");
 
         repair.add_to_zones().unwrap();
@@ -230,9 +232,9 @@ fn a_subnet_stays_in_the_zone_that_the_administrator_has_chosen() {
         run("nft add table inet firewalld && echo internal >/run/zone/10.1.2.0_24");
         let intents = intents(ForwardingBackend::Auto, true);
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        install(&mut firewall, &owner("a"), &intents).unwrap();
+        install(&mut firewall, &attachment("a"), &intents).unwrap();
         assert_eq!(run("cat /run/zone/*"), "internal\ntrusted\n");
-        assert_eq!(firewall.compare(&owner("a"), &intents).unwrap(), Vec::<String>::new());
+        assert_eq!(firewall.compare(&attachment("a"), &intents).unwrap(), Vec::<String>::new());
 
         remove_shared(&mut firewall, "web");
         assert_eq!(run("grep -r . /run/zone"), "/run/zone/10.1.2.0_24:internal\n");
@@ -247,7 +249,7 @@ fn a_subnet_of_two_networks_is_in_the_zone_until_both_are_deleted() {
         run("nft add table inet firewalld");
         let mut firewall = HostFirewall::new(linux::is_own_address);
         for (network, backend) in [("web", ForwardingBackend::Nftables), ("db", ForwardingBackend::Iptables)] {
-            install(&mut firewall, &Owner::new(network, "c0ffee", "eth0"), &intents(backend, true)).unwrap();
+            install(&mut firewall, &AttachmentId::new(network, "c0ffee", "eth0"), &intents(backend, true)).unwrap();
         }
         remove_shared(&mut firewall, "web");
         assert_eq!(run("ls /run/zone"), "10.1.2.0_24\nfd00:1::_64\n");
@@ -263,18 +265,18 @@ fn an_error_of_firewalld_names_the_address_and_the_next_del_tries_again() {
         let intents = intents(ForwardingBackend::Firewalld, false);
         let mut firewall = HostFirewall::new(linux::is_own_address);
         std::fs::write("/run/refuse", "INVALID_ZONE: trusted").unwrap();
-        let error = install(&mut firewall, &owner("a"), &intents).unwrap_err().to_string();
+        let error = install(&mut firewall, &attachment("a"), &intents).unwrap_err().to_string();
         assert!(error.starts_with("firewalld failed to add the address 10.1.2.3/32 to trusted zone"), "{error}");
         assert!(error.contains("D-Bus: ") && error.contains("INVALID_ZONE"), "{error}");
-        let error = firewall.compare(&owner("a"), &intents).unwrap_err().to_string();
+        let error = firewall.compare(&attachment("a"), &intents).unwrap_err().to_string();
         assert!(error.starts_with("firewalld failed to look up the address 10.1.2.3/32"), "{error}");
         run("rm /run/refuse");
-        install(&mut firewall, &owner("a"), &intents).unwrap();
+        install(&mut firewall, &attachment("a"), &intents).unwrap();
         std::fs::write("/run/refuse", "COMMAND_FAILED").unwrap();
-        let error = firewall.remove(PluginRules::Firewall, &owner("a"), None).unwrap_err().to_string();
+        let error = firewall.remove(PluginRules::Firewall, &attachment("a"), None).unwrap_err().to_string();
         assert!(error.starts_with("firewalld failed to remove the address 10.1.2.3/32 from its zone"), "{error}");
         run("rm /run/refuse");
-        firewall.remove(PluginRules::Firewall, &owner("a"), None).unwrap();
+        firewall.remove(PluginRules::Firewall, &attachment("a"), None).unwrap();
         assert_eq!(run("ls /run/zone"), "");
     });
 }
@@ -287,14 +289,14 @@ fn del_removes_addresses_that_the_reference_plugin_has_added() {
         let known = intents(ForwardingBackend::Firewalld, false);
         let mut firewall = HostFirewall::new(linux::is_own_address);
         run("touch /run/zone/10.1.2.3_32 /run/zone/fd00:1::3_128");
-        firewall.remove(PluginRules::Firewall, &owner("a"), Some(&known)).unwrap();
+        firewall.remove(PluginRules::Firewall, &attachment("a"), Some(&known)).unwrap();
         assert_eq!(run("ls /run/zone"), "");
-        install(&mut firewall, &owner("b"), &known).unwrap();
-        firewall.remove(PluginRules::Firewall, &owner("a"), Some(&known)).unwrap();
+        install(&mut firewall, &attachment("b"), &known).unwrap();
+        firewall.remove(PluginRules::Firewall, &attachment("a"), Some(&known)).unwrap();
         assert_eq!(run("ls /run/zone"), "10.1.2.3_32\nfd00:1::3_128\n", "b has the address now");
         calls();
         std::fs::write("/run/is-running", "false").unwrap();
-        HostFirewall::new(linux::is_own_address).remove(PluginRules::Firewall, &owner("b"), Some(&known)).unwrap();
+        HostFirewall::new(linux::is_own_address).remove(PluginRules::Firewall, &attachment("b"), Some(&known)).unwrap();
         assert!(calls().iter().all(|call| call.starts_with("NameHasOwner")), "firewalld has ended");
     });
 }
@@ -308,19 +310,19 @@ fn del_removes_addresses_that_an_older_version_has_added() {
             start(true);
             load_first_layout("masqueraded");
             // The layout has this endpoint in `firewall_owners`.
-            let owner = Owner::new("sealed", "c0ffee", "eth0");
+            let attachment = AttachmentId::new("sealed", "c0ffee", "eth0");
             for (set, address, source) in
                 [("zoned4", "10.1.2.9", "10.1.2.9_32"), ("zoned6", "fd00:1::9", "fd00:1::9_128")]
             {
-                run(&format!("nft 'add element inet cnm {set} {{ {address} comment \"{}\" }}'", owner.comment()));
+                run(&format!("nft 'add element inet cnm {set} {{ {address} comment \"{}\" }}'", attachment.comment()));
                 run(&format!("touch /run/zone/{source}"));
             }
             run("touch /run/zone/10.7.7.0_24");
             let mut firewall = HostFirewall::new(linux::is_own_address);
             if by_gc {
-                firewall.remove_invalid(PluginRules::Firewall, &owner.network, &[]).unwrap();
+                firewall.remove_invalid(PluginRules::Firewall, &attachment.network, &[]).unwrap();
             } else {
-                firewall.remove(PluginRules::Firewall, &owner, None).unwrap();
+                firewall.remove(PluginRules::Firewall, &attachment, None).unwrap();
             }
             assert_eq!(run("ls /run/zone"), "10.7.7.0_24\n", "only that of another program is left");
             assert!(!our_tables().contains("10.1.2.9"), "{}", our_tables());
@@ -340,7 +342,7 @@ fn firewalld_must_be_on_the_bus_and_busctl_is_only_started_if_there_is_one() {
         assert!(refused().to_string().contains("systemctl start firewalld"), "{}", refused());
         assert_eq!(calls(), Vec::<String>::new());
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        install(&mut firewall, &owner("a"), &intents(ForwardingBackend::Auto, true)).unwrap();
+        install(&mut firewall, &attachment("a"), &intents(ForwardingBackend::Auto, true)).unwrap();
         assert_eq!(calls(), Vec::<String>::new());
     });
 }
@@ -375,7 +377,7 @@ fn a_subnet_that_firewalld_adds_after_the_timeout_leaves_the_zone() {
         start(true);
         run("nft add table inet firewalld && echo 'Connection timed out' >/run/refuse");
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        install(&mut firewall, &owner("a"), &intents(ForwardingBackend::Auto, true)).unwrap_err();
+        install(&mut firewall, &attachment("a"), &intents(ForwardingBackend::Auto, true)).unwrap_err();
 
         run("rm /run/refuse && echo trusted >/run/zone/10.1.2.0_24");
         remove_shared(&mut firewall, "web");
@@ -390,12 +392,12 @@ fn del_fails_if_the_reference_plugins_addresses_may_stay_in_the_zone() {
         std::fs::write("/run/busctl", "#!/bin/sh\nexit 1\n").unwrap();
         let known = intents(ForwardingBackend::Auto, false);
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.remove(PluginRules::Firewall, &owner("a"), Some(&known)).unwrap();
+        firewall.remove(PluginRules::Firewall, &attachment("a"), Some(&known)).unwrap();
 
         run("nft add table inet firewalld && touch /run/zone/10.1.2.3_32");
-        firewall.remove(PluginRules::Firewall, &owner("a"), Some(&known)).unwrap_err();
+        firewall.remove(PluginRules::Firewall, &attachment("a"), Some(&known)).unwrap_err();
         std::fs::write("/run/busctl", BUSCTL).unwrap();
-        firewall.remove(PluginRules::Firewall, &owner("a"), Some(&known)).unwrap();
+        firewall.remove(PluginRules::Firewall, &attachment("a"), Some(&known)).unwrap();
         assert_eq!(run("ls /run/zone"), "");
     });
 }

@@ -1,9 +1,9 @@
 //! The rules of the plugin `firewall`: accept rules in the chains of other programs, and ingress policies.
 
-use model::{Firewall, Forwarding, ForwardingBackend, Ingress, Intent, Owner, PluginRules};
+use model::{AttachmentId, Firewall, Forwarding, ForwardingBackend, Ingress, Intent, PluginRules};
 use netfilter::HostFirewall;
 
-use crate::namespace::{attempt, cannot_ping, in_namespace, owner, pings, pings_if, ruleset, run, topology};
+use crate::namespace::{attachment, attempt, cannot_ping, in_namespace, pings, pings_if, ruleset, run, topology};
 
 /// Returns the intent for the addresses that end with `last` on `cni0`, dual stack.
 pub(crate) fn forward(last: u8, forwarding_backend: ForwardingBackend, ingress: Ingress, shared: bool) -> Intent {
@@ -57,7 +57,7 @@ fn assert_packets_pass_although(how: &'static str) {
             run(how);
             assert!(cannot_ping(&left, "192.0.2.2"), "{how}: the host drops");
             let mut firewall = HostFirewall::new(linux::is_own_address);
-            firewall.install(&owner("a"), &open(3)).unwrap();
+            firewall.install(&attachment("a"), &open(3)).unwrap();
             let listed = rules();
             assert!(pings(&left, "192.0.2.2") && pings(&left, "2001:db8::2"), "{forwarding_backend:?}:\n{listed}");
             assert!(pings_if(shared, &right, "192.0.2.2"), "the neighbour's address\n{listed}");
@@ -65,12 +65,12 @@ fn assert_packets_pass_although(how: &'static str) {
                 cannot_ping(&outside, "10.1.2.3") && cannot_ping(&outside, "fd00:1::3"),
                 "new connections are dropped\n{listed}"
             );
-            assert_eq!(firewall.compare(&owner("a"), &open(3)).unwrap(), Vec::<String>::new());
+            assert_eq!(firewall.compare(&attachment("a"), &open(3)).unwrap(), Vec::<String>::new());
             // iptables can list cnm's rules, and a second ADD changes nothing.
             run("iptables-nft -S && ip6tables-nft -S");
-            firewall.install(&owner("a"), &open(3)).unwrap();
+            firewall.install(&attachment("a"), &open(3)).unwrap();
             assert_eq!(rules(), listed);
-            firewall.remove(PluginRules::Firewall, &owner("a"), None).unwrap();
+            firewall.remove(PluginRules::Firewall, &attachment("a"), None).unwrap();
             firewall.remove_shared("web").unwrap();
             assert!(cannot_ping(&left, "192.0.2.2") && cannot_ping(&left, "2001:db8::2"), "the host drops again");
             let after = rules();
@@ -119,7 +119,7 @@ fn accept_rules_exist_before_iptables_drops_and_only_in_the_variant_that_the_hos
         let name = topology_with_routes_back();
         run("iptables-legacy -P FORWARD ACCEPT");
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&owner("a"), &open(3, true)).unwrap();
+        firewall.install(&attachment("a"), &open(3, true)).unwrap();
         let (nft, legacy) = (ruleset(), run("iptables-legacy-save"));
         assert!(nft.contains("jump CNI-FORWARD") && !legacy.contains("CNI-FORWARD"), "{nft}{legacy}");
         run("iptables-nft -P FORWARD DROP");
@@ -138,7 +138,7 @@ fn rules_of_the_administrator_come_first_and_stay() {
         );
         run("nft 'table inet cnm { chain admin { ip6 daddr 2001:db8::2 drop; }; }'");
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&owner("a"), &open(3, true)).unwrap();
+        firewall.install(&attachment("a"), &open(3, true)).unwrap();
         assert!(cannot_ping(&left, "192.0.2.2") && cannot_ping(&left, "2001:db8::2"), "{}", ruleset());
         run("iptables-nft -F CNI-ADMIN && nft flush chain inet cnm admin");
         assert!(pings(&left, "192.0.2.2") && pings(&left, "2001:db8::2"), "{}", ruleset());
@@ -178,11 +178,11 @@ fn packets_between_bridges_with_an_ingress_policy_are_dropped() {
         let (b, c) = (another_bridge(&name, "cni1", 21), another_bridge(&name, "cni2", 22));
         let mut firewall = HostFirewall::new(linux::is_own_address);
         assert!(pings(&left, "10.21.0.3") && pings(&b, "10.1.2.3"));
-        firewall.install(&owner("a"), &on("cni0", "10.1.2.3/24", Ingress::SameBridge)).unwrap();
+        firewall.install(&attachment("a"), &on("cni0", "10.1.2.3/24", Ingress::SameBridge)).unwrap();
         assert!(pings(&left, "10.21.0.3") && pings(&b, "10.1.2.3"), "the other one has no policy\n{}", ruleset());
-        let db = Owner::new("db", "b", "eth0");
+        let db = AttachmentId::new("db", "b", "eth0");
         firewall.install(&db, &on("cni1", "10.21.0.3/24", Ingress::SameBridge)).unwrap();
-        firewall.install(&Owner::new("free", "c", "eth0"), &on("cni2", "10.22.0.3/24", Ingress::Open)).unwrap();
+        firewall.install(&AttachmentId::new("free", "c", "eth0"), &on("cni2", "10.22.0.3/24", Ingress::Open)).unwrap();
         assert!(cannot_ping(&left, "10.21.0.3") && cannot_ping(&b, "10.1.2.3"), "{}", ruleset());
         assert!(pings(&left, "10.22.0.3") && pings(&c, "10.21.0.3"), "no policy there\n{}", ruleset());
         assert!(pings(&left, "10.1.2.4") && pings(&left, "192.0.2.2") && pings(&left, "10.1.2.1"), "{}", ruleset());
@@ -191,7 +191,7 @@ fn packets_between_bridges_with_an_ingress_policy_are_dropped() {
         firewall.remove_shared("web").unwrap();
         // `isolated` also drops packets within the bridge. With this sysctl, bridged packets pass the rules, too.
         run("sysctl -qw net.bridge.bridge-nf-call-iptables=1");
-        firewall.install(&owner("a"), &on("cni0", "10.1.2.3/24", Ingress::Isolated)).unwrap();
+        firewall.install(&attachment("a"), &on("cni0", "10.1.2.3/24", Ingress::Isolated)).unwrap();
         firewall.install(&db, &on("cni1", "10.21.0.3/24", Ingress::SameBridge)).unwrap();
         assert!(cannot_ping(&left, "10.1.2.4") && cannot_ping(&right, "10.1.2.3"), "{}", ruleset());
         assert!(
@@ -212,9 +212,9 @@ fn packets_between_bridges_with_an_ingress_policy_are_dropped() {
 fn two_policies_on_one_bridge_are_an_error_that_names_both() {
     in_namespace(|| {
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&owner("a"), &on("cni0", "10.1.2.3/24", Ingress::SameBridge)).unwrap();
+        firewall.install(&attachment("a"), &on("cni0", "10.1.2.3/24", Ingress::SameBridge)).unwrap();
         let before = ruleset();
-        let db = Owner::new("db", "b", "eth0");
+        let db = AttachmentId::new("db", "b", "eth0");
         let error = firewall.install(&db, &on("cni0", "10.1.2.4/24", Ingress::Isolated)).unwrap_err().to_string();
         for word in ["ingress-isolated-cni0", "ingress-same-bridge-cni0", "web", "ingressPolicy"] {
             assert!(error.contains(word), "{word}: {error}");
@@ -222,7 +222,7 @@ fn two_policies_on_one_bridge_are_an_error_that_names_both() {
         assert_eq!(ruleset(), before, "all or nothing");
         // Another network on the bridge can have the same ingress policy, or none.
         firewall.install(&db, &on("cni0", "10.1.2.4/24", Ingress::SameBridge)).unwrap();
-        firewall.install(&Owner::new("free", "c", "eth0"), &on("cni0", "10.1.2.5/24", Ingress::Open)).unwrap();
+        firewall.install(&AttachmentId::new("free", "c", "eth0"), &on("cni0", "10.1.2.5/24", Ingress::Open)).unwrap();
         firewall.remove_shared("web").unwrap();
         assert!(ruleset().contains("ingress-same-bridge-cni0"), "{}", ruleset());
         firewall.remove_shared("db").unwrap();
@@ -237,23 +237,23 @@ fn del_and_gc_delete_the_rules_of_one_endpoint() {
         let mut firewall = HostFirewall::new(linux::is_own_address);
         let intents = |last| [forward(last, ForwardingBackend::Nftables, Ingress::SameBridge, false)];
         run("iptables-nft -P FORWARD DROP");
-        firewall.install(&owner("a"), &intents(3)).unwrap();
-        firewall.remove(PluginRules::Firewall, &owner("a"), None).unwrap();
+        firewall.install(&attachment("a"), &intents(3)).unwrap();
+        firewall.remove(PluginRules::Firewall, &attachment("a"), None).unwrap();
         let empty = ruleset();
         assert!(!empty.contains("net: web") && !empty.contains("10.1.2"), "{empty}");
         for (name, last) in [("a", 3), ("b", 4), ("c", 5)] {
-            firewall.install(&owner(name), &intents(last)).unwrap();
+            firewall.install(&attachment(name), &intents(last)).unwrap();
         }
-        firewall.install(&Owner::new("db", "a", "eth0"), &intents(9)).unwrap();
-        firewall.remove(PluginRules::Firewall, &owner("a"), None).unwrap();
-        firewall.remove_invalid(PluginRules::Firewall, "web", &[owner("b")]).unwrap();
+        firewall.install(&AttachmentId::new("db", "a", "eth0"), &intents(9)).unwrap();
+        firewall.remove(PluginRules::Firewall, &attachment("a"), None).unwrap();
+        firewall.remove_invalid(PluginRules::Firewall, "web", &[attachment("b")]).unwrap();
         let left = ruleset();
         assert!(left.contains("10.1.2.4") && left.contains("10.1.2.9") && !left.contains("10.1.2.5"), "{left}");
         assert!(left.contains("ingress-same-bridge-cni0"));
-        assert_eq!(firewall.compare(&owner("b"), &intents(4)).unwrap(), Vec::<String>::new());
+        assert_eq!(firewall.compare(&attachment("b"), &intents(4)).unwrap(), Vec::<String>::new());
         firewall.remove_shared("web").unwrap();
         assert_eq!(ruleset(), left, "the network shares nothing");
-        firewall.remove(PluginRules::Firewall, &owner("b"), None).unwrap();
+        firewall.remove(PluginRules::Firewall, &attachment("b"), None).unwrap();
         firewall.remove_invalid(PluginRules::Firewall, "db", &[]).unwrap();
         assert_eq!(ruleset(), empty);
     });
@@ -265,7 +265,7 @@ fn gc_deletes_a_chain_whose_last_owners_leave_together() {
         let mut firewall = HostFirewall::new(linux::is_own_address);
         for (name, last) in [("a", 3), ("b", 4)] {
             let intent = forward(last, ForwardingBackend::Nftables, Ingress::SameBridge, false);
-            firewall.install(&owner(name), &[intent]).unwrap();
+            firewall.install(&attachment(name), &[intent]).unwrap();
         }
         assert!(ruleset().contains("ingress-same-bridge-cni0"));
 
@@ -312,18 +312,18 @@ fn check_names_deleted_accept_rules_and_add_creates_them() {
             run("nft 'table inet mine { chain forward { type filter hook forward priority 0; policy drop; }; }'");
             let mut firewall = HostFirewall::new(linux::is_own_address);
             let intents = open(3, true);
-            firewall.install(&owner("a"), &intents).unwrap();
+            firewall.install(&attachment("a"), &intents).unwrap();
             let complete = rules();
             run(command);
-            let differences = firewall.compare(&owner("a"), &intents).unwrap();
+            let differences = firewall.compare(&attachment("a"), &intents).unwrap();
             assert!(differences.iter().any(|line| line.contains(words)), "{command}: {differences:?}");
             if command.contains("inet mine") {
                 // Only the first endpoint of a subnet looks at the chains of other programs.
                 firewall.remove_shared("web").unwrap();
             }
-            firewall.install(&owner("b"), &open(4, true)).unwrap();
+            firewall.install(&attachment("b"), &open(4, true)).unwrap();
             assert_eq!(
-                firewall.compare(&owner("a"), &intents).unwrap(),
+                firewall.compare(&attachment("a"), &intents).unwrap(),
                 Vec::<String>::new(),
                 "{command}: {}",
                 ruleset()
@@ -342,8 +342,10 @@ fn accept_rules_match_the_golden_file() {
         run("iptables-nft -P FORWARD DROP");
         run("nft 'table inet mine { chain forward { type filter hook forward priority 0; policy drop; }; }'");
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&owner("a"), &[forward(3, ForwardingBackend::Nftables, Ingress::SameBridge, true)]).unwrap();
-        let other = Owner::new("db", "b", "eth0");
+        firewall
+            .install(&attachment("a"), &[forward(3, ForwardingBackend::Nftables, Ingress::SameBridge, true)])
+            .unwrap();
+        let other = AttachmentId::new("db", "b", "eth0");
         firewall.install(&other, &on("cni1", "10.21.0.3/24", Ingress::Isolated)).unwrap();
         let iptables = run("iptables-nft-save | grep -v '^#' | sed 's/ \\[[0-9:]*\\]//'");
         let all = run("nft list table inet mine") + &iptables;
@@ -356,7 +358,9 @@ fn nft_and_iptables_can_load_their_own_listing() {
     in_namespace(|| {
         run("iptables-nft -P FORWARD DROP; ip6tables-nft -P FORWARD DROP");
         let mut firewall = HostFirewall::new(linux::is_own_address);
-        firewall.install(&owner("a"), &[forward(3, ForwardingBackend::Nftables, Ingress::Isolated, true)]).unwrap();
+        firewall
+            .install(&attachment("a"), &[forward(3, ForwardingBackend::Nftables, Ingress::Isolated, true)])
+            .unwrap();
         let saved = run("iptables-nft-save");
         assert!(saved.contains("-s 10.1.2.0/24 -i cni0 -j ACCEPT"), "{saved}");
         assert!(

@@ -4,7 +4,7 @@ use model::{Firewall, Forwarding, ForwardingBackend, Ingress, Intent};
 use netfilter::HostFirewall;
 
 use crate::foreign::forwarding::forward;
-use crate::namespace::{in_namespace, owner, run, use_variant};
+use crate::namespace::{attachment, in_namespace, run, use_variant};
 
 /// Tables and chains, and how many accept rules each chain gets for an IPv4 and an IPv6 subnet. Some have names that
 /// iptables uses, too.
@@ -47,18 +47,18 @@ fn each_chain_that_may_drop_forwarded_packets_has_accept_rules() {
         create_chains();
         let mut firewall = HostFirewall::new(linux::is_own_address);
         let intents = [forward(3, ForwardingBackend::Nftables, Ingress::Open, true)];
-        firewall.install(&owner("a"), &intents).unwrap();
+        firewall.install(&attachment("a"), &intents).unwrap();
         assert_eq!(counts(), CHAINS.map(|chain| chain.3), "{:?}", rules());
-        assert_eq!(firewall.compare(&owner("a"), &intents).unwrap(), Vec::<String>::new());
+        assert_eq!(firewall.compare(&attachment("a"), &intents).unwrap(), Vec::<String>::new());
         let before = rules();
         run("nft flush chain ip mine FORWARD");
         assert_eq!(
-            firewall.compare(&owner("a"), &intents).unwrap(),
+            firewall.compare(&attachment("a"), &intents).unwrap(),
             ["chain FORWARD of table ip mine drops 10.1.2.0/24: the rules that accept it are missing"]
         );
         // The next ADD looks at these chains again, because the marker chains of the subnets are missing.
         run("nft delete table inet cnm");
-        firewall.install(&owner("a"), &intents).unwrap();
+        firewall.install(&attachment("a"), &intents).unwrap();
         assert_eq!(counts(), CHAINS.map(|chain| chain.3), "{:?}", rules());
         assert_eq!(rules()[0], before[0], "complete rules are not written again");
         firewall.remove_shared("web").unwrap();
@@ -73,7 +73,7 @@ fn packets_pass_the_administrators_chain_of_the_configuration_first() {
             unreachable!()
         };
         let intents = [Intent::Forward(Forwarding { admin_chain: "MY-RULES".into(), ..forwarding })];
-        HostFirewall::new(linux::is_own_address).install(&owner("a"), &intents).unwrap();
+        HostFirewall::new(linux::is_own_address).install(&attachment("a"), &intents).unwrap();
         let listed = run("iptables-nft -S CNI-FORWARD");
         assert!(listed.lines().nth(1).is_some_and(|first| first.ends_with("-j MY-RULES")), "{listed}");
     });
@@ -98,13 +98,13 @@ fn the_legacy_iptables_has_accept_rules_only_if_they_are_needed() {
             };
             let mut firewall = HostFirewall::new(linux::is_own_address);
             let intents = [forward(3, ForwardingBackend::Nftables, Ingress::Open, true)];
-            firewall.install(&owner("a"), &intents).unwrap();
+            firewall.install(&attachment("a"), &intents).unwrap();
             assert_eq!(["iptables", "ip6tables"].map(count), expected, "{variant} {commands}");
-            assert_eq!(firewall.compare(&owner("a"), &intents).unwrap(), Vec::<String>::new());
+            assert_eq!(firewall.compare(&attachment("a"), &intents).unwrap(), Vec::<String>::new());
             if commands.contains("DROP") {
                 run("for each in iptables-legacy ip6tables-legacy; do \
                      $each -S | sed -n '/^-A CNM-.*ESTABLISHED/s/^-A/-D/p' | while read rule; do $each $rule; done; done");
-                let differences = firewall.compare(&owner("a"), &intents).unwrap();
+                let differences = firewall.compare(&attachment("a"), &intents).unwrap();
                 assert!(differences.len() == 1 && differences[0].contains("lost rules"), "{differences:?}");
             }
             firewall.remove_shared("web").unwrap();
@@ -139,13 +139,13 @@ fn check_names_the_accept_rules_that_iptables_lacks() {
         in_namespace(move || {
             let mut firewall = HostFirewall::new(linux::is_own_address);
             let intents = [forward(3, ForwardingBackend::Nftables, Ingress::Open, true)];
-            firewall.install(&owner("a"), &intents).unwrap();
+            firewall.install(&attachment("a"), &intents).unwrap();
             run(command);
-            let found = firewall.compare(&owner("a"), &intents).unwrap();
+            let found = firewall.compare(&attachment("a"), &intents).unwrap();
             assert_eq!(found.len(), differences.len(), "{command}: {found:?}");
             assert!(found.iter().zip(differences).all(|(found, words)| found.ends_with(words)), "{command}: {found:?}");
-            firewall.install(&owner("b"), &intents).unwrap();
-            assert_eq!(firewall.compare(&owner("a"), &intents).unwrap(), Vec::<String>::new(), "{command}");
+            firewall.install(&attachment("b"), &intents).unwrap();
+            assert_eq!(firewall.compare(&attachment("a"), &intents).unwrap(), Vec::<String>::new(), "{command}");
         });
     }
 }

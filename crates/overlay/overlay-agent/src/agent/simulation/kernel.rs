@@ -11,7 +11,10 @@ use agent_protocol::VXLAN_PORT;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use linux::neighbour::{self, BROADCAST, Entry, ListedEntry, Origin};
-use model::{Flood, KernelError, Link, LinkKind, Mac, Owner, PortFlags, RoutingRule, Vxlan, network_group};
+use model::{
+    AttachmentId, Flood, KernelError, KernelNames, Link, LinkKind, Mac, PortFlags, RoutingRule, Vxlan, network_alias,
+    network_group,
+};
 use nix::libc::{
     AF_BRIDGE, AF_INET, NDA_DST, NDA_LLADDR, NUD_NOARP, NUD_PERMANENT, RTM_DELLINK, RTM_DELNEIGH, RTM_NEWLINK,
     RTM_NEWNEIGH,
@@ -146,7 +149,7 @@ impl Kernel {
         let name = network_name(vni);
         let bridge = state.overlays[&vni].bridge.index;
         let mac = mac_of(ip);
-        let alias = Owner::new(&name, container_id(ip), "eth0").alias(&[IpNet::new(ip, 16).unwrap()]);
+        let alias = AttachmentId::new(&name, container_id(ip), "eth0").alias(&[IpNet::new(ip, 16).unwrap()]);
         let port = Link { master: bridge, group: network_group(&name), ..state.new_link(LinkKind::Veth, alias) };
         state.apply(Change::SetLocal(port.index, Entry::Port { mac }), Some(vni));
         state.apply(Change::SetLocal(bridge, Entry::Neighbour { ip, mac }), Some(vni));
@@ -229,7 +232,7 @@ impl KernelState {
     }
 
     fn create_overlay(&mut self, vni: Vni) {
-        let alias = Owner::network_alias(&network_name(vni));
+        let alias = network_alias(&network_name(vni));
         let local = self.vtep();
         let bridge = self.new_link(LinkKind::Bridge { vlan_filtering: false }, alias.clone());
         let bridge = Link { mac: Some(mac_of(gateway(vni, self.host))), ..bridge };

@@ -13,7 +13,9 @@ use std::net::IpAddr;
 use cni_protocol::Error;
 use ipnet::IpNet;
 use model::errno::{ENOENT, ESRCH};
-use model::{ALL_LINKS, Change, KeptRoutes, Kernel, LinkName, Netns, Owner, Route, Source, SourceRouting, SourceRule};
+use model::{
+    ALL_LINKS, AttachmentId, Change, KeptRoutes, Kernel, LinkName, Netns, Route, Source, SourceRouting, SourceRule,
+};
 
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
@@ -206,11 +208,11 @@ pub(crate) fn check(session: &mut Session<'_>, routing: &SourceRouting) -> Resul
 
 /// Deletes the routing rules for the addresses of the container's interface. The routes need no cleanup: the kernel
 /// deletes them with the interface.
-pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
+pub(crate) fn delete(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<(), Error> {
     if !kernel.has_sandbox() {
         return Ok(());
     }
-    let Some(link) = kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))? else { return Ok(()) };
+    let Some(link) = kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))? else { return Ok(()) };
     let addresses = kernel.addresses(Netns::Sandbox, link.index)?;
 
     let mut rules = kernel.source_rules()?;

@@ -7,7 +7,7 @@
 
 use cni_protocol::Error;
 use model::errno::ESRCH;
-use model::{Change, Kernel, Netns, Owner, Route};
+use model::{AttachmentId, Change, Kernel, KernelNames, Netns, Route};
 
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
@@ -31,11 +31,11 @@ pub(crate) fn delete_all(kernel: &mut dyn Kernel, network: &str) -> Result<(), E
 }
 
 /// Deletes an attachment's `unreachable` routes in its sandbox.
-pub(crate) fn delete_in_sandbox(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
+pub(crate) fn delete_in_sandbox(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<(), Error> {
     if !kernel.has_sandbox() {
         return Ok(());
     }
-    delete(kernel, Netns::Sandbox, |route| route.priority == owner.route_metric())
+    delete(kernel, Netns::Sandbox, |route| route.priority == attachment.route_metric())
 }
 
 fn delete(kernel: &mut dyn Kernel, netns: Netns, is_selected: impl Fn(&Route) -> bool) -> Result<(), Error> {

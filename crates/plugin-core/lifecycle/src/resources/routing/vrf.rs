@@ -9,7 +9,9 @@
 use cni_protocol::Error;
 use ipnet::IpNet;
 use model::errno::{EEXIST, EINVAL, ENODEV, ESRCH};
-use model::{ALL_LINKS, Address, Change, Kernel, Link, LinkKind, LinkName, LinkSpec, Netns, Owner, Route, VrfPort};
+use model::{
+    ALL_LINKS, Address, AttachmentId, Change, Kernel, Link, LinkKind, LinkName, LinkSpec, Netns, Route, VrfPort,
+};
 
 use super::source_routing::{KERNEL_TABLES, TABLE_MAIN};
 use crate::errors::{apply_all, drift, missing};
@@ -191,7 +193,7 @@ pub(crate) fn check(session: &mut Session<'_>, config: &VrfPort) -> Result<(), E
 }
 
 /// Removes the container's interface from the VRF `name`. If the VRF has no other interface, deletes the VRF.
-pub(crate) fn leave(kernel: &mut dyn Kernel, owner: &Owner, name: &str) -> Result<(), Error> {
+pub(crate) fn leave(kernel: &mut dyn Kernel, attachment: &AttachmentId, name: &str) -> Result<(), Error> {
     if !kernel.has_sandbox() {
         return Ok(());
     }
@@ -201,7 +203,7 @@ pub(crate) fn leave(kernel: &mut dyn Kernel, owner: &Owner, name: &str) -> Resul
     }
 
     let ports = kernel.links(Netns::Sandbox, vrf.index)?;
-    let (leaving, staying): (Vec<&Link>, Vec<&Link>) = ports.iter().partition(|port| port.name == owner.ifname);
+    let (leaving, staying): (Vec<&Link>, Vec<&Link>) = ports.iter().partition(|port| port.name == attachment.ifname);
     let changes: Vec<Change> = if staying.is_empty() {
         vec![Change::DeleteLink(LinkName::Index(vrf.index))]
     } else {

@@ -7,8 +7,8 @@
 use cni_protocol::Error;
 use ipnet::IpNet;
 use model::{
-    Classification, Kernel, LIMITED_CLASS, LimitedTraffic, PacketAddress, Qdiscs, RateLimit, RootQdisc, Shaping,
-    SubnetFilter,
+    Classification, Kernel, KernelNames, LIMITED_CLASS, LimitedTraffic, PacketAddress, Qdiscs, RateLimit, RootQdisc,
+    Shaping, SubnetFilter,
 };
 
 use super::{find_host_veth, ifb};
@@ -28,8 +28,8 @@ pub(in crate::resources) fn check(kernel: &mut dyn Kernel, shaping: &Shaping) ->
         check_root(&host_veth.name, &veth_qdiscs, limit, &shaping.limited, PacketAddress::Source)?;
     }
     let Some(limit) = shaping.egress else { return Ok(()) };
-    let object = format!("ifb {} on the host", shaping.owner.ifb_name());
-    let Some(ifb) = ifb::find(kernel, &shaping.owner)? else { return Err(drift(object, "is missing")) };
+    let object = format!("ifb {} on the host", shaping.attachment.ifb_name());
+    let Some(ifb) = ifb::find(kernel, &shaping.attachment)? else { return Err(drift(object, "is missing")) };
     if !ifb.up {
         return Err(drift(format!("ifb {} on the host", ifb.name), "is down"));
     }

@@ -2,7 +2,9 @@
 
 use cni_protocol::Error;
 use model::errno::EOPNOTSUPP;
-use model::{Change, IngressQdisc, Kernel, KernelError, Link, LinkName, QdiscChange, Qdiscs, RootQdisc, Shaping};
+use model::{
+    Change, IngressQdisc, Kernel, KernelError, KernelNames, Link, LinkName, QdiscChange, Qdiscs, RootQdisc, Shaping,
+};
 
 use super::delete_all;
 use super::ifb::{self, Ifb};
@@ -14,7 +16,9 @@ pub(super) fn delete_omitted_limits(kernel: &mut dyn Kernel, shaping: &Shaping, 
         return Ok(());
     }
     // If prevResult lists the ifb device, the limits belong to another entry of the same chain.
-    if shaping.ports.contains(&shaping.owner.ifb_name()) || shaping.ports.contains(&shaping.owner.second_ifb_name()) {
+    if shaping.ports.contains(&shaping.attachment.ifb_name())
+        || shaping.ports.contains(&shaping.attachment.second_ifb_name())
+    {
         return Ok(());
     }
     let Qdiscs { root, ingress } = match kernel.qdiscs(host_veth) {
@@ -28,7 +32,7 @@ pub(super) fn delete_omitted_limits(kernel: &mut dyn Kernel, shaping: &Shaping, 
     }
     if shaping.egress.is_none()
         && let Some(ingress) = ingress
-        && let Some(ifb) = ifb::find(kernel, &shaping.owner)?
+        && let Some(ifb) = ifb::find(kernel, &shaping.attachment)?
         && ingress.redirect == Some(ifb.index)
     {
         if is_foreign(&ingress) {

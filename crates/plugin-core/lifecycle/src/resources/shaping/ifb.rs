@@ -7,14 +7,17 @@
 //! container id. If a container has two interfaces in one network, the names would collide, so the second device gets a
 //! different name.
 //!
-//! Each device belongs to one attachment (a container's interface in a network), which an `Owner` identifies. cnm
-//! derives the device's MAC address from the attachment, and recognises the device by that address.
+//! Each device belongs to one attachment. cnm derives the device's MAC address from the attachment, and recognises the
+//! device by that address.
 
 use std::collections::HashSet;
 
 use cni_protocol::Error;
 use model::errno::EEXIST;
-use model::{ALL_LINKS, Kernel, Link, LinkKind, LinkName, LinkSpec, Mac, Netns, Owner, leaving_group, network_group};
+use model::{
+    ALL_LINKS, AttachmentId, Kernel, KernelNames, Link, LinkKind, LinkName, LinkSpec, Mac, Netns, leaving_group,
+    network_group,
+};
 
 use crate::deletion::delete_links_of_network;
 
@@ -48,12 +51,12 @@ enum Creator {
 
 /// Determines who created `link`. cnm always sets a link group, whereas the reference plugin sets neither a group nor
 /// an alias.
-fn creator(link: &Link, owner: &Owner) -> Creator {
+fn creator(link: &Link, attachment: &AttachmentId) -> Creator {
     if link.kind != LinkKind::Ifb {
         Creator::Other
     } else if link.group == 0 && link.alias.is_empty() {
         Creator::Reference
-    } else if link.mac == Some(owner.ifb_mac()) {
+    } else if link.mac == Some(attachment.ifb_mac()) {
         Creator::ThisAttachment
     } else {
         Creator::Other
@@ -64,22 +67,22 @@ fn creator(link: &Link, owner: &Owner) -> Creator {
 ///
 /// A new device is left down. The caller should add the qdisc before it brings the device up, because changing the
 /// qdisc of a device that is up takes some milliseconds.
-pub(super) fn create(kernel: &mut dyn Kernel, owner: &Owner, mtu: u32) -> Result<Ifb, Error> {
+pub(super) fn create(kernel: &mut dyn Kernel, attachment: &AttachmentId, mtu: u32) -> Result<Ifb, Error> {
     let spec = |name: String| LinkSpec {
         mtu: Some(mtu),
-        mac: Some(owner.ifb_mac()),
-        group: network_group(&owner.network),
+        mac: Some(attachment.ifb_mac()),
+        group: network_group(&attachment.network),
         ..LinkSpec::new(name, LinkKind::Ifb)
     };
     // If another link already has the usual name, such as the ifb device of the container's other interface, try the
     // second name.
     let mut refusal = None;
-    for name in [owner.ifb_name(), owner.second_ifb_name()] {
+    for name in [attachment.ifb_name(), attachment.second_ifb_name()] {
         match kernel.create(&spec(name.clone())) {
             Ok(created) => return Ok(Ifb { name, index: created.index, up: false }),
             Err(error) if error.errno == EEXIST => {
                 let link = kernel.link(Netns::Host, &LinkName::Name(name))?;
-                if let Some(link) = link.filter(|link| creator(link, owner) == Creator::ThisAttachment) {
+                if let Some(link) = link.filter(|link| creator(link, attachment) == Creator::ThisAttachment) {
                     return Ok(Ifb::of(&link));
                 }
                 refusal = Some(error);
@@ -94,11 +97,11 @@ pub(super) fn create(kernel: &mut dyn Kernel, owner: &Owner, mtu: u32) -> Result
 }
 
 /// Finds an attachment's ifb device. Prefers cnm's device to a device that the reference plugin has created.
-pub(super) fn find(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<Ifb>, Error> {
+pub(super) fn find(kernel: &mut dyn Kernel, attachment: &AttachmentId) -> Result<Option<Ifb>, Error> {
     let mut reference = None;
-    for name in [owner.ifb_name(), owner.second_ifb_name()] {
+    for name in [attachment.ifb_name(), attachment.second_ifb_name()] {
         let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name))? else { continue };
-        match creator(&link, owner) {
+        match creator(&link, attachment) {
             Creator::ThisAttachment => return Ok(Some(Ifb::of(&link))),
             Creator::Reference => reference = Some(Ifb::of(&link)),
             Creator::Other => {}
@@ -110,8 +113,8 @@ pub(super) fn find(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<Ifb>
 /// Deletes the ifb devices of `network` during GC, except the devices of the attachments in `valid`.
 ///
 /// Devices that the reference plugin has created are kept, because they do not show which network they belong to.
-pub(crate) fn remove_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[Owner]) -> Result<(), Error> {
-    let valid_macs: HashSet<Mac> = valid.iter().map(Owner::ifb_mac).collect();
+pub(crate) fn remove_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[AttachmentId]) -> Result<(), Error> {
+    let valid_macs: HashSet<Mac> = valid.iter().map(AttachmentId::ifb_mac).collect();
     // The devices are normally in the network's link group. Before GC deletes them, it moves them to a second link
     // group, `leaving_group`. Search both groups, because an earlier GC may have been killed after the move.
     let groups = [network_group(network), leaving_group(network)];

@@ -19,8 +19,8 @@ use cni_protocol::json::Json;
 use cni_protocol::{AddResult, Code, Error, Request};
 use model::errno::EOPNOTSUPP;
 use model::{
-    Driver, Endpoint, Join, Kernel, KernelFeature, Link, LinkKind, LinkName, LinkSpec, Mac, MacvlanMode, Need, Netns,
-    Network, Owner, Parent, SharedResource,
+    AttachmentId, Driver, Endpoint, Join, Kernel, KernelFeature, Link, LinkKind, LinkName, LinkSpec, Mac, MacvlanMode,
+    Need, Netns, Network, Parent, SharedResource,
 };
 
 use crate::errors::NO_VLAN_FILTERING;
@@ -53,12 +53,12 @@ impl<D: Driver> Verbs<'_, D> {
 
         // STATUS has no container, so let the driver describe an imaginary one. That container has an empty id, an
         // empty namespace path and an all-zero MAC address.
-        let owner = Owner::new(request.map_or("", |request| &request.network), "", "eth0");
+        let attachment = AttachmentId::new(request.map_or("", |request| &request.network), "", "eth0");
         let sample = SampleAdd {
-            owner: &owner,
+            attachment: &attachment,
             network: &driver.network(),
-            endpoint: &driver.endpoint(&owner, Mac::PLACEHOLDER),
-            join: &|ipam_result| driver.join(&owner, "", ipam_result),
+            endpoint: &driver.endpoint(&attachment, Mac::PLACEHOLDER),
+            join: &|ipam_result| driver.join(&attachment, "", ipam_result),
             request,
             ipam_conf: driver.ipam_conf(),
         };
@@ -69,7 +69,7 @@ impl<D: Driver> Verbs<'_, D> {
 /// The objects that ADD would create for an imaginary container. STATUS checks them against the host without creating
 /// them. The struct is not generic over the driver, so that its methods are compiled only once.
 struct SampleAdd<'a> {
-    owner: &'a Owner,
+    attachment: &'a AttachmentId,
     network: &'a Network,
     endpoint: &'a Endpoint,
     /// Calls `Driver::join`. It takes the result of the IPAM plugin, and returns the gateway, routes and firewall
@@ -116,7 +116,7 @@ impl SampleAdd<'_> {
     fn check_bridges(&self, session: &mut Session<'_>) -> Result<(), Error> {
         for resource in &self.network.resources {
             if let SharedResource::Link(spec @ LinkSpec { kind: LinkKind::Bridge { .. }, .. }) = resource {
-                link::check_available(session, &self.owner.network, self.network.lifetime, spec)?;
+                link::check_available(session, &self.attachment.network, self.network.lifetime, spec)?;
             }
         }
         Ok(())

@@ -27,10 +27,10 @@ const MAX_BRIDGE_PORTS: usize = 1023;
 /// the container's interface. `join` has what ADD creates once IPAM has assigned addresses, such as the container's
 /// routes and the bridge's gateway address.
 pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Join) -> Result<(), Error> {
-    let SampleAdd { owner, network, endpoint, .. } = *sample;
+    let SampleAdd { attachment, network, endpoint, .. } = *sample;
     for resource in network.resources.iter().chain(&join.network) {
         match resource {
-            SharedResource::Link(spec) => link::check_available(session, &owner.network, network.lifetime, spec)?,
+            SharedResource::Link(spec) => link::check_available(session, &attachment.network, network.lifetime, spec)?,
             // ADD creates a missing parent link, like the VLAN link `eth0.10` for macvlans, from `spec`. That fails if,
             // for example, VLAN 10 of `eth0` already exists under another name.
             SharedResource::Parent { netns: Netns::Host, name, created_as: Some(spec), .. } => {
@@ -75,7 +75,7 @@ pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Jo
     let mut wanted_rules = firewall::intents(endpoint.resources.iter().chain(&join.endpoint));
     // Use the interface names that netfilter matches, for example the primary name instead of an altname.
     firewall::use_kernel_names(session, &mut wanted_rules)?;
-    firewall::refuse_conflicts(session.kernel, owner, &wanted_rules)
+    firewall::refuse_conflicts(session.kernel, attachment, &wanted_rules)
 }
 
 /// Checks the link that ADD would create for a container (`spec`). Fails in these cases:

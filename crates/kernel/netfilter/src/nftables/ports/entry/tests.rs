@@ -1,3 +1,5 @@
+use model::{AttachmentId, KernelNames};
+
 use super::*;
 
 const HOST_PORT: HostPort = HostPort { family: Family::V4, protocol: Protocol::Tcp, port: 8080 };
@@ -13,7 +15,7 @@ fn entry(network: &str, container: &str, host: Option<&str>) -> Entry {
         conditional: false,
         has_default_route: true,
         ingress: false,
-        comment: Owner::new(network, container, "eth0").container_comment(),
+        comment: AttachmentId::new(network, container, "eth0").container_comment(),
     }
 }
 
@@ -99,7 +101,7 @@ fn consecutive_ports_are_one_range() {
     let ranges = PortRange::cover(ports.into_iter());
     assert_eq!(ranges.iter().map(|range| range.ports().count()).collect::<Vec<_>>(), [1, 3, 1, 1, 1]);
     assert_eq!(ranges.iter().flat_map(PortRange::ports).collect::<Vec<_>>(), ports);
-    let tag = Owner::new("web", "a", "eth0").tag();
+    let tag = AttachmentId::new("web", "a", "eth0").tag();
     for range in ranges
         .into_iter()
         .chain(PortRange::cover((0..=u16::MAX).map(|number| port(Family::V6, Protocol::Sctp, number))))

@@ -1,31 +1,17 @@
 //! Formats and parses the content of a reservation file.
 //!
-//! `host-local` reserves an address by creating a file that is named after the address. The file names the address's
-//! *owner*: a container id and an interface name. The CNI project's `host-local` plugin uses the same format.
+//! `host-local` reserves an address by creating a file that is named after the address. The file names a container id
+//! and an interface name. The CNI project's `host-local` plugin uses the same format.
+
+use cni_protocol::AttachmentId;
 
 /// The separator between the container id and the interface name in a reservation file. The CNI project's `host-local`
 /// plugin uses the same separator.
 const SEPARATOR: &str = "\r\n";
 
-/// The attachment that an address is reserved for.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Owner {
-    /// The container id.
-    pub(crate) container: String,
-    /// The name of the container's interface.
-    pub(crate) ifname: String,
-}
-
-impl Owner {
-    /// Creates the owner for a container id and an interface name.
-    pub(crate) fn new(container: &str, ifname: &str) -> Self {
-        Self { container: container.trim().into(), ifname: ifname.into() }
-    }
-
-    /// Returns the content of a reservation file: the container id and the interface name, on two lines.
-    pub(crate) fn content(&self) -> String {
-        format!("{}{SEPARATOR}{}", self.container, self.ifname)
-    }
+/// Returns the content of a reservation file: the container id and the interface name, on two lines.
+pub(crate) fn file_content(attachment: &AttachmentId) -> String {
+    format!("{}{SEPARATOR}{}", attachment.container, attachment.ifname)
 }
 
 /// The parsed content of a reservation file, the file that `host-local` creates for each reserved address.
@@ -70,9 +56,8 @@ mod tests {
 
     #[test]
     fn the_content_matches_the_reference_plugin() {
-        let owner = Owner::new(" c0ffee ", "eth0");
-        assert_eq!(owner.content(), "c0ffee\r\neth0");
-        assert_eq!(owner.container, "c0ffee");
+        let attachment = AttachmentId::new("net", "c0ffee", "eth0");
+        assert_eq!(file_content(&attachment), "c0ffee\r\neth0");
     }
 
     #[test]

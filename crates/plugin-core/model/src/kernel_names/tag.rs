@@ -42,8 +42,8 @@ pub struct OwnerTag {
 }
 
 impl OwnerTag {
-    /// Reads the two hashes at the beginning of a firewall comment, or of a link alias made by `Owner::alias`. `None`
-    /// if `text` does not begin with such hashes.
+    /// Reads the two hashes at the beginning of a firewall comment, or of a link alias made by `KernelNames::alias`.
+    /// `None` if `text` does not begin with such hashes.
     #[must_use]
     pub fn read(text: &str) -> Option<Self> {
         let text = text.strip_prefix("cnm ").unwrap_or(text);
@@ -53,8 +53,8 @@ impl OwnerTag {
         (is_hash(network) && is_hash(endpoint)).then(|| Self { network: network.into(), endpoint: endpoint.into() })
     }
 
-    /// Reads the hash of the container id from a firewall comment made by `Owner::container_comment`. `None` if no hash
-    /// follows the comment's tag.
+    /// Reads the hash of the container id from a firewall comment made by `KernelNames::container_comment`. `None` if
+    /// no hash follows the comment's tag.
     #[must_use]
     pub fn read_container_hash(comment: &str) -> Option<&str> {
         Self::read_hash(comment)
@@ -62,7 +62,7 @@ impl OwnerTag {
 
     /// Reads `HASH` from a firewall comment of the form `TAG HASH, net: …`. `None` if no hash follows the tag.
     ///
-    /// [`OwnerTag::shared_comment_with_hash`] and `Owner::container_comment` make such comments.
+    /// [`OwnerTag::shared_comment_with_hash`] and `KernelNames::container_comment` make such comments.
     #[must_use]
     pub fn read_hash(comment: &str) -> Option<&str> {
         let after_tag = comment.get(TAG_LENGTH..)?.strip_prefix(' ')?;
@@ -111,14 +111,14 @@ impl OwnerTag {
         hex_of_sha512(network, HASH_DIGITS)
     }
 
-    /// Reads the names of the foreign links from an alias made by `Owner::full_alias`. A link is foreign if the network
-    /// uses it but cnm has not created it, such as an administrator's bridge.
+    /// Reads the names of the foreign links from an alias made by `KernelNames::full_alias`. A link is foreign if the
+    /// network uses it but cnm has not created it, such as an administrator's bridge.
     pub fn foreign_links(alias: &str) -> impl Iterator<Item = &str> {
         // The alias has the form `cnm TAG foreign:br0 foreign:br1 [ADDRESSES] …`.
         alias.split(' ').skip(2).map_while(|word| word.strip_prefix(FOREIGN_PREFIX))
     }
 
-    /// Reads the addresses from an alias made by `Owner::alias`.
+    /// Reads the addresses from an alias made by `KernelNames::alias`.
     #[must_use]
     pub fn addresses(alias: &str) -> Vec<IpNet> {
         let Some((_, rest)) = alias.split_once(" [") else { return Vec::new() };
