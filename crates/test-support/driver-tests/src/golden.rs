@@ -145,8 +145,8 @@ fn describe_driver<D: Driver>(case: &Path, host: &dyn Host) -> Result<String, cn
     write_section(&mut text, "network", &driver.network().resources);
     write_section(&mut text, "endpoint's link", &[&endpoint.link]);
     write_section(&mut text, "endpoint", &endpoint.resources);
-    write_section(&mut text, "network, with the lease", &join.network);
-    write_section(&mut text, "endpoint, with the lease", &join.endpoint);
+    write_section(&mut text, "network, with the IPAM result", &join.network);
+    write_section(&mut text, "endpoint, with the IPAM result", &join.endpoint);
     let Join { port, mac, announce, .. } = &join;
     writeln!(text, "port {port:?}, MAC {mac:?}, announce {announce:?}, ipam {:?}", driver.ipam()).unwrap();
     if let Some(ipam) = driver.ipam_conf() {
@@ -206,8 +206,6 @@ fn write_section<T: Debug>(text: &mut String, title: &str, resources: &[T]) {
     for resource in resources {
         // Omit rarely used fields while they have their default values, to keep the golden files short.
         let line = format!("{resource:?}").replace(" onlink: false,", "").replace(" source: None, link", " link");
-        // The golden files have a shorter label for the attachment.
-        let line = line.replace("attachment: AttachmentId", "owner: Owner");
         writeln!(text, "  {}", line.replace(" nf_call_iptables: false,", "")).unwrap();
     }
 }
