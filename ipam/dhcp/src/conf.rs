@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use cni_protocol::json::Node;
 use cni_protocol::{Error, Request};
+use model::keys::dhcp as keys;
 
 use crate::message::{
     CLASSLESS_ROUTES, CLIENT_ID, DOMAIN_NAME, HOST_NAME, NAME_SERVERS, Options, PARAMETER_REQUEST_LIST, ROUTERS,
@@ -16,7 +17,7 @@ use crate::message::{
 /// Returns the default of `daemonSocketPath`, as in the reference plugin.
 #[must_use]
 pub fn default_socket() -> PathBuf {
-    system::user_namespace::run_path("/run/cni/dhcp.sock")
+    system::user_namespace::run_path(keys::DAEMON_SOCKET_PATH.default())
 }
 
 /// The DHCP options that a configuration can give by name, as in dhcp-options(5). Other options are given by number.
@@ -45,7 +46,7 @@ pub(crate) struct DhcpConf {
 /// Returns the path of the Unix socket of `dhcp daemon`, from the key `daemonSocketPath`. DEL and GC read no other key.
 pub(crate) fn socket(request: &Request) -> Result<PathBuf, Error> {
     let ipam = request.ipam()?;
-    let path = ipam.as_ref().map(|ipam| ipam.text("daemonSocketPath")).transpose()?.flatten();
+    let path = ipam.as_ref().map(|ipam| keys::DAEMON_SOCKET_PATH.get(ipam)).transpose()?.flatten();
     Ok(path.map_or_else(default_socket, Into::into))
 }
 
@@ -60,7 +61,7 @@ impl DhcpConf {
         let argument =
             |name: &str| request.args.split(';').filter_map(|pair| pair.split_once('=')).find(|(key, _)| *key == name);
         let mut options = Options::new();
-        for entry in ipam.list("provide")? {
+        for entry in keys::PROVIDE.read(&ipam)? {
             let number = option_number(&entry)?
                 .ok_or_else(|| entry.missing("option", "expected the name or the number of an option"))?;
             let from_argument = entry.text("fromArg")?.and_then(argument).map(|(_, value)| value);
@@ -76,7 +77,7 @@ impl DhcpConf {
 
         let mut wanted = Vec::new();
         let mut with_default = true;
-        for entry in ipam.list("request")? {
+        for entry in keys::REQUEST.read(&ipam)? {
             with_default &= !entry.flag("skipDefault")?;
             wanted.extend(option_number(&entry)?);
         }
@@ -94,7 +95,7 @@ impl DhcpConf {
         if !wanted.is_empty() {
             options.insert(PARAMETER_REQUEST_LIST, wanted);
         }
-        Ok(Self { options, priority: ipam.number("priority", 0..=u32::MAX)?.unwrap_or_default() })
+        Ok(Self { options, priority: keys::PRIORITY.get_in(&ipam, 0..=u32::MAX)?.unwrap_or_default() })
     }
 }
 

@@ -120,20 +120,9 @@ impl Plugin for Dhcp {
     }
 
     fn help(&self) -> &'static str {
-        "Gets each container's address from a DHCP server. A daemon, started on demand, renews the leases.\n\
-         Keys of \"ipam\":\n\
-         \x20 provide           DHCP options to send: list of {option, value, fromArg}.\n\
-         \x20                   Instead of value, fromArg can name the key of CNI_ARGS that holds the value\n\
-         \x20 request           options that the server should send: list of {option, skipDefault}.\n\
-         \x20                   With skipDefault: true, the default options (such as routers) are not requested\n\
-         \x20 priority          the metric of the routes\n\
-         \x20 daemonSocketPath  the daemon's socket, /run/cni/dhcp.sock by default\n\
-         Give each option by its number, or by one of these names: dhcp-client-identifier, subnet-mask, routers,\n\
-         host-name, user-class, vendor-class-identifier.\n"
-    }
-
-    fn keys(&self) -> &'static [&'static str] {
-        &["provide", "request", "priority", "daemonSocketPath"]
+        "dhcp: gets each container's address from a DHCP server. A daemon, started on demand, renews the\n\
+         leases. Its keys are in \"ipam\". Give each DHCP option by its number, or by one of these names:\n\
+         dhcp-client-identifier, subnet-mask, routers, host-name, user-class, vendor-class-identifier."
     }
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {

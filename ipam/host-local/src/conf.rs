@@ -6,14 +6,15 @@
 use std::path::PathBuf;
 
 use cni_protocol::json::Node;
-use cni_protocol::{Command, Error, KEEP_NEXT_ADDRESS, Request, Route, STABLE_ADDRESSES, Version};
+use cni_protocol::{Command, Error, KEEP_NEXT_ADDRESS, Request, Route, Version};
+use model::keys::{bridge, host_local as keys};
 use model::plugin_kind::PluginKind;
 
 use crate::OCCUPIED;
 use crate::address::Address;
 use crate::allocate::NextSearch;
 use crate::range::{RangeConf, RangeSet, overlapping};
-use crate::store::{DATA_DIR, FindLanUser, Paths};
+use crate::store::{FindLanUser, Paths};
 
 /// The settings that ADD, CHECK and STATUS need.
 #[derive(Debug, Clone)]
@@ -58,10 +59,10 @@ impl Conf {
         if let Some(runtime) = &runtime {
             read_sets(&runtime.list("ipRanges")?, &mut sets)?;
         }
-        if let Some(subnet) = ipam.cidr("subnet")? {
+        if let Some(subnet) = keys::SUBNET.get(&ipam)? {
             sets.push((ipam.path().to_owned(), vec![read_range(&ipam, subnet)?]));
         }
-        read_sets(&ipam.list("ranges")?, &mut sets)?;
+        read_sets(&keys::RANGES.read(&ipam)?, &mut sets)?;
         // A configuration with the capability `ipRanges` may have no ranges of its own, because the runtime passes them
         // in `runtimeConfig`. STATUS gets no `runtimeConfig`, so it must not fail for the missing ranges.
         let has_ranges_later = request.command == Command::Status
@@ -71,8 +72,8 @@ impl Conf {
         exclude_auxiliary_addresses(&ipam, &mut sets, &requested)?;
         Ok(Self {
             sets,
-            routes: ipam.list("routes")?.iter().map(Route::parse).collect::<Result<_, _>>()?,
-            resolv_conf: ipam.text("resolvConf")?.map(PathBuf::from),
+            routes: keys::ROUTES.read(&ipam)?.iter().map(Route::parse).collect::<Result<_, _>>()?,
+            resolv_conf: keys::RESOLV_CONF.get(&ipam)?.map(PathBuf::from),
             requested,
             next_search: if request.conf().flag(KEEP_NEXT_ADDRESS)? {
                 NextSearch::Unchanged
@@ -87,7 +88,7 @@ impl Conf {
 /// Removes the addresses in `ipam.auxiliaryAddresses`, which other machines use, from the range sets. Fails if one of
 /// them is also in `requested`, the static addresses that the container asks for.
 fn exclude_auxiliary_addresses(ipam: &Node<'_>, sets: &mut [RangeSet], requested: &[Address]) -> Result<(), Error> {
-    let Some(addresses) = ipam.object("auxiliaryAddresses")? else { return Ok(()) };
+    let Some(addresses) = keys::AUXILIARY_ADDRESSES.get(ipam)? else { return Ok(()) };
     for (name, entry) in addresses.entries()? {
         let address = Address::from(entry.as_ip()?);
         if requested.contains(&address) {
@@ -111,7 +112,7 @@ fn exclude_auxiliary_addresses(ipam: &Node<'_>, sets: &mut [RangeSet], requested
 fn is_on_lan(conf: &Node<'_>) -> Result<bool, Error> {
     Ok(match conf.text("type")?.map(PluginKind::from_name) {
         Some(PluginKind::Macvlan | PluginKind::Ipvlan | PluginKind::Vlan | PluginKind::HostDevice) => true,
-        Some(PluginKind::Bridge) => !conf.flag("isGateway")? && !conf.flag("isDefaultGateway")?,
+        Some(PluginKind::Bridge) => !bridge::IS_GATEWAY.read(conf)? && !bridge::IS_DEFAULT_GATEWAY.read(conf)?,
         _ => false,
     })
 }
@@ -121,7 +122,7 @@ fn is_on_lan(conf: &Node<'_>) -> Result<bool, Error> {
 /// Does not parse the address ranges, so that DEL and GC work even if the ranges are invalid. The reference plugin
 /// fails in that case.
 pub(crate) fn paths(request: &Request) -> Result<Paths, Error> {
-    let data_dir = ipam_of(request)?.text("dataDir")?.unwrap_or(DATA_DIR);
+    let data_dir = keys::DATA_DIR.read(&ipam_of(request)?)?;
     // The crate `cni-protocol` validates the network's name, too, but a direct call of `HostLocal` bypasses that check.
     Paths::new(data_dir.as_ref(), &request.network)
         .ok_or_else(|| Error::config("invalid characters found in network name").with_details(&request.network))
@@ -132,7 +133,7 @@ pub(crate) fn paths(request: &Request) -> Result<Paths, Error> {
 pub(crate) fn has_stable_addresses(request: &Request) -> bool {
     let Ok(ipam) = ipam_of(request) else { return false };
     let Ok(Some(args)) = ipam.object("args") else { return false };
-    args.flag(STABLE_ADDRESSES).unwrap_or_default()
+    keys::STABLE_ADDRESSES.read(&args).unwrap_or_default()
 }
 
 fn ipam_of(request: &Request) -> Result<Node<'_>, Error> {
@@ -146,14 +147,19 @@ fn ipam_of(request: &Request) -> Result<Node<'_>, Error> {
 fn read_sets(list: &[Node<'_>], sets: &mut Vec<(String, Vec<RangeConf>)>) -> Result<(), Error> {
     for set in list {
         let ranges = set.as_list()?;
-        let ranges = ranges.iter().map(|range| read_range(range, range.required_cidr("subnet")?));
+        let ranges = ranges.iter().map(|range| read_range(range, range.required_cidr(keys::SUBNET.name)?));
         sets.push((set.path().to_owned(), ranges.collect::<Result<_, _>>()?));
     }
     Ok(())
 }
 
 fn read_range(range: &Node<'_>, subnet: ipnet::IpNet) -> Result<RangeConf, Error> {
-    Ok(RangeConf { subnet, start: range.ip("rangeStart")?, end: range.ip("rangeEnd")?, gateway: range.ip("gateway")? })
+    Ok(RangeConf {
+        subnet,
+        start: keys::RANGE_START.get(range)?,
+        end: keys::RANGE_END.get(range)?,
+        gateway: keys::GATEWAY.get(range)?,
+    })
 }
 
 /// Validates and builds the range sets. Each item of `confs` is a set's JSON path, for error messages, and its ranges.
@@ -182,20 +188,12 @@ fn check_sets(confs: &[(String, Vec<RangeConf>)], version: Version) -> Result<Ve
 mod tests {
     use proptest::prelude::*;
 
-    use cni_protocol::Plugin;
-
     use super::*;
-    use crate::HostLocal;
     use crate::testing::request;
 
     #[test]
-    fn the_help_text_explains_each_key_that_is_read() {
-        let keys = HostLocal.keys();
-        // A line of the help text begins with the names of its keys.
-        let lines = HostLocal.help().lines().filter_map(|line| line.strip_prefix("  "));
-        let names = lines.filter_map(|line| line.split("  ").next()).flat_map(|names| names.split(", "));
-        assert_eq!(names.filter(|name| !name.is_empty()).collect::<Vec<_>>(), keys);
-        for key in keys {
+    fn each_declared_key_is_read() {
+        for key in model::keys::read_by("host-local").iter().map(|key| key.name) {
             // No key accepts this list. If a key occurs twice, the last value counts.
             let conf = format!(r#"{{"ipam":{{"subnet":"10.7.0.0/24","{key}":[7]}}}}"#);
             let request = request(cni_protocol::Command::Add, "a", &conf);

@@ -177,33 +177,10 @@ impl Plugin for HostLocal {
     }
 
     fn help(&self) -> &'static str {
-        "Gives addresses from ranges, and stores the reservations in files on this host.\n\
-         Keys of \"ipam\":\n\
-         \x20 ranges      list of range sets, each a list of {subnet, rangeStart, rangeEnd, gateway};\n\
-         \x20             each container gets one address from each set\n\
-         \x20 subnet, rangeStart, rangeEnd, gateway\n\
-         \x20             a set with a single range, used before the sets in \"ranges\"\n\
-         \x20 auxiliaryAddresses\n\
-         \x20             {name: address} of other machines; no container gets them, also not on request\n\
-         \x20 routes      copied to the result: list of {dst, gw, mtu, advmss, priority, table, scope}\n\
-         \x20 resolvConf  a file like /etc/resolv.conf; its name servers are copied to the result\n\
-         \x20 dataDir     the directory for the reservations (default /var/lib/cni/networks)\n\
-         To request an address: CNI_ARGS \"IP=10.1.2.3\", args.cni.ips, or runtimeConfig.ips. It must be in the subnet,\n\
-         but may be outside of rangeStart to rangeEnd.\n"
-    }
-
-    fn keys(&self) -> &'static [&'static str] {
-        &[
-            "ranges",
-            "subnet",
-            "rangeStart",
-            "rangeEnd",
-            "gateway",
-            "auxiliaryAddresses",
-            "routes",
-            "resolvConf",
-            "dataDir",
-        ]
+        "host-local: gives addresses from ranges, and stores the reservations in files on this host. Its keys\n\
+         are in \"ipam\". subnet, rangeStart, rangeEnd and gateway directly in \"ipam\" form a first range set.\n\
+         To request an address: CNI_ARGS \"IP=10.1.2.3\", args.cni.ips, or runtimeConfig.ips. It must be in\n\
+         the subnet, but may be outside of rangeStart to rangeEnd."
     }
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {

@@ -23,8 +23,8 @@ use crate::file_system::{FileSystem, HostFiles};
 use crate::index::Index;
 use crate::reservation::Reservation;
 
-/// The default of `dataDir`, as in the reference plugin.
-pub(crate) const DATA_DIR: &str = "/var/lib/cni/networks";
+/// The default of `dataDir`.
+pub(crate) const DATA_DIR: &str = model::keys::host_local::DATA_DIR.default();
 /// The directory for the files that must survive a reboot. podman's `tmpfiles.d` empties [`DATA_DIR`] at each boot.
 pub(crate) const PERSISTENT_DIR: &str = "/var/lib/cni";
 

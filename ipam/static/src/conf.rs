@@ -6,6 +6,7 @@
 use cni_protocol::address::{parse_cidr, parse_ip};
 use cni_protocol::json::Node;
 use cni_protocol::{Code, Dns, Error, Ip, Request, Route, Version};
+use model::keys::static_ipam as keys;
 
 /// The addresses, routes and DNS settings that ADD returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,7 +28,7 @@ impl Conf {
             Some(ips) => ips,
             None => {
                 let mut ips = Vec::new();
-                for entry in ipam.list("addresses")? {
+                for entry in keys::ADDRESSES.read(&ipam)? {
                     ips.push(ip(entry.required_cidr("address")?, entry.ip("gateway")?));
                 }
                 ips.extend(addresses_from_cni_args(request)?);
@@ -39,7 +40,7 @@ impl Conf {
             let msg = format!("CNI version {} does not support more than 1 address per family", request.version);
             return Err(Error::config(msg).with_details("set cniVersion to 0.3.0 or newer"));
         }
-        let routes = ipam.list("routes")?.iter().map(Route::parse).collect::<Result<_, _>>()?;
+        let routes = keys::ROUTES.read(&ipam)?.iter().map(Route::parse).collect::<Result<_, _>>()?;
         Ok(Self { ips, routes, dns: Dns::parse(&ipam)? })
     }
 }

@@ -22,19 +22,11 @@ impl Plugin for Static {
     }
 
     fn help(&self) -> &'static str {
-        "Gives each container fixed addresses, taken from the configuration or from the container runtime.\n\
-         Keys of \"ipam\":\n\
-         \x20 addresses  list of {address, gateway}; address needs a prefix length, as in 10.1.2.3/24\n\
-         \x20 routes     copied to the result: list of {dst, gw, mtu, advmss, priority, table, scope}\n\
-         \x20 dns        copied to the result: {nameservers, domain, search, options}\n\
+        "static: gives each container fixed addresses. Its keys are in \"ipam\".\n\
          The container runtime can pass addresses, too:\n\
          \x20 CNI_ARGS           adds to the configured addresses: \"IP=10.1.2.3/24,fd00::3/64;GATEWAY=10.1.2.1\"\n\
          \x20 args.cni.ips       replaces the addresses from the configuration and from CNI_ARGS\n\
-         \x20 runtimeConfig.ips  replaces all other addresses, including args.cni.ips\n"
-    }
-
-    fn keys(&self) -> &'static [&'static str] {
-        &["addresses", "routes", "dns"]
+         \x20 runtimeConfig.ips  replaces all other addresses, including args.cni.ips"
     }
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {

@@ -20,16 +20,9 @@ use model::{
 impl Chained for Limiter {
     const TYPE: &'static str = "bandwidth";
     const HELP: &'static str = "\
-bandwidth: limits the traffic of a container. List it after a plugin that creates a veth pair (bridge, ptp).
-Keys:
-  ingressRate, ingressBurst  limit for traffic to the container: the rate in bits per second, the burst in bits
-  egressRate, egressBurst    limit for traffic from the container
-  unshapedSubnets            do not limit traffic to or from these subnets
-  shapedSubnets              limit only traffic to or from these subnets
-Set a rate and its burst together; if both are missing or 0, there is no limit. The container runtime can pass the
-same keys in runtimeConfig.bandwidth, but limits and subnets in the configuration take precedence.";
-    const KEYS: &'static [&'static str] =
-        &["ingressRate", "ingressBurst", "egressRate", "egressBurst", "unshapedSubnets", "shapedSubnets"];
+bandwidth: limits the traffic of a container. List it after a plugin that creates a veth pair
+(bridge, ptp). The container runtime can pass the same keys in runtimeConfig.bandwidth, but limits
+and subnets in the configuration take precedence.";
     const UNCHAINED: &'static str = "must be called as chained plugin";
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {

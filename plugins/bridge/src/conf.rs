@@ -9,6 +9,8 @@ use cni_protocol::json::Node;
 use cni_protocol::{Code, Dns, Error, Request};
 use model::configuration::{MAX_LINK_NAME, MacSource, is_deleting, link_name, masquerade_backend, mtu, wanted_mac};
 use model::interface::Dad;
+use model::keys::types::{Address, Text};
+use model::keys::{Key, bridge as keys};
 use model::{Backend, Context, Family, Inbound, Mac, VlanRange};
 
 /// Where a request can specify the container's MAC address. Later sources override earlier ones.
@@ -113,17 +115,19 @@ impl Bridge {
     /// As [`Driver::parse`](model::Driver::parse).
     pub fn of_request(request: &Request, context: &Context<'_>, default_bridge: &str) -> Result<Self, Error> {
         let conf = request.conf();
-        let default_route = conf.flag("isDefaultGateway")?;
-        let vlan = conf.integer("vlan")?.unwrap_or(0);
+        let default_route = keys::IS_DEFAULT_GATEWAY.read(&conf)?;
+        let vlan = keys::VLAN.get(&conf)?.unwrap_or(0);
         if !(0..=4094).contains(&vlan) {
-            return Err(conf.key_error("vlan", format!("invalid VLAN ID {vlan} (must be between 0 and 4094)")));
+            return Err(conf.key_error(keys::VLAN.name, format!("invalid VLAN ID {vlan} (must be between 0 and 4094)")));
         }
         let vlan = u16::try_from(vlan).unwrap_or_default();
 
-        let trunk = conf.get("vlanTrunk")?;
-        let internal = conf.flag("internal")?;
-        let gateway_modes =
-            [parse_gateway_mode(&conf, "gatewayModeIPv4")?, parse_gateway_mode(&conf, "gatewayModeIPv6")?];
+        let trunk = keys::VLAN_TRUNK.node(&conf)?;
+        let internal = keys::INTERNAL.read(&conf)?;
+        let gateway_modes = [
+            parse_gateway_mode(&conf, &keys::GATEWAY_MODE_IPV4)?,
+            parse_gateway_mode(&conf, &keys::GATEWAY_MODE_IPV6)?,
+        ];
         let mac = match wanted_mac(request, MAC_SOURCES) {
             // DEL and GC ignore an invalid MAC address. But `wanted_mac` also parses `CNI_ARGS`, and returns
             // `InvalidEnvironment` if that variable is malformed or has an unknown key. That error is not ignored,
@@ -133,33 +137,33 @@ impl Bridge {
         };
 
         let network = Self {
-            bridge: link_name(&conf, "bridge")?.unwrap_or(default_bridge).to_owned(),
-            unmanaged: conf.flag("unmanaged")?,
-            is_gateway: default_route || conf.flag("isGateway")?,
+            bridge: link_name(&conf, &keys::BRIDGE)?.unwrap_or(default_bridge).to_owned(),
+            unmanaged: keys::UNMANAGED.read(&conf)?,
+            is_gateway: default_route || keys::IS_GATEWAY.read(&conf)?,
             default_route,
-            force_address: conf.flag("forceAddress")?,
+            force_address: keys::FORCE_ADDRESS.read(&conf)?,
             masquerade: masquerade_backends(&conf, context, internal, gateway_modes)?,
             gateway_modes,
             outbound: [
-                parse_outbound_address(&conf, "outboundAddressIPv4", Family::V4)?,
-                parse_outbound_address(&conf, "outboundAddressIPv6", Family::V6)?,
+                parse_outbound_address(&conf, &keys::OUTBOUND_ADDRESS_IPV4, Family::V4)?,
+                parse_outbound_address(&conf, &keys::OUTBOUND_ADDRESS_IPV6, Family::V6)?,
             ],
-            trusted: conf.strings("trustedInterfaces")?.into_iter().map(str::to_owned).collect(),
-            vrf: link_name(&conf, "vrf")?.map(str::to_owned),
-            mtu: mtu(&conf)?,
-            hairpin: conf.flag("hairpinMode")?,
-            promisc: conf.flag("promiscMode")?,
-            isolated_port: conf.flag("portIsolation")?,
-            spoof_check: conf.flag("macspoofchk")?,
-            dad: if conf.flag("enabledad")? { Dad::Enabled } else { Dad::Disabled },
-            stay_down: conf.flag("disableContainerInterface")?,
+            trusted: keys::TRUSTED_INTERFACES.read_strings(&conf)?,
+            vrf: link_name(&conf, &keys::VRF)?.map(str::to_owned),
+            mtu: mtu(&conf, &keys::MTU)?,
+            hairpin: keys::HAIRPIN_MODE.read(&conf)?,
+            promisc: keys::PROMISC_MODE.read(&conf)?,
+            isolated_port: keys::PORT_ISOLATION.read(&conf)?,
+            spoof_check: keys::MAC_SPOOF_CHECK.read(&conf)?,
+            dad: if keys::ENABLE_DAD.read(&conf)? { Dad::Enabled } else { Dad::Disabled },
+            stay_down: keys::DISABLE_CONTAINER_INTERFACE.read(&conf)?,
             mac,
             vlan,
             vlans: parse_vlans(&conf, vlan)?,
             vlan_filtering: vlan != 0 || trunk.is_some(),
-            keep_default_vlan: conf.flag("preserveDefaultVlan")?,
+            keep_default_vlan: keys::PRESERVE_DEFAULT_VLAN.read(&conf)?,
             internal,
-            icc: conf.optional_flag("icc")?.unwrap_or(true),
+            icc: keys::ICC.read(&conf)?,
             other_hosts: OtherHosts::None,
             ipam: request.ipam_type()?.map(str::to_owned),
             dns: request.dns_override()?,
@@ -183,7 +187,8 @@ impl Bridge {
                 .with_details("leave out ipam or disableContainerInterface"));
         }
 
-        let mut modes = ["gatewayModeIPv4", "gatewayModeIPv6"].into_iter().zip(self.gateway_modes);
+        let mut modes =
+            [keys::GATEWAY_MODE_IPV4.name, keys::GATEWAY_MODE_IPV6.name].into_iter().zip(self.gateway_modes);
         if !self.internal
             && let Some((key, _)) = modes.find(|(_, mode)| *mode == Some(GatewayMode::Isolated))
         {
@@ -192,7 +197,8 @@ impl Bridge {
                 .with_details("add \"internal\": true"));
         }
 
-        for (key, address) in ["outboundAddressIPv4", "outboundAddressIPv6"].into_iter().zip(self.outbound) {
+        let outbound_keys = [keys::OUTBOUND_ADDRESS_IPV4.name, keys::OUTBOUND_ADDRESS_IPV6.name];
+        for (key, address) in outbound_keys.into_iter().zip(self.outbound) {
             let Some(address) = address else { continue };
             if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
                 return Err(conf
@@ -211,7 +217,7 @@ impl Bridge {
 
         if let Some(name) = self.trusted.iter().find(|name| cni_protocol::validate_ifname(name).is_err()) {
             return Err(conf
-                .key_error("trustedInterfaces", format!("no interface can have the name {name:?}"))
+                .key_error(keys::TRUSTED_INTERFACES.name, format!("no interface can have the name {name:?}"))
                 .with_details("a name has 1 to 15 bytes, without / : % and white space"));
         }
         if self.gateway_device().len() > MAX_LINK_NAME {
@@ -221,7 +227,7 @@ impl Bridge {
                 self.vlan,
                 self.gateway_device()
             );
-            return Err(conf.key_error("bridge", what));
+            return Err(conf.key_error(keys::BRIDGE.name, what));
         }
         Ok(())
     }
@@ -256,26 +262,26 @@ impl Bridge {
     }
 }
 
-fn parse_gateway_mode(conf: &Node<'_>, key: &str) -> Result<Option<GatewayMode>, Error> {
-    Ok(Some(match conf.text(key)? {
-        None | Some("") => return Ok(None),
+fn parse_gateway_mode(conf: &Node<'_>, key: &Key<Text>) -> Result<Option<GatewayMode>, Error> {
+    Ok(Some(match key.get(conf)? {
+        None => return Ok(None),
         Some("nat") => GatewayMode::Nat,
         Some("nat-unprotected") => GatewayMode::NatUnprotected,
         Some("routed") => GatewayMode::Routed,
         Some("isolated") => GatewayMode::Isolated,
         Some(other) => {
             let what = format!("unknown gateway mode {other:?}; expected nat, nat-unprotected, routed or isolated");
-            return Err(conf.key_error(key, what));
+            return Err(conf.key_error(key.name, what));
         }
     }))
 }
 
 /// Parses the source address for masqueraded packets from `key`. The address must belong to `family`.
-fn parse_outbound_address(conf: &Node<'_>, key: &str, family: Family) -> Result<Option<IpAddr>, Error> {
-    match conf.ip(key)? {
+fn parse_outbound_address(conf: &Node<'_>, key: &Key<Address>, family: Family) -> Result<Option<IpAddr>, Error> {
+    match key.get(conf)? {
         Some(address) if Family::of(address) != family => {
             let expected = if family.is_v6() { "expected an IPv6 address" } else { "expected an IPv4 address" };
-            Err(conf.invalid_value(key, expected))
+            Err(conf.invalid_value(key.name, expected))
         }
         address => Ok(address),
     }
@@ -289,7 +295,7 @@ fn masquerade_backends(
     internal: bool,
     modes: [Option<GatewayMode>; 2],
 ) -> Result<[Option<Backend>; 2], Error> {
-    let ip_masq = conf.optional_flag("ipMasq")?;
+    let ip_masq = keys::IP_MASQ.get(conf)?;
     let masquerades = modes.map(|mode| match mode {
         _ if internal => false,
         None => ip_masq == Some(true),
@@ -315,7 +321,7 @@ fn parse_trunk_id(entry: &Node<'_>, key: &str) -> Result<Option<u16>, Error> {
 /// only a trunk is configured).
 fn parse_vlans(conf: &Node<'_>, vlan: u16) -> Result<Vec<VlanRange>, Error> {
     let mut vlans = Vec::new();
-    for entry in conf.list("vlanTrunk")? {
+    for entry in keys::VLAN_TRUNK.read(conf)? {
         match (parse_trunk_id(&entry, "minID")?, parse_trunk_id(&entry, "maxID")?) {
             (Some(first), Some(last)) if first > last => {
                 return Err(entry.invalid_value("minID", "minID is greater than maxID in trunk parameter"));

@@ -30,58 +30,14 @@ use model::{
     network_group,
 };
 
-const DEFAULT_BRIDGE: &str = "cni0";
-
 impl Driver for Bridge {
     const TYPE: &'static str = "bridge";
     const HELP: &'static str = "\
 bridge: a network on a Linux bridge of this host; each container is connected by a veth pair.
-Keys: bridge (default: cni0), isGateway, isDefaultGateway, forceAddress, ipMasq, ipMasqBackend (nftables, iptables),
-mtu, hairpinMode, promiscMode, portIsolation, macspoofchk, enabledad, disableContainerInterface, vlan, vlanTrunk,
-preserveDefaultVlan, ipam, dns
-Keys that the CNI reference plugin does not have:
-  internal: true      no connection to other networks: nothing is forwarded or masqueraded
-  icc: false          containers cannot reach each other, only the gateway and other networks
-  gatewayModeIPv4, gatewayModeIPv6: what clients outside the network can reach, as in Docker:
-    nat               only published ports, at the host's address
-    nat-unprotected   all ports
-    routed            only published ports, also at the container's own address; there is no masquerading
-    isolated          nothing, and the host has no address in the network; needs internal: true
-  outboundAddressIPv4, outboundAddressIPv6: the source address of outgoing packets; needs ipMasq
-  trustedInterfaces   list of host interfaces. Clients behind them may reach published ports at the container's own
-                      address, even in the gateway mode nat
-  unmanaged: true     use an existing bridge instead of creating one
-  vrf                 put the bridge into this VRF of the host";
-    const KEYS: &'static [&'static str] = &[
-        "bridge",
-        "isGateway",
-        "isDefaultGateway",
-        "forceAddress",
-        "ipMasq",
-        "ipMasqBackend",
-        "mtu",
-        "hairpinMode",
-        "promiscMode",
-        "portIsolation",
-        "macspoofchk",
-        "enabledad",
-        "disableContainerInterface",
-        "vlan",
-        "vlanTrunk",
-        "preserveDefaultVlan",
-        "internal",
-        "icc",
-        "gatewayModeIPv4",
-        "gatewayModeIPv6",
-        "outboundAddressIPv4",
-        "outboundAddressIPv6",
-        "trustedInterfaces",
-        "unmanaged",
-        "vrf",
-    ];
+It also reads the common keys ipam and dns.";
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
-        Self::of_request(request, context, DEFAULT_BRIDGE)
+        Self::of_request(request, context, model::keys::bridge::BRIDGE.default())
     }
 
     fn ipam(&self) -> Option<&str> {

@@ -5,6 +5,7 @@ use cni_protocol::json::{Json, Node};
 use cni_protocol::{Command, Error, Request};
 use model::configuration::{NOMAD_SHORT_ID, container_name, is_deleting};
 use model::is_domain_name;
+use model::keys::dnsname as keys;
 
 /// The length of the short container ids that podman and Docker print.
 const SHORT_ID_LENGTH: usize = 12;
@@ -39,14 +40,14 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
         return Ok(DnsName::default());
     }
     let conf = request.conf();
-    let domain = conf.text("domainName")?.map(|name| name.trim_matches('.').to_ascii_lowercase());
+    let domain = keys::DOMAIN_NAME.get(&conf)?.map(|name| name.trim_matches('.').to_ascii_lowercase());
     if domain.as_deref().is_some_and(|name| !is_domain_name(name)) {
-        return Err(conf.invalid_value("domainName", "expected a domain name, for example dns.podman"));
+        return Err(conf.invalid_value(keys::DOMAIN_NAME.name, "expected a domain name, for example dns.podman"));
     }
 
     let names = collect_names(request, domain.as_deref())?;
     let gateway_only = request.runtime_config()?.map_or(Ok(false), |node| node.flag("gatewayOnly"))?;
-    let internal = conf.optional_flag("internal")?;
+    let internal = keys::INTERNAL.get(&conf)?;
     Ok(DnsName { names, domain, internal, gateway_only, is_add: request.command == Command::Add })
 }
 

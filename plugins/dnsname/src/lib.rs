@@ -28,20 +28,14 @@ const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 impl Chained for DnsName {
     const TYPE: &'static str = "dnsname";
     const HELP: &'static str = "\
-dnsname: lets the containers of a network find each other by name. List it after the plugin that connects the container.
-The daemon cnm-resolver, which is installed with the plugins, answers DNS queries at 127.0.0.11 in each container.
-Keys:
-  domainName  optional domain for the container names. With dns.podman, the container web is also web.dns.podman
-  internal    true: resolve only container names, and forward no queries to the host's DNS servers. Default:
-              - if the host is the network's gateway: the same as `internal` in the main plugin (such as bridge)
-              - otherwise: true if the container has no route through a gateway
-A container has these DNS names:
+dnsname: lets the containers of a network find each other by name. List it after the plugin that
+connects the container. The daemon cnm-resolver, which is installed with the plugins, answers DNS
+queries at 127.0.0.11 in each container. A container has these DNS names:
   - the name that the runtime passes as K8S_POD_NAME in CNI_ARGS
   - the first 12 characters of its id
   - the aliases in runtimeConfig (needs the capability aliases)
-Some runtimes, like Docker, have their own DNS server at 127.0.0.11. For them, gatewayOnly is set in runtimeConfig, and
-cnm-resolver answers only at 169.254.53.53 and at the host's gateway address.";
-    const KEYS: &'static [&'static str] = &["domainName", "internal"];
+Some runtimes, like Docker, have their own DNS server at 127.0.0.11. For them, gatewayOnly is set in
+runtimeConfig, and cnm-resolver answers only at 169.254.53.53 and at the host's gateway address.";
     const UNCHAINED: &'static str = "must be called as chained plugin";
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {

@@ -27,9 +27,8 @@ pub struct Dummy {
 impl Driver for Dummy {
     const TYPE: &'static str = "dummy";
     const HELP: &'static str = "\
-dummy: gives the container an interface that has an IP address, but drops all packets sent through it.
-Keys: ipam (required), dns";
-    const KEYS: &'static [&'static str] = &[];
+dummy: gives the container an interface that has an IP address, but drops all packets sent through
+it. It reads the common keys ipam (required) and dns.";
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
         let ipam = request.ipam_type()?.map(str::to_owned);

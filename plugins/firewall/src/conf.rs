@@ -6,7 +6,8 @@ use std::path::Path;
 use cni_protocol::json::Node;
 use cni_protocol::{Command, Error, Request};
 use model::configuration::is_deleting;
-use model::{ACCEPT_PUBLISHED_PORTS, Backend, Context, ForwardingBackend, Ingress};
+use model::keys::firewall as keys;
+use model::{Backend, Context, ForwardingBackend, Ingress};
 
 /// The longest name of an iptables chain, in bytes: `XT_EXTENSION_MAXNAMELEN` without the terminating zero.
 const MAX_CHAIN_NAME: usize = 28;
@@ -69,16 +70,15 @@ fn filters_bridged_packets(context: &Context<'_>) -> bool {
 }
 
 fn parse_keys(conf: &Node<'_>) -> Result<Firewall, Error> {
-    let default = Firewall::default();
-    let zone = conf.text("firewalldZone")?.unwrap_or(&default.zone);
+    let zone = keys::FIREWALLD_ZONE.read(conf)?;
     if zone.contains(char::is_control) {
-        return Err(conf.invalid_value("firewalldZone", "expected the name of a firewalld zone"));
+        return Err(conf.invalid_value(keys::FIREWALLD_ZONE.name, "expected the name of a firewalld zone"));
     }
     Ok(Firewall {
         forwarding_backend: parse_backend(conf)?,
         ingress: parse_ingress(conf)?,
-        accepts_published: conf.optional_flag(ACCEPT_PUBLISHED_PORTS)?,
-        admin_chain: parse_admin_chain(conf)?.unwrap_or(&default.admin_chain).to_owned(),
+        accepts_published: keys::ACCEPT_PUBLISHED_PORTS.get(conf)?,
+        admin_chain: parse_admin_chain(conf)?.to_owned(),
         zone: zone.to_owned(),
         foreign_port: ForeignPort::Unchanged,
     })
@@ -90,8 +90,8 @@ impl Default for Firewall {
             forwarding_backend: ForwardingBackend::Auto,
             ingress: Ingress::Open,
             accepts_published: None,
-            admin_chain: "CNI-ADMIN".into(),
-            zone: "trusted".into(),
+            admin_chain: keys::IPTABLES_ADMIN_CHAIN_NAME.default().into(),
+            zone: keys::FIREWALLD_ZONE.default().into(),
             foreign_port: ForeignPort::Unchanged,
         }
     }
@@ -99,35 +99,35 @@ impl Default for Firewall {
 
 /// Parses the key `backend`. An unknown backend is an error, whereas the reference plugin ignores it.
 fn parse_backend(conf: &Node<'_>) -> Result<ForwardingBackend, Error> {
-    match conf.text("backend")? {
+    match keys::BACKEND.get(conf)? {
         None => Ok(ForwardingBackend::Auto),
         Some("firewalld") => Ok(ForwardingBackend::Firewalld),
         Some(name) => Backend::from_name(name).map(Into::into).ok_or_else(|| {
-            conf.key_error("backend", format!("unknown backend {name:?}; use nftables, iptables or firewalld"))
+            conf.key_error(keys::BACKEND.name, format!("unknown backend {name:?}; use nftables, iptables or firewalld"))
         }),
     }
 }
 
 fn parse_ingress(conf: &Node<'_>) -> Result<Ingress, Error> {
-    match conf.text("ingressPolicy")? {
-        None | Some("open") => Ok(Ingress::Open),
-        Some("same-bridge") => Ok(Ingress::SameBridge),
-        Some("isolated") => Ok(Ingress::Isolated),
-        Some(other) => {
+    match keys::INGRESS_POLICY.read(conf)? {
+        "open" => Ok(Ingress::Open),
+        "same-bridge" => Ok(Ingress::SameBridge),
+        "isolated" => Ok(Ingress::Isolated),
+        other => {
             let what = format!("unknown ingress policy: {other:?}; use open, same-bridge or isolated");
-            Err(conf.key_error("ingressPolicy", what))
+            Err(conf.key_error(keys::INGRESS_POLICY.name, what))
         }
     }
 }
 
-fn parse_admin_chain<'a>(conf: &Node<'a>) -> Result<Option<&'a str>, Error> {
-    let Some(name) = conf.text("iptablesAdminChainName")? else { return Ok(None) };
+fn parse_admin_chain<'a>(conf: &Node<'a>) -> Result<&'a str, Error> {
+    let name = keys::IPTABLES_ADMIN_CHAIN_NAME.read(conf)?;
     let is_invalid = |character: char| !character.is_ascii_graphic() || matches!(character, '"' | '\'' | '\\');
     if name.len() > MAX_CHAIN_NAME || name.starts_with(['-', '!']) || name.contains(is_invalid) {
         let what = format!("expected the name of an iptables chain: at most {MAX_CHAIN_NAME} printable characters");
-        return Err(conf.invalid_value("iptablesAdminChainName", what).with_details(
+        return Err(conf.invalid_value(keys::IPTABLES_ADMIN_CHAIN_NAME.name, what).with_details(
             "the name must be ASCII without spaces, quotes or backslashes, and must not begin with - or !",
         ));
     }
-    Ok(Some(name))
+    Ok(name)
 }

@@ -22,21 +22,9 @@ pub use conf::Firewall;
 impl Chained for Firewall {
     const TYPE: &'static str = "firewall";
     const HELP: &'static str = "\
-firewall: lets a container's traffic, including connections to its published ports, pass the host's firewall.
-It can also isolate networks from each other. List it after the plugin that attaches the container.
-Keys:
-  backend                 nftables, iptables or firewalld; default: nftables if the kernel has it, else iptables
-  acceptPublishedPorts    true: opens published ports even if another firewall drops packets by default;
-                          default: the value in /etc/cni/cnm-firewall.json; if that is not set, false while ufw is
-                          active, and true otherwise
-  ingressPolicy           open (default): does not isolate the network
-                          same-bridge: drops traffic from other bridges whose policy is same-bridge or isolated
-                          isolated: like same-bridge, and also drops traffic between containers on this bridge
-  iptablesAdminChainName  iptables chain for your own rules, evaluated first; default: CNI-ADMIN. With nftables, the chain
-                          admin of table inet cnm is evaluated first, too
-  firewalldZone           the firewalld zone to which the network's subnets are added; default: trusted";
-    const KEYS: &'static [&'static str] =
-        &["backend", "acceptPublishedPorts", "ingressPolicy", "iptablesAdminChainName", "firewalldZone"];
+firewall: lets a container's traffic, including connections to its published ports, pass the host's
+firewall. It can also isolate networks from each other. List it after the plugin that attaches the
+container. The host's settings are in /etc/cni/cnm-firewall.json.";
     const UNCHAINED: &'static str = "missing prevResult from earlier plugin";
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use cni_protocol::{Error, Request};
 use model::configuration::link_name;
+use model::keys::host_device as keys;
 use model::{Host, Mac};
 
 const PCI_DEVICES: &str = "/sys/bus/pci/devices";
@@ -35,7 +36,7 @@ impl Device {
         let conf = request.conf();
         let runtime = request.runtime_config()?;
         let id = runtime.as_ref().map(|runtime| runtime.text("deviceID")).transpose()?.flatten();
-        let mut pci = conf.text("pciBusID")?;
+        let mut pci = keys::PCI_BUS_ID.get(&conf)?;
         let mut auxiliary = None;
         if let Some(id) = id {
             refuse_path("runtimeConfig.deviceID", id)?;
@@ -51,23 +52,23 @@ impl Device {
             }
         }
 
-        let mac = conf.text("hwaddr")?;
-        let directory = conf.text("kernelpath")?;
-        if let Some(name) = link_name(&conf, "device")? {
+        let mac = keys::HWADDR.get(&conf)?;
+        let directory = keys::KERNEL_PATH.get(&conf)?;
+        if let Some(name) = link_name(&conf, &keys::DEVICE)? {
             return Ok(Self::Name(name.to_owned()));
         }
         if let Some(text) = mac {
-            return text.parse().map(Self::Mac).map_err(|error| conf.invalid_value("hwaddr", error));
+            return text.parse().map(Self::Mac).map_err(|error| conf.invalid_value(keys::HWADDR.name, error));
         }
         if let Some(directory) = directory {
             if !directory.starts_with(ALL_DEVICES) || directory.split('/').any(|part| part == "..") {
                 let what = format!("kernel device path must be absolute and begin with {ALL_DEVICES}");
-                return Err(conf.invalid_value("kernelpath", what));
+                return Err(conf.invalid_value(keys::KERNEL_PATH.name, what));
             }
             return Ok(Self::Directory(directory.into()));
         }
         if let Some(address) = pci {
-            refuse_path("pciBusID", address)?;
+            refuse_path(keys::PCI_BUS_ID.name, address)?;
             return Ok(Self::Pci(address.to_owned()));
         }
         auxiliary.map(|id| Self::Directory(Path::new(AUXILIARY_DEVICES).join(id))).ok_or_else(|| {

@@ -12,6 +12,7 @@ mod device;
 use cni_protocol::{AddResult, Command, Dns, Error, Interface, Request};
 use device::Device;
 use model::interface::{Dad, assign_interface, link_resources};
+use model::keys::host_device as keys;
 use model::{AttachmentId, Context, Driver, Endpoint, Join, LinkKind, LinkSpec, Mac, Netns, Resource};
 
 /// The plugin `host-device`, with its parsed configuration.
@@ -30,17 +31,10 @@ pub struct HostDevice {
 impl Driver for HostDevice {
     const TYPE: &'static str = "host-device";
     const HELP: &'static str = "\
-host-device: moves an interface of the host into a container. DEL moves it back, and restores its name.
-Select the interface with one of these keys:
-  device      its name, e.g. eth1
-  hwaddr      its MAC address
-  kernelpath  its path below /sys/devices/
-  pciBusID    its PCI address, e.g. 0000:03:00.1
-The runtime can select it instead, in runtimeConfig.deviceID (a PCI address or the name of an auxiliary device).
-Other keys: ipam, dns, and
-  DPDKMode    true: a DPDK program drives the device, so there is no interface to move. Not needed if you select the
-              device by its PCI address, because the plugin then detects DPDK";
-    const KEYS: &'static [&'static str] = &["device", "hwaddr", "kernelpath", "pciBusID", "DPDKMode"];
+host-device: moves an interface of the host into a container. DEL moves it back, and restores its
+name. Select the interface with device, hwaddr, kernelpath or pciBusID. The runtime can select it
+instead, in runtimeConfig.deviceID (a PCI address or the name of an auxiliary device).
+It also reads the common keys ipam and dns.";
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         // DEL and GC need no configured device: they find the interface by the alias that ADD has set.
@@ -50,7 +44,7 @@ Other keys: ipam, dns, and
         };
         // Decide whether a DPDK program drives the device. For a PCI device, its kernel driver shows this. For any
         // other device, the configuration key `DPDKMode` decides.
-        let dpdk_mode = request.conf().flag("DPDKMode")?;
+        let dpdk_mode = keys::DPDK_MODE.read(&request.conf())?;
         let uses_dpdk = device.as_ref().is_some_and(|device| device.has_dpdk_driver().unwrap_or(dpdk_mode));
         let name = match device {
             Some(device) if request.command == Command::Add && !uses_dpdk => device.find(context.host)?,

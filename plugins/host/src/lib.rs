@@ -14,9 +14,8 @@ pub struct Host;
 impl Driver for Host {
     const TYPE: &'static str = "host";
     const HELP: &'static str = "\
-host: the container uses the host's network. The plugin changes nothing; it only reports the host's interfaces and
-addresses. It has no configuration keys of its own.";
-    const KEYS: &'static [&'static str] = &[];
+host: the container uses the host's network. The plugin changes nothing; it only reports the host's
+interfaces and addresses. It has no configuration keys of its own.";
     const ISOLATION: Isolation = Isolation::Host;
 
     fn parse(_request: &Request, _context: &Context<'_>) -> Result<Self, Error> {

@@ -16,6 +16,8 @@ use cni_protocol::json::Node;
 use cni_protocol::{AddResult, Command, Dns, Error, Interface, Request};
 use model::configuration::{ignore_error_on_delete, mtu};
 use model::interface::{announced_link_resources, assign_interface};
+use model::keys::types::Text;
+use model::keys::{Key, ipvlan as keys};
 use model::{
     AttachmentId, Context, Driver, Endpoint, EndpointLinks, IpvlanFlag, IpvlanMode, Join, LinkKind, LinkLifetime,
     LinkSpec, Mac, Netns, Network, Parent, SharedResource, network_group,
@@ -40,21 +42,13 @@ pub struct Ipvlan {
 impl Driver for Ipvlan {
     const TYPE: &'static str = "ipvlan";
     const HELP: &'static str = "\
-ipvlan: gives each container its own IP address. All containers share the MAC address of a host interface, the parent.
-Keys:
-  master, parent   the parent; default: the interface of the default route. If a VLAN interface like eth0.10 is missing,
-                   the plugin creates it, and deletes it with the last container
-  linkInContainer  true: the parent is in the container, not on the host
-  mode             l2 (default), l3 or l3s
-  flag             how containers reach each other: bridge (directly; default), vepa (only through an external switch)
-                   or private (not at all)
-Other keys: mtu, ipam, dns";
-    const KEYS: &'static [&'static str] = &["master", "parent", "linkInContainer", "mode", "flag", "mtu"];
+ipvlan: gives each container its own IP address. All containers share the MAC address of a host
+interface, the parent. It also reads the common keys ipam and dns.";
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
         let command = request.command;
-        let netns = if conf.flag("linkInContainer")? { Netns::Sandbox } else { Netns::Host };
+        let netns = if keys::LINK_IN_CONTAINER.read(&conf)? { Netns::Sandbox } else { Netns::Host };
         let previous = if command == Command::Add { request.prev_result()? } else { None };
         // Choose the parent interface, in this order of preference:
         // 1. the interface that the configuration names;
@@ -73,9 +67,9 @@ Other keys: mtu, ipam, dns";
 
         let network = Self {
             parent,
-            mode: ignore_error_on_delete(command, parse_word(&conf, "mode"))?.unwrap_or(IpvlanMode::L2),
-            flag: ignore_error_on_delete(command, parse_word(&conf, "flag"))?.unwrap_or(IpvlanFlag::Bridge),
-            mtu: ignore_error_on_delete(command, mtu(&conf))?,
+            mode: ignore_error_on_delete(command, parse_word(&conf, &keys::MODE))?.unwrap_or(IpvlanMode::L2),
+            flag: ignore_error_on_delete(command, parse_word(&conf, &keys::FLAG))?.unwrap_or(IpvlanFlag::Bridge),
+            mtu: ignore_error_on_delete(command, mtu(&conf, &keys::MTU))?,
             ipam: request.ipam_type()?.map(str::to_owned),
             previous: previous.unwrap_or_default(),
             dns: request.dns()?,
@@ -126,9 +120,10 @@ Other keys: mtu, ipam, dns";
     }
 }
 
-/// Parses the key `mode` or `flag`; `None` if it is absent.
-fn parse_word<T: FromStr<Err = &'static str>>(conf: &Node<'_>, key: &str) -> Result<Option<T>, Error> {
-    let Some(text) = conf.text(key)? else { return Ok(None) };
+/// Parses the key `mode` or `flag`.
+fn parse_word<T: FromStr<Err = &'static str>>(conf: &Node<'_>, key: &Key<Text>) -> Result<Option<T>, Error> {
+    let text = key.read(conf)?;
+    let key = key.name;
     text.parse().map(Some).map_err(|error| {
         conf.key_error(key, format!("unknown ipvlan {key}: {text:?}")).with_details(format!("{text:?} is {error}"))
     })

@@ -5,10 +5,11 @@ use std::net::IpAddr;
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{Command, Dns, Error, Request};
 use model::configuration::{MacSource, ignore_error_on_delete, is_deleting, mtu, wanted_mac};
+use model::keys::macvlan as keys;
 use model::{Context, Mac, MacvlanMode, Netns, Parent};
 
 /// Where a request can specify the container's MAC address. Later sources override earlier ones.
-const MAC_SOURCES: &[MacSource] = &[MacSource::Conf, MacSource::Arguments, MacSource::RuntimeConfig];
+const MAC_SOURCES: &[MacSource] = &[MacSource::Conf(keys::MAC.name), MacSource::Arguments, MacSource::RuntimeConfig];
 
 /// The parent interface on which the containers' macvlan links are created.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,23 +54,23 @@ impl Macvlan {
     pub(crate) fn of_request(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
         let command = request.command;
-        let netns = if conf.flag("linkInContainer")? { Netns::Sandbox } else { Netns::Host };
+        let netns = if keys::LINK_IN_CONTAINER.read(&conf)? { Netns::Sandbox } else { Netns::Host };
         let network = Self {
             name: request.network.clone(),
             uplink: Uplink::Unknown,
             mode: ignore_error_on_delete(command, mode(&conf))?.unwrap_or(MacvlanMode::Bridge),
-            mtu: ignore_error_on_delete(command, mtu(&conf))?,
+            mtu: ignore_error_on_delete(command, mtu(&conf, &keys::MTU))?,
             mac: ignore_error_on_delete(command, wanted_mac(request, MAC_SOURCES))?,
-            broadcast_queue: ignore_error_on_delete(command, conf.number("bcqueuelen", 0..=u32::MAX))?
+            broadcast_queue: ignore_error_on_delete(command, keys::BCQUEUELEN.get_in(&conf, 0..=u32::MAX))?
                 .filter(|&length| length != 0),
-            broadcast_cutoff: ignore_error_on_delete(command, conf.number("bclim", -1..=i32::MAX))?,
-            host_access: conf.flag("hostAccess")?,
+            broadcast_cutoff: ignore_error_on_delete(command, keys::BCLIM.get_in(&conf, -1..=i32::MAX))?,
+            host_access: keys::HOST_ACCESS.read(&conf)?,
             host_addresses: ignore_error_on_delete(command, host_addresses(&conf).map(Some))?.unwrap_or_default(),
             ipam: request.ipam_type()?.map(str::to_owned),
             dns: request.dns()?,
         };
 
-        let internal = conf.flag("internal")?;
+        let internal = keys::INTERNAL.read(&conf)?;
         let parent = ignore_error_on_delete(command, Parent::of_conf(&conf, netns))?;
         if !is_deleting(command) {
             network.check(&conf, internal, parent.as_ref(), netns)?;
@@ -88,29 +89,32 @@ impl Macvlan {
     fn check(&self, conf: &Node<'_>, internal: bool, parent: Option<&Parent>, netns: Netns) -> Result<(), Error> {
         if internal && (parent.is_some() || netns == Netns::Sandbox) {
             return Err(conf
-                .key_error("internal", "an internal network creates its own dummy parent interface")
+                .key_error(keys::INTERNAL.name, "an internal network creates its own dummy parent interface")
                 .with_details("leave out internal, or leave out master, parent and linkInContainer"));
         }
         if !self.host_access {
             return if self.host_addresses.is_empty() {
                 Ok(())
             } else {
-                Err(conf.key_error("hostAddress", "it is only used with \"hostAccess\": true"))
+                Err(conf.key_error(keys::HOST_ADDRESS.name, "it is only used with \"hostAccess\": true"))
             };
         }
 
         if self.mode != MacvlanMode::Bridge || netns == Netns::Sandbox {
             let why = "works only in mode `bridge`, and only if the master interface is on the host";
-            return Err(conf.key_error("hostAccess", why).with_details("use mode `bridge` without linkInContainer"));
+            return Err(conf
+                .key_error(keys::HOST_ACCESS.name, why)
+                .with_details("use mode `bridge` without linkInContainer"));
         }
         if self.ipam.is_none() {
-            return Err(
-                conf.key_error("hostAccess", "containers need addresses, so that the host can reach them: add ipam")
-            );
+            return Err(conf.key_error(
+                keys::HOST_ACCESS.name,
+                "containers need addresses, so that the host can reach them: add ipam",
+            ));
         }
         if self.host_addresses.is_empty() && !internal {
             return Err(conf
-                .key_error("hostAddress", "hostAccess needs an address for the host on this network")
+                .key_error(keys::HOST_ADDRESS.name, "hostAccess needs an address for the host on this network")
                 .with_details(
                     "set hostAddress to an unused address in the containers' subnet. The IPAM plugin must never assign \
                      it (for host-local: choose one below rangeStart or above rangeEnd)",
@@ -118,25 +122,26 @@ impl Macvlan {
         }
         let ipv6_count = self.host_addresses.iter().filter(|address| address.is_ipv6()).count();
         if ipv6_count > 1 || self.host_addresses.len() - ipv6_count > 1 {
-            return Err(conf.invalid_value("hostAddress", "expected at most one IPv4 and one IPv6 address"));
+            return Err(conf.invalid_value(keys::HOST_ADDRESS.name, "expected at most one IPv4 and one IPv6 address"));
         }
         Ok(())
     }
 }
 
-/// Parses the key `mode`; `None` if it is absent.
+/// Parses the key `mode`.
 fn mode(conf: &Node<'_>) -> Result<Option<MacvlanMode>, Error> {
-    let Some(text) = conf.text("mode")? else { return Ok(None) };
+    let text = keys::MODE.read(conf)?;
     text.parse().map(Some).map_err(|error| {
-        conf.key_error("mode", format!("unknown macvlan mode: {text:?}")).with_details(format!("{text:?} is {error}"))
+        conf.key_error(keys::MODE.name, format!("unknown macvlan mode: {text:?}"))
+            .with_details(format!("{text:?} is {error}"))
     })
 }
 
 /// Parses the key `hostAddress`: one address, or a list of addresses.
 fn host_addresses(conf: &Node<'_>) -> Result<Vec<IpAddr>, Error> {
-    let Some(node) = conf.get("hostAddress")? else { return Ok(Vec::new()) };
+    let Some(node) = keys::HOST_ADDRESS.node(conf)? else { return Ok(Vec::new()) };
     match node.value() {
-        Json::String(_) => Ok(conf.ip("hostAddress")?.into_iter().collect()),
+        Json::String(_) => Ok(keys::HOST_ADDRESS.get(conf)?.into_iter().collect()),
         _ => node.as_list()?.iter().map(Node::as_ip).collect(),
     }
 }

@@ -29,31 +29,8 @@ const SANDBOX_INTERFACE: usize = 0;
 impl Driver for Macvlan {
     const TYPE: &'static str = "macvlan";
     const HELP: &'static str = "\
-macvlan: connects containers to the LAN of a host interface (the master); each container has its own MAC address.
-Keys: master (default: the interface of the default route), linkInContainer, mode (bridge, private, vepa, passthru),
-mtu, mac, bcqueuelen, ipam, dns
-Keys and values that the CNI reference plugin does not have:
-  master: eth0.10       if this VLAN interface does not exist, cnm creates it, and deletes it with the last container
-  parent                a synonym for master
-  bclim                 a multicast frame with more receivers than this number is queued instead of delivered at once.
-                        Default: 1. With -1, no frame is queued. Needs Linux 6.4
-  internal: true        no connection to other networks: the master is a dummy interface
-  hostAccess: true      the host and the containers can reach each other
-  hostAddress: ADDRESS  the host's address for hostAccess, or a list of one IPv4 and one IPv6 address. It must be in the
-                        subnet, and the IPAM plugin must never assign it. Default for internal networks: the gateway";
-    const KEYS: &'static [&'static str] = &[
-        "master",
-        "parent",
-        "linkInContainer",
-        "mode",
-        "mtu",
-        "mac",
-        "bcqueuelen",
-        "bclim",
-        "internal",
-        "hostAccess",
-        "hostAddress",
-    ];
+macvlan: connects containers to the LAN of a host interface, the parent; each container has its own
+MAC address. It also reads the common keys ipam and dns.";
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         Self::of_request(request, context)

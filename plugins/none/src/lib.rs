@@ -19,9 +19,8 @@ pub struct NoNetwork;
 impl Driver for NoNetwork {
     const TYPE: &'static str = "none";
     const HELP: &'static str = "\
-none: gives the container no network, only the loopback interface lo. CNI CHECK fails if any other interface is up.
-It has no keys of its own.";
-    const KEYS: &'static [&'static str] = &[];
+none: gives the container no network, only the loopback interface lo. CNI CHECK fails if any other
+interface is up. It has no keys of its own.";
 
     fn parse(_request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
         Ok(Self)

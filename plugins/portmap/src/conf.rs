@@ -5,12 +5,10 @@ use std::ops::RangeInclusive;
 use cni_protocol::json::Node;
 use cni_protocol::{Command, Error, Request, STRICT_PORTS};
 use model::configuration::is_deleting;
+use model::keys::portmap as keys;
 use model::{Backend, Context, Hairpin, LinkName, SetMark};
 
 use crate::mappings::{self, Mapping, OnUnusablePort, is_nerdctl};
-
-/// Default of `markMasqBit`: the bit of the packet mark by which the iptables rules find packets to masquerade.
-const DEFAULT_MARK_BIT: u8 = 13;
 
 /// The longest name of an iptables chain, in bytes.
 const MAX_CHAIN_NAME: usize = 28;
@@ -56,19 +54,18 @@ impl Portmap {
             return Ok(Self::for_removal(&conf));
         }
 
-        let list = |key| Ok::<_, Error>(conf.strings(key)?.into_iter().map(str::to_owned).collect::<Vec<_>>());
         let mut parsed = Self {
             backend: None,
             copies_to_iptables: false,
-            masquerade: match (conf.optional_flag("snat")?, conf.flag("masqAll")?) {
-                (Some(false), _) => Hairpin::Off,
+            masquerade: match (keys::SNAT.read(&conf)?, keys::MASQ_ALL.read(&conf)?) {
+                (false, _) => Hairpin::Off,
                 (_, false) => Hairpin::SameNetwork,
                 (_, true) => Hairpin::All,
             },
             mark: parse_mark(&conf)?,
-            conditions: [list("conditionsV4")?, list("conditionsV6")?],
+            conditions: [keys::CONDITIONS_V4.read_strings(&conf)?, keys::CONDITIONS_V6.read_strings(&conf)?],
             mappings: mappings::parse(request)?,
-            ingress: conf.flag("ingress")?,
+            ingress: keys::INGRESS.read(&conf)?,
             may_wait: !refuses_used_ports(request)?,
             on_unusable_port: OnUnusablePort::of_request(request)?,
         };
@@ -106,10 +103,10 @@ impl Portmap {
             backend: None,
             copies_to_iptables: false,
             masquerade: Hairpin::Off,
-            mark: SetMark::Bit(DEFAULT_MARK_BIT),
+            mark: SetMark::Bit(keys::MARK_MASQ_BIT.default() as u8),
             conditions: Default::default(),
             mappings: Vec::new(),
-            ingress: conf.flag("ingress").unwrap_or_default(),
+            ingress: keys::INGRESS.read(conf).unwrap_or_default(),
             may_wait: true,
             on_unusable_port: OnUnusablePort::Ignore,
         }
@@ -121,20 +118,22 @@ impl Portmap {
     /// iptables.
     fn requested_backend(&self, conf: &Node<'_>) -> Result<Option<Backend>, Error> {
         let mut requested = None;
-        if let Some(name) = conf.text("backend")? {
+        if let Some(name) = keys::BACKEND.get(conf)? {
             let Some(backend) = Backend::from_name(name) else {
-                return Err(
-                    conf.key_error("backend", format!("unrecognized backend {name:?}; use nftables or iptables"))
-                );
+                return Err(conf.key_error(
+                    keys::BACKEND.name,
+                    format!("unrecognized backend {name:?}; use nftables or iptables"),
+                ));
             };
             requested = Some(backend);
         }
 
         let mut backend_specific_keys = Vec::new();
         if matches!(self.mark, SetMark::Chain(_)) {
-            backend_specific_keys.push(("externalSetMarkChain", Backend::Iptables));
+            backend_specific_keys.push((keys::EXTERNAL_SET_MARK_CHAIN.name, Backend::Iptables));
         }
-        for (key, conditions) in ["conditionsV4", "conditionsV6"].into_iter().zip(&self.conditions) {
+        for (key, conditions) in [keys::CONDITIONS_V4.name, keys::CONDITIONS_V6.name].into_iter().zip(&self.conditions)
+        {
             if let Some(first) = conditions.first() {
                 backend_specific_keys.push((key, condition_syntax(first)));
             }
@@ -200,20 +199,25 @@ fn check_ingress_limit(request: &Request, mappings: &[Mapping]) -> Result<(), Er
 /// - `masqAll`, `markMasqBit` and `externalSetMarkChain` control masquerading, but `ingress` always keeps the client's
 ///   source address.
 fn check_ingress(conf: &Node<'_>) -> Result<(), Error> {
-    const CONFLICTING_KEYS: [&str; 5] =
-        ["masqAll", "conditionsV4", "conditionsV6", "externalSetMarkChain", "markMasqBit"];
+    const CONFLICTING_KEYS: [&str; 5] = [
+        keys::MASQ_ALL.name,
+        keys::CONDITIONS_V4.name,
+        keys::CONDITIONS_V6.name,
+        keys::EXTERNAL_SET_MARK_CHAIN.name,
+        keys::MARK_MASQ_BIT.name,
+    ];
     let is_set = |key: &str| match conf.get(key) {
         Ok(Some(value)) => !value.is_null() && !matches!(conf.flag(key), Ok(false)),
         Ok(None) | Err(_) => false,
     };
     if let Some(key) = CONFLICTING_KEYS.iter().find(|key| is_set(key)) {
         return Err(conf
-            .key_error("ingress", format!("cannot be used together with {key}"))
+            .key_error(keys::INGRESS.name, format!("cannot be used together with {key}"))
             .with_details("remove one of the two keys: ingress does not support conditions or masquerading options"));
     }
-    match conf.text("backend")?.and_then(Backend::from_name) {
+    match keys::BACKEND.get(conf)?.and_then(Backend::from_name) {
         Some(Backend::Iptables) => Err(conf
-            .key_error("ingress", "cannot be used together with the backend iptables")
+            .key_error(keys::INGRESS.name, "cannot be used together with the backend iptables")
             .with_details("remove the key backend, or set it to nftables")),
         Some(Backend::Nftables) | None => Ok(()),
     }
@@ -230,20 +234,20 @@ fn is_chain_name(name: &str) -> bool {
 }
 
 fn parse_mark(conf: &Node<'_>) -> Result<SetMark, Error> {
-    let bit = conf.integer("markMasqBit")?;
-    let chain = conf.text("externalSetMarkChain")?;
+    let bit = keys::MARK_MASQ_BIT.get(conf)?;
+    let chain = keys::EXTERNAL_SET_MARK_CHAIN.get(conf)?;
     match (bit, chain) {
         (Some(_), Some(_)) => Err(Error::config("Cannot specify externalSetMarkChain and markMasqBit")
             .with_details("remove markMasqBit: the external chain sets the mark")),
         (None, Some(chain)) if !is_chain_name(chain) => {
             let what = format!("expected the name of a chain, at most {MAX_CHAIN_NAME} bytes without white space");
-            Err(conf.invalid_value("externalSetMarkChain", what))
+            Err(conf.invalid_value(keys::EXTERNAL_SET_MARK_CHAIN.name, what))
         }
         (None, Some(chain)) => Ok(SetMark::Chain(chain.to_owned())),
-        (bit, None) => match u8::try_from(bit.unwrap_or(DEFAULT_MARK_BIT.into())) {
+        (bit, None) => match u8::try_from(bit.unwrap_or(keys::MARK_MASQ_BIT.default().into())) {
             Ok(bit) if bit < 32 => Ok(SetMark::Bit(bit)),
             _ => Err(conf
-                .invalid_value("markMasqBit", "MasqMarkBit must be between 0 and 31")
+                .invalid_value(keys::MARK_MASQ_BIT.name, "MasqMarkBit must be between 0 and 31")
                 .with_details("markMasqBit selects one of the 32 bits of the packet mark")),
         },
     }

@@ -22,32 +22,9 @@ use model::{
 impl Chained for Portmap {
     const TYPE: &'static str = "portmap";
     const HELP: &'static str = "\
-portmap: publishes ports of a container on the host. List it after the plugin that attaches the container, with
-\"capabilities\": {\"portMappings\": true}. The container runtime gives the ports in runtimeConfig.portMappings:
-[{hostPort, containerPort, protocol (tcp, udp, sctp), hostIP}].
-Keys:
-  backend               nftables or iptables; default: nftables if the kernel supports it
-  snat                  true (default): the ports are also reachable at 127.0.0.1 and from the container's own network
-  masqAll               true: masquerades all traffic to the ports, so the container sees the host as the sender
-  defaultHostIP         the host address for port mappings without a hostIP; default: all addresses
-  conditionsV4, conditionsV6
-                        publish the ports only for packets that match these conditions, in the syntax of nft or iptables
-  markMasqBit           iptables only: bit of the packet mark for packets to masquerade, 13 by default
-  externalSetMarkChain  iptables only: your own chain that sets this mark
-  ingress               true: all hosts of the overlay publish the ports, and balance connections over the containers
-                        that publish the same port. Set this key in the vxlan-overlay plugin, too
-If two containers ask for the same host port, the second gets the port when the first is deleted.";
-    const KEYS: &'static [&'static str] = &[
-        "backend",
-        "snat",
-        "masqAll",
-        "defaultHostIP",
-        "conditionsV4",
-        "conditionsV6",
-        "markMasqBit",
-        "externalSetMarkChain",
-        "ingress",
-    ];
+portmap: publishes ports of a container on the host. List it after the plugin that attaches the
+container, with \"capabilities\": {\"portMappings\": true}. The container runtime gives the ports in
+runtimeConfig.portMappings: [{hostPort, containerPort, protocol (tcp, udp, sctp), hostIP}].";
     const UNCHAINED: &'static str = "must be called as chained plugin";
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {

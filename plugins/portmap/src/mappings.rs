@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use cni_protocol::json::Node;
 use cni_protocol::{Command, Error, Request, STRICT_PORTS};
 use ipnet::IpNet;
+use model::keys::portmap as keys;
 use model::{Family, Protocol, PublishedPort};
 
 /// An entry of `runtimeConfig.portMappings`.
@@ -58,7 +59,7 @@ pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
     // `defaultHostIP` is the host address for mappings that have no `hostIP`. Treat 0.0.0.0 as unset, because in Docker
     // this value is the default, and means all IPv4 and IPv6 addresses.
     let default_host_ip =
-        parse_host_ip(&request.conf(), "defaultHostIP")?.filter(|host| *host != Ipv4Addr::UNSPECIFIED);
+        parse_host_ip(&request.conf(), keys::DEFAULT_HOST_IP.name)?.filter(|host| *host != Ipv4Addr::UNSPECIFIED);
     let Some(runtime) = request.runtime_config()? else { return Ok(Vec::new()) };
 
     let mut mappings: Vec<Mapping> = Vec::new();

@@ -13,6 +13,7 @@ use cni_protocol::{AddResult, Command, Dns, Error, Interface, Ip, Request};
 use ipnet::IpNet;
 use model::configuration::{ignore_error_on_delete, is_deleting, masquerade_backend, mtu};
 use model::interface::{Dad, assign_interface, first_address, has_family, link_resources};
+use model::keys::ptp as keys;
 use model::{
     Address, AttachmentId, Backend, Context, Driver, Endpoint, EndpointLinks, Family, Intent, Join, KernelNames,
     LinkSpec, Mac, Need, Netns, Network, Peer, Resource, Route, SharedResource, Sysctl, network_group,
@@ -44,21 +45,15 @@ pub struct Ptp {
 impl Driver for Ptp {
     const TYPE: &'static str = "ptp";
     const HELP: &'static str = "\
-ptp: connects each container to the host by a veth pair, without a bridge. The host routes between the containers.
-Keys:
-  ipMasq                  true: masquerade (NAT) the packets that containers send to other networks
-  ipMasqBackend           nftables or iptables
-  unreachableSubnetsFile  file with one subnet per line. If the host has no specific route to one of these subnets,
-                          it rejects packets to that subnet instead of using its default route
-Other keys: ipam (required), mtu, dns";
-    const KEYS: &'static [&'static str] = &["ipMasq", "ipMasqBackend", "mtu", "unreachableSubnetsFile"];
+ptp: connects each container to the host by a veth pair, without a bridge. The host routes between
+the containers. It also reads the common keys ipam (required) and dns.";
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
         let command = request.command;
-        let ip_masq = conf.flag("ipMasq")?;
+        let ip_masq = keys::IP_MASQ.read(&conf)?;
         let network = Self {
-            mtu: ignore_error_on_delete(command, mtu(&conf))?,
+            mtu: ignore_error_on_delete(command, mtu(&conf, &keys::MTU))?,
             masquerade: ignore_error_on_delete(command, masquerade_backend(&conf, context, ip_masq))?,
             ipam: request.ipam_type()?.map(str::to_owned),
             dns: request.dns_override()?,
@@ -146,7 +141,7 @@ fn parse_unreachable_subnets(request: &Request) -> Result<Vec<IpNet>, Error> {
         return Ok(Vec::new());
     }
     let conf = request.conf();
-    let Some(key) = conf.get("unreachableSubnetsFile")? else { return Ok(Vec::new()) };
+    let Some(key) = keys::UNREACHABLE_SUBNETS_FILE.node(&conf)? else { return Ok(Vec::new()) };
     let path = key.as_str()?;
     let text = std::fs::read_to_string(path).map_err(|error| Error::io("read", path, error))?;
     let parse = |word: &str| word.parse().map_err(|_| Error::config(format!("{path}: {word:?} is not a subnet")));

@@ -13,6 +13,7 @@ use cni_protocol::json::Node;
 use cni_protocol::{AddResult, Error, Ip, Request};
 use model::configuration::ignore_error_on_delete;
 use model::interface::addresses_of;
+use model::keys::sbr as keys;
 use model::{Adjustment, AttachmentId, Chained, Cleanup, Context, Host, KeptRoutes, Resource, Source, SourceRouting};
 
 /// The plugin `sbr`, with its parsed and validated configuration.
@@ -30,16 +31,9 @@ pub struct SourceRouter {
 impl Chained for SourceRouter {
     const TYPE: &'static str = "sbr";
     const HELP: &'static str = "\
-sbr: source-based routing. If a packet's source address belongs to the interface, the packet leaves through that
-interface. List sbr after the plugin that creates the interface.
-Keys:
-  table           routing table for packets from the interface's addresses; you must fill this table yourself.
-                  Without this key, each address gets an unused table, and the interface's routes are moved there
-  gateways        next hops for the default routes in those tables, at most one IPv4 and one IPv6 address;
-                  default: the network's gateways
-  addSourceHints  true: keep the routes to the interface's subnets in the main routing table, so that programs reach
-                  these subnets without binding to a source address";
-    const KEYS: &'static [&'static str] = &["table", "gateways", "addSourceHints"];
+sbr: source-based routing. If a packet's source address belongs to the interface, the packet leaves
+through that interface. By default, each address gets an unused routing table, and the interface's
+routes are moved there. List sbr after the plugin that creates the interface.";
     /// The error message for a call without prevResult.
     const UNCHAINED: &'static str = "This plugin must be called as chained plugin";
 
@@ -47,9 +41,9 @@ Keys:
         let conf = request.conf();
         let command = request.command;
         Ok(Self {
-            table: ignore_error_on_delete(command, conf.number("table", 1..=u32::MAX))?,
+            table: ignore_error_on_delete(command, keys::TABLE.get_in(&conf, 1..=u32::MAX))?,
             gateways: ignore_error_on_delete(command, parse_gateways(&conf).map(Some))?.unwrap_or_default(),
-            kept: if conf.flag("addSourceHints")? { KeptRoutes::Subnets } else { KeptRoutes::Nothing },
+            kept: if keys::ADD_SOURCE_HINTS.read(&conf)? { KeptRoutes::Subnets } else { KeptRoutes::Nothing },
         })
     }
 
@@ -97,10 +91,10 @@ impl SourceRouter {
 
 /// Parses the key `gateways`.
 fn parse_gateways(conf: &Node<'_>) -> Result<Vec<IpAddr>, Error> {
-    let list = conf.list("gateways")?.iter().map(Node::as_ip).collect::<Result<Vec<_>, _>>()?;
+    let list = keys::GATEWAYS.read(conf)?.iter().map(Node::as_ip).collect::<Result<Vec<_>, _>>()?;
     let ipv4_count = list.iter().filter(|gateway| gateway.is_ipv4()).count();
     if ipv4_count > 1 || list.len() - ipv4_count > 1 {
-        return Err(conf.invalid_value("gateways", "expected at most one IPv4 and one IPv6 address"));
+        return Err(conf.invalid_value(keys::GATEWAYS.name, "expected at most one IPv4 and one IPv6 address"));
     }
     Ok(list)
 }

@@ -11,13 +11,14 @@
 use cni_protocol::{AddResult, Dns, Error, Interface, Request};
 use model::configuration::{MacSource, ignore_error_on_delete, link_name, mtu, wanted_mac};
 use model::interface::{announced_link_resources, assign_interface};
+use model::keys::tap as keys;
 use model::{
     AttachmentId, Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkSpec, Mac, Netns, Network, Resource,
     Tap, network_group,
 };
 
 /// Where a request can specify the tap's MAC address. Later sources override earlier ones.
-const MAC_SOURCES: &[MacSource] = &[MacSource::Conf, MacSource::Arguments, MacSource::RuntimeConfig];
+const MAC_SOURCES: &[MacSource] = &[MacSource::Conf(keys::MAC.name), MacSource::Arguments, MacSource::RuntimeConfig];
 
 /// A network of taps.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,28 +36,23 @@ pub struct TapNetwork {
 impl Driver for TapNetwork {
     const TYPE: &'static str = "tap";
     const HELP: &'static str = "\
-tap: creates a tap device as the container's interface. A program in the container, usually a virtual machine, opens the
-device to send and receive packets.
-Keys:
-  owner, group  ids of the user and the group that may open the device
-  bridge        attach the device to this bridge in the container
-Other keys: multiQueue, mac, mtu, selinuxContext, ipam, dns";
-    const KEYS: &'static [&'static str] = &["owner", "group", "multiQueue", "mac", "mtu", "bridge", "selinuxContext"];
+tap: creates a tap device as the container's interface. A program in the container, usually a
+virtual machine, opens the device to send and receive packets.
+It also reads the common keys ipam and dns.";
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
         let command = request.command;
-        let id = |key| ignore_error_on_delete(command, conf.number(key, 0..=u32::MAX));
         Ok(Self {
             tap: Tap {
-                multi_queue: conf.flag("multiQueue")?,
-                owner: id("owner")?,
-                group: id("group")?,
-                selinux_context: conf.text("selinuxContext")?.map(str::to_owned),
+                multi_queue: keys::MULTI_QUEUE.read(&conf)?,
+                owner: ignore_error_on_delete(command, keys::OWNER.get_in(&conf, 0..=u32::MAX))?,
+                group: ignore_error_on_delete(command, keys::GROUP.get_in(&conf, 0..=u32::MAX))?,
+                selinux_context: keys::SELINUX_CONTEXT.get(&conf)?.map(str::to_owned),
             },
-            bridge: ignore_error_on_delete(command, link_name(&conf, "bridge"))?.map(str::to_owned),
+            bridge: ignore_error_on_delete(command, link_name(&conf, &keys::BRIDGE))?.map(str::to_owned),
             mac: ignore_error_on_delete(command, wanted_mac(request, MAC_SOURCES))?,
-            mtu: ignore_error_on_delete(command, mtu(&conf))?,
+            mtu: ignore_error_on_delete(command, mtu(&conf, &keys::MTU))?,
             ipam: request.ipam_type()?.map(str::to_owned),
             dns: request.dns()?,
         })

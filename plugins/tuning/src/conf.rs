@@ -7,16 +7,14 @@ use cni_protocol::{Command, Error, Request};
 use ipnet::IpNet;
 use model::Attributes;
 use model::configuration::{MacSource, is_deleting, mtu, wanted_mac};
+use model::keys::tuning as keys;
 
 use crate::allowlist::Allowlist;
 use crate::sysctl;
 
-/// Default of `dataDir`, where ADD saves the interface's original settings for DEL to restore. The reference plugin
-/// uses the same directory.
-const DEFAULT_DATA_DIR: &str = "/run/cni/tuning";
 /// Where a MAC address can be requested. Later sources override earlier ones.
 const MAC_SOURCES: &[MacSource] =
-    &[MacSource::Conf, MacSource::Arguments, MacSource::RuntimeConfig, MacSource::ArgsCni];
+    &[MacSource::Conf(keys::MAC.name), MacSource::Arguments, MacSource::RuntimeConfig, MacSource::ArgsCni];
 
 /// The plugin `tuning`, with its parsed and validated configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -33,7 +31,7 @@ pub struct Tuner {
 /// Parses and validates the configuration in `request`.
 pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
     let conf = request.conf();
-    let directory = conf.text("dataDir")?.unwrap_or(DEFAULT_DATA_DIR).to_owned();
+    let directory = keys::DATA_DIR.read(&conf)?.to_owned();
     if is_deleting(request.command) {
         // DEL and GC need only the directory in which ADD has saved the interface's original settings. An invalid
         // configuration must not prevent the cleanup.
@@ -44,7 +42,7 @@ pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
     let sources: Vec<&Node<'_>> = std::iter::once(&conf).chain(&args).collect();
     let entries = select_allowed(request, sysctl_entries(&sources)?)?;
     let sysctls = parse_sysctls(&entries, &request.ifname)?;
-    let unreachable = conf.list("unreachable")?.iter().map(Node::as_cidr).collect::<Result<_, _>>()?;
+    let unreachable = keys::UNREACHABLE.read(&conf)?.iter().map(Node::as_cidr).collect::<Result<_, _>>()?;
     Ok(Tuner { sysctls, attributes: parse_attributes(request, &sources)?, unreachable, directory })
 }
 
@@ -90,7 +88,7 @@ struct ParsedSysctl {
 fn sysctl_entries<'a>(sources: &[&Node<'a>]) -> Result<Vec<SysctlEntry<'a>>, Error> {
     let mut all = Vec::new();
     for (source, node) in sources.iter().enumerate() {
-        let Some(map) = node.object("sysctl")? else { continue };
+        let Some(map) = keys::SYSCTL.get(node)? else { continue };
         let entries = map.entries()?;
         // Refuse a key that is given twice. `entries` keeps only the last value of such a key, so search the JSON
         // object itself.
@@ -136,12 +134,12 @@ fn parse_attributes(request: &Request, sources: &[&Node<'_>]) -> Result<Attribut
     for node in sources {
         // Test whether the key is present, because `mtu()` returns `None` for both a missing key and `"mtu": 0`. The
         // value 0 means "leave the MTU unchanged", and in `args.cni` it must override a top-level MTU.
-        if node.get("mtu")?.is_some() {
-            attributes.mtu = mtu(node)?;
+        if keys::MTU.node(node)?.is_some() {
+            attributes.mtu = mtu(node, &keys::MTU)?;
         }
-        attributes.promisc = node.optional_flag("promisc")?.or(attributes.promisc);
-        attributes.allmulti = node.optional_flag("allmulti")?.or(attributes.allmulti);
-        attributes.txqlen = node.number("txQLen", 0..=u32::MAX)?.or(attributes.txqlen);
+        attributes.promisc = keys::PROMISC.get(node)?.or(attributes.promisc);
+        attributes.allmulti = keys::ALLMULTI.get(node)?.or(attributes.allmulti);
+        attributes.txqlen = keys::TX_QLEN.get_in(node, 0..=u32::MAX)?.or(attributes.txqlen);
     }
     Ok(attributes)
 }

@@ -17,20 +17,13 @@ use model::{Adjustment, AttachmentId, Chained, Cleanup, Context, Host, KernelNam
 impl Chained for Tuner {
     const TYPE: &'static str = "tuning";
     const HELP: &'static str = "\
-tuning: sets sysctls of a container and attributes of its interface. List it after the plugin that creates the interface.
-Keys:
-  sysctl    {name: value}; only net.* names, written with dots or slashes. IFNAME stands for the interface's name
-  mac, mtu, promisc, allmulti, txQLen
-            attributes of the interface. DEL restores their original values
-  dataDir   directory in which the original values are saved, /run/cni/tuning by default
-  unreachable
-            list of subnets that get a route of type unreachable in the container. DEL deletes the routes
-Sysctls and attributes can also be set in args.cni, and mac also in CNI_ARGS and runtimeConfig. The order of
-precedence for mac is: args.cni (highest), runtimeConfig, CNI_ARGS, the top-level key.
-If /etc/cni/tuning/allowlist.conf exists, each sysctl must match one of its lines. Each line is a regular expression
-that may match any part of the name. To allow exactly one sysctl, use ^ and $: ^net\\.core\\.somaxconn$";
-    const KEYS: &'static [&'static str] =
-        &["sysctl", "mac", "mtu", "promisc", "allmulti", "txQLen", "dataDir", "unreachable"];
+tuning: sets sysctls of a container and attributes of its interface. DEL restores the attributes.
+List it after the plugin that creates the interface.
+Sysctls and attributes can also be set in args.cni, and mac also in CNI_ARGS and runtimeConfig. The
+order of precedence for mac is: args.cni (highest), runtimeConfig, CNI_ARGS, the top-level key.
+If /etc/cni/tuning/allowlist.conf exists, each sysctl must match one of its lines. Each line is a
+regular expression that may match any part of the name. To allow exactly one sysctl, use ^ and $:
+^net\\.core\\.somaxconn$";
     const UNCHAINED: &'static str = "Required prevResult missing";
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {

@@ -10,6 +10,7 @@
 use cni_protocol::{AddResult, Dns, Error, Interface, Request};
 use model::configuration::{ignore_error_on_delete, is_deleting, link_name, mtu};
 use model::interface::{announced_link_resources, assign_interface};
+use model::keys::vlan as keys;
 use model::{
     AttachmentId, Context, Driver, Endpoint, EndpointLinks, Join, LinkKind, LinkSpec, Mac, Netns, Network, Parent,
     Resource, SharedResource, network_group,
@@ -29,25 +30,24 @@ pub struct Vlan {
 impl Driver for Vlan {
     const TYPE: &'static str = "vlan";
     const HELP: &'static str = "\
-vlan: gives the container a VLAN interface on top of a host interface (master). Both have the same MAC address.
-Only one container per host can join each VLAN; for more, use macvlan with \"master\": \"eth0.10\".
-Keys: master (required), vlanId (0 to 4094), linkInContainer, mtu, ipam, dns";
-    const KEYS: &'static [&'static str] = &["master", "vlanId", "linkInContainer", "mtu"];
+vlan: gives the container a VLAN interface on top of a host interface, the parent. Both have the
+same MAC address. Only one container per host can join each VLAN; for more, use macvlan with
+\"master\": \"eth0.10\". It also reads the common keys ipam and dns.";
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
         let command = request.command;
-        let netns = if conf.flag("linkInContainer")? { Netns::Sandbox } else { Netns::Host };
-        let master = ignore_error_on_delete(command, link_name(&conf, "master"))?;
+        let netns = if keys::LINK_IN_CONTAINER.read(&conf)? { Netns::Sandbox } else { Netns::Host };
+        let master = ignore_error_on_delete(command, link_name(&conf, &keys::MASTER))?;
         if master.is_none() && !is_deleting(command) {
             let msg = "\"master\" field is required. It specifies the host interface name to create the VLAN for";
             return Err(Error::config(msg).with_details("set it to the name of an interface, see: ip link show"));
         }
         Ok(Self {
             master: master.map(|name| Parent { name: name.to_owned(), netns }),
-            // VLAN id 0 is valid: its frames carry only a priority tag, and belong to the parent's untagged network.
-            id: ignore_error_on_delete(command, conf.number("vlanId", 0..=4094))?.unwrap_or_default(),
-            mtu: ignore_error_on_delete(command, mtu(&conf))?,
+            id: ignore_error_on_delete(command, keys::VLAN_ID.get_in(&conf, 0..=4094))?
+                .unwrap_or(keys::VLAN_ID.default()),
+            mtu: ignore_error_on_delete(command, mtu(&conf, &keys::MTU))?,
             ipam: request.ipam_type()?.map(str::to_owned),
             dns: request.dns()?,
         })

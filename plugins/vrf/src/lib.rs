@@ -9,6 +9,7 @@
 use cni_protocol::{AddResult, Error, Request};
 use model::configuration::{ignore_error_on_delete, is_deleting, link_name};
 use model::interface::{Dad, addresses_of, link_resources};
+use model::keys::vrf as keys;
 use model::{Adjustment, AttachmentId, Chained, Cleanup, Context, Host, KernelFeature, Need, Resource, VrfPort};
 
 /// The plugin `vrf`, with its parsed and validated configuration.
@@ -24,22 +25,18 @@ pub struct Vrf {
 impl Chained for Vrf {
     const TYPE: &'static str = "vrf";
     const HELP: &'static str = "\
-vrf: puts the interface of a container into a VRF. List it after the plugin that creates the interface.
-Keys:
-  vrfname  name of the VRF. It is created if the container does not have it, and deleted with its last interface
-  table    number of the VRF's routing table; by default, a number that the container's other VRFs do not use";
-    const KEYS: &'static [&'static str] = &["vrfname", "table"];
+vrf: puts a container's interface into a VRF. List it after the plugin that creates the interface.";
     const UNCHAINED: &'static str = "missing prevResult from earlier plugin";
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
         let command = request.command;
-        let name = ignore_error_on_delete(command, link_name(&conf, "vrfname"))?.map(str::to_owned);
+        let name = ignore_error_on_delete(command, link_name(&conf, &keys::VRF_NAME))?.map(str::to_owned);
         if name.is_none() && !is_deleting(command) {
             return Err(Error::config("configuration is expected to have a valid vrf name")
                 .with_details("set vrfname, for example to \"blue\""));
         }
-        let table = ignore_error_on_delete(command, conf.number("table", 0..=u32::MAX))?;
+        let table = ignore_error_on_delete(command, keys::TABLE.get_in(&conf, 0..=u32::MAX))?;
         Ok(Self { name, table: table.filter(|&table| table != 0) })
     }
 

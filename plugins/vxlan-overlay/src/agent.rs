@@ -17,6 +17,7 @@ use agent_protocol::{CONFIG_FILE, LinkSettings, LocalSource, Request as AgentReq
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{Code, Command, Error, Request};
 use ipnet::IpNet;
+use model::keys::vxlan_overlay as keys;
 use model::{Context, LinkName, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, Vxlan};
 
 use crate::errors::kernel_error;
@@ -280,7 +281,7 @@ fn report_missing_agent(request: &Request, context: &Context<'_>, reason: &str) 
 /// The commands go into `msg`, because container engines do not show `details`. A Kubernetes pod network gets no such
 /// advice: `cnm-kubernetes` configures its agent.
 pub(crate) fn advise_cluster_setup(request: &Request, context: &Context<'_>, mut error: Error) -> Error {
-    if request.conf().flag("podNetwork").unwrap_or_default() {
+    if keys::POD_NETWORK.read(&request.conf()).unwrap_or_default() {
         return error;
     }
 

@@ -13,6 +13,8 @@ use bridge::{Bridge, OtherHosts};
 use cni_protocol::json::Node;
 use cni_protocol::{Code, Command, Error, Request};
 use model::configuration::{container_name, is_deleting};
+use model::keys::bridge::{ICC, INTERNAL, PROMISC_MODE, VLAN, VLAN_TRUNK};
+use model::keys::vxlan_overlay as keys;
 use model::{Context, ControlPlane, LinkKind, LinkName, Mac, Route, Vxlan};
 
 use crate::agent::{LocalSettings, Response, tunnel_address};
@@ -22,8 +24,6 @@ use crate::port::check_port;
 use crate::subnet::{Division, Subnets};
 use crate::underlay::{Underlay, UnderlayConf};
 
-/// The UDP port that IANA has assigned to VXLAN.
-const DEFAULT_PORT: u16 = agent_protocol::VXLAN_PORT;
 /// The largest VXLAN network identifier: it has 24 bits.
 const MAX_VNI: u32 = 0x00ff_ffff;
 /// The smallest MTU that the kernel accepts (`ETH_MIN_MTU`), in bytes.
@@ -82,9 +82,9 @@ fn check_ingress(conf: &Node<'_>, peers: &Peers, bridge: &Bridge, subnets: Optio
     // `ingress` needs a separate address range for each host. That can be checked only for host-local. Any other IPAM
     // plugin (`subnets` is `None`) is trusted to give each host its own range.
     let is_divided = subnets.is_none_or(|subnets| !subnets.divided.is_empty());
-    let conflict = if conf.flag("internal")? {
-        Some(("internal", "other machines cannot reach an internal network"))
-    } else if conf.optional_flag("icc")? == Some(false) {
+    let conflict = if INTERNAL.read(conf)? {
+        Some((INTERNAL.name, "other machines cannot reach an internal network"))
+    } else if !ICC.read(conf)? {
         Some(("icc: false", "`icc: false` would block the connections that `ingress` forwards between hosts"))
     } else if peers.control_plane() != Some(ControlPlane::OverlayAgent) {
         Some((
@@ -101,7 +101,7 @@ fn check_ingress(conf: &Node<'_>, peers: &Peers, bridge: &Bridge, subnets: Optio
 
     match conflict {
         Some((key, why)) => {
-            Err(conf.key_error("ingress", format!("cannot be used together with {key}")).with_details(why))
+            Err(conf.key_error(keys::INGRESS.name, format!("cannot be used together with {key}")).with_details(why))
         }
         None => Ok(()),
     }
@@ -125,7 +125,7 @@ impl Overlay {
         let other_hosts = if has_control_plane { OtherHosts::ControlPlane } else { OtherHosts::Learn };
         let bridge = bridge.with_mtu(Some(tunnel.mtu)).with_other_hosts(other_hosts);
 
-        let pod_network = conf.flag("podNetwork")?;
+        let pod_network = keys::POD_NETWORK.read(&conf)?;
         // Give each host its own address range in the overlay's subnets. This is done if the configuration sets
         // `ipam.hostPrefix`, or if the network has a control plane.
         let division = Division {
@@ -137,7 +137,7 @@ impl Overlay {
             claimed: None,
         };
         let mut subnets = division.apply(request)?;
-        let ingress = conf.flag("ingress")?;
+        let ingress = keys::INGRESS.read(&conf)?;
         if ingress {
             check_ingress(&conf, &tunnel.peers, &bridge, subnets.as_ref())?;
         }
@@ -179,7 +179,7 @@ impl Overlay {
     /// The other fields get dummy values, so that a missing underlay or an invalid key cannot prevent the cleanup.
     fn for_removal(request: &Request, vni: u32, bridge: Bridge) -> Self {
         let local = Ipv4Addr::UNSPECIFIED.into();
-        let vxlan = Vxlan { vni, port: DEFAULT_PORT, local, group: None, underlay: 0, learning: true };
+        let vxlan = Vxlan { vni, port: keys::PORT.default(), local, group: None, underlay: 0, learning: true };
         let peers = Peers::parse(request).unwrap_or(Peers::Flood(Vec::new()));
         Self {
             bridge,
@@ -193,8 +193,8 @@ impl Overlay {
             subnets: None,
             has_agent_answered: false,
             claimed_gateway_mac: None,
-            ingress: request.conf().flag("ingress").unwrap_or_default(),
-            pod_network: request.conf().flag("podNetwork").unwrap_or_default(),
+            ingress: keys::INGRESS.read(&request.conf()).unwrap_or_default(),
+            pod_network: keys::POD_NETWORK.read(&request.conf()).unwrap_or_default(),
             ipv4_only: false,
             skip_ip_forward: false,
         }
@@ -245,7 +245,7 @@ impl Tunnel {
     /// Parses the keys that describe the tunnel, and looks up the underlay on this host.
     fn resolve(request: &Request, context: &Context<'_>, vni: u32, requested_mtu: Option<u32>) -> Result<Self, Error> {
         let conf = request.conf();
-        let port = conf.number("port", 1..=u16::MAX)?.unwrap_or(DEFAULT_PORT);
+        let port = keys::PORT.get_in(&conf, 1..=u16::MAX)?.unwrap_or(keys::PORT.default());
         refuse_bridge_only_keys(&conf)?;
         let underlay_conf = UnderlayConf::parse(&conf)?;
         let mut peers = Peers::parse(request)?;
@@ -290,9 +290,9 @@ impl Tunnel {
             local_source: self.underlay_conf.local_source(&self.underlay),
             mtu: self.mtu,
             encrypted: self.underlay_conf.encrypted,
-            ingress: conf.flag("ingress")?,
-            internal: conf.flag("internal")?,
-            pod_network: conf.flag("podNetwork")?,
+            ingress: keys::INGRESS.read(&conf)?,
+            internal: INTERNAL.read(&conf)?,
+            pod_network: keys::POD_NETWORK.read(&conf)?,
             subnets,
         };
         settings.ask(request, context).map(Some)
@@ -310,10 +310,10 @@ impl Tunnel {
             // their incoming interface instead of doing the usual reverse path check. That is faster, because the
             // reverse path check looks up the route back to each packet's sender.
             Some(ControlPlane::OverlayAgent) if self.underlay_conf.encrypted || has_old_agent => Ok(interfaces.clone()),
-            Some(ControlPlane::Evpn) if interfaces.is_empty() => {
-                Err(conf
-                    .missing("underlay", "expected the interface on which VXLAN packets from the other hosts arrive"))
-            }
+            Some(ControlPlane::Evpn) if interfaces.is_empty() => Err(conf.missing(
+                keys::UNDERLAY.name,
+                "expected the interface on which VXLAN packets from the other hosts arrive",
+            )),
             Some(ControlPlane::Evpn) => Ok(interfaces.clone()),
             Some(ControlPlane::OverlayAgent) | None => Ok(Vec::new()),
         }
@@ -321,8 +321,8 @@ impl Tunnel {
 }
 
 fn parse_vni(conf: &Node<'_>) -> Result<u32, Error> {
-    let vni = conf.number("vni", 1..=MAX_VNI)?;
-    vni.ok_or_else(|| conf.missing("vni", "expected the VXLAN network identifier, the same on all hosts"))
+    let vni = keys::VNI.get_in(conf, 1..=MAX_VNI)?;
+    vni.ok_or_else(|| conf.missing(keys::VNI.name, "expected the VXLAN network identifier, the same on all hosts"))
 }
 
 /// Parses the keys that an overlay shares with the plugin `bridge`.
@@ -330,7 +330,7 @@ fn parse_bridge(request: &Request, context: &Context<'_>, vni: u32) -> Result<Br
     let bridge = Bridge::of_request(request, context, &format!("ov{vni}"))?;
     // COMPAT(0.1.0-beta): `hairpinMode` defaults to true in an overlay, but that release and 0.1.0-alpha may have
     // connected containers without hairpin mode. Apply the default only in ADD, so that CHECK accepts those containers.
-    if request.command == Command::Add && request.conf().optional_flag("hairpinMode")?.is_none() {
+    if request.command == Command::Add && keys::HAIRPIN_MODE.read(&request.conf())? {
         return Ok(bridge.with_hairpin());
     }
     Ok(bridge)
@@ -339,7 +339,7 @@ fn parse_bridge(request: &Request, context: &Context<'_>, vni: u32) -> Result<Br
 /// Refuses the keys of the plugin `bridge` that an overlay does not support.
 fn refuse_bridge_only_keys(conf: &Node<'_>) -> Result<(), Error> {
     const NO_VLANS: &str = "an overlay has no VLANs; use another vni instead";
-    for (key, advice) in [("vlan", NO_VLANS), ("vlanTrunk", NO_VLANS), ("promiscMode", "remove the key")] {
+    for (key, advice) in [(VLAN.name, NO_VLANS), (VLAN_TRUNK.name, NO_VLANS), (PROMISC_MODE.name, "remove the key")] {
         if conf.get(key)?.is_some() {
             let error = Error { code: Code::UnsupportedField, ..conf.key_error(key, "is for bridge networks only") };
             return Err(error.with_details(advice));
@@ -380,7 +380,7 @@ fn choose_mtu(request: &Request, requested: Option<u32>, underlay: &Underlay) ->
     let Some(underlay_mtu) = underlay.mtu else {
         return requested.ok_or_else(|| {
             conf.key_error(
-                "mtu",
+                keys::MTU.name,
                 "is not set, and cannot be derived from an interface: there are no peers, and the local address is on \
                  lo or a dummy device",
             )
@@ -391,14 +391,14 @@ fn choose_mtu(request: &Request, requested: Option<u32>, underlay: &Underlay) ->
     let max = underlay_mtu.saturating_sub(overhead);
     match requested {
         Some(requested) if requested > max => Err(conf.invalid_value(
-            "mtu",
+            keys::MTU.name,
             format!(
                 "must be at most {max} (the underlay has MTU {underlay_mtu}, the VXLAN headers need {overhead} bytes)"
             ),
         )),
         Some(requested) => Ok(requested),
         None if max < MIN_MTU => Err(conf.key_error(
-            "mtu",
+            keys::MTU.name,
             format!(
                 "the underlay interface's MTU ({underlay_mtu}) is too small: after {overhead} bytes of VXLAN headers, \
                  less than the minimum of {MIN_MTU} remains; raise the underlay's MTU"

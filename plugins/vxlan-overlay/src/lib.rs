@@ -26,7 +26,6 @@ mod subnet;
 mod underlay;
 mod upgrade;
 
-use bridge::Bridge;
 use cni_protocol::json::Json;
 use cni_protocol::{AddResult, Error, Request};
 pub use conf::Overlay;
@@ -37,59 +36,13 @@ use model::{
     VxlanSenders,
 };
 
-/// The configuration keys that `vxlan-overlay` has in addition to the keys of the plugin `bridge`.
-const OWN_KEYS: [&str; 13] = [
-    "ipam.hostPrefix",
-    "vni",
-    "port",
-    "encrypted",
-    "underlay",
-    "local",
-    "controlPlane",
-    "peers",
-    "group",
-    "fdb",
-    "neighbours",
-    "ingress",
-    "podNetwork",
-];
-
-/// All configuration keys of the plugin: the keys of `bridge`, followed by [`OWN_KEYS`].
-const KEYS: [&str; Bridge::KEYS.len() + OWN_KEYS.len()] = {
-    let mut keys = [""; Bridge::KEYS.len() + OWN_KEYS.len()];
-    let mut index = 0;
-    while index < keys.len() {
-        keys[index] =
-            if index < Bridge::KEYS.len() { Bridge::KEYS[index] } else { OWN_KEYS[index - Bridge::KEYS.len()] };
-        index += 1;
-    }
-    keys
-};
-
 impl Driver for Overlay {
     const TYPE: &'static str = "vxlan-overlay";
     const HELP: &'static str = "\
-vxlan-overlay: connects containers on different hosts to one layer 2 network. Each host gets a bridge (ov<vni>, unless
-the key bridge is set) and a VXLAN device (vx<vni>). Both are deleted with the host's last container.
-It accepts the bridge plugin's keys (except vlan, vlanTrunk and promiscMode), and these:
-  vni              VXLAN network identifier, 1 to 16777215, the same on all hosts
-  port             UDP port, 4789 by default, the same on all hosts
-  encrypted        true: WireGuard encrypts the packets between the hosts. Needs overlay-agent and UDP port 4795
-  underlay, local  the interface (underlay) and IP address (local) at which other hosts reach this host. Default: the
-                   address that overlay-agent uses or, without the agent, the interface of the default route
-  controlPlane     how hosts learn where containers are: overlay-agent (default), or evpn for a BGP daemon like FRR
-  peers            instead of controlPlane: IP addresses of all hosts, including this one
-  group            instead of controlPlane: a multicast group address. Also set underlay to an interface name
-  fdb, neighbours  instead of controlPlane: static lists of all containers. fdb maps MAC addresses to hosts:
-                   [{\"mac\", \"vtep\"}]. neighbours maps IP to MAC addresses: [{\"ip\", \"mac\"}]. No broadcasts are sent
-  ipam.hostPrefix  with host-local: prefix length of the address range that each host gets for its containers.
-                   overlay-agent picks a free range; without the agent, the last bits of the host's IP determine it.
-                   Default: 24 in a /16 subnet. With peers, group or fdb, the subnet is not divided by default
-  ingress          true: published ports answer on every host of the network. Set it in the portmap plugin, too
-  podNetwork       true for Kubernetes: the network outlives its pods, and kube-proxy's rules apply. Needs overlay-agent
-  mtu              default: the MTU between the hosts minus 50 bytes, or minus 70 if the hosts use IPv6 or encryption
-With isGateway, each host is the gateway for its own containers, and takes the first address of its range.";
-    const KEYS: &'static [&'static str] = &KEYS;
+vxlan-overlay: connects containers on different hosts to one layer 2 network. Each host gets a
+bridge and a VXLAN device. With isGateway, each host is the gateway for its own containers, and
+takes the first address of its host subnet.
+It also reads the bridge plugin's keys, except vlan, vlanTrunk and promiscMode.";
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         Self::of_request(request, context)

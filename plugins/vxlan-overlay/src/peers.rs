@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use cni_protocol::json::Node;
 use cni_protocol::{Error, Request};
+use model::keys::vxlan_overlay as keys;
 use model::{ControlPlane, FdbEntry, Flood, Mac, Neighbour};
 
 /// How this host finds out on which other host a container is.
@@ -40,18 +41,18 @@ impl Peers {
     pub(crate) fn parse(request: &Request) -> Result<Self, Error> {
         let conf = request.conf();
         let control_plane = parse_control_plane(&conf)?;
-        let group = conf.ip("group")?;
+        let group = keys::GROUP.get(&conf)?;
         let fdb = parse_fdb(&conf)?;
-        let peers = conf.list("peers")?;
+        let peers = keys::PEERS.read(&conf)?;
         let hosts = peers.iter().map(|peer| check_vtep(peer, peer.as_ip()?)).collect::<Result<Vec<_>, _>>()?;
         let neighbours = parse_neighbours(&conf, &fdb)?;
 
-        let is_static = is_set(&conf, "fdb") || is_set(&conf, "neighbours");
+        let is_static = is_set(&conf, keys::FDB.name) || is_set(&conf, keys::NEIGHBOURS.name);
         let exclusive_keys = [
-            ("controlPlane", control_plane.is_some()),
-            ("group", group.is_some()),
-            ("peers", !hosts.is_empty()),
-            ("fdb", is_static),
+            (keys::CONTROL_PLANE.name, control_plane.is_some()),
+            (keys::GROUP.name, group.is_some()),
+            (keys::PEERS.name, !hosts.is_empty()),
+            (keys::FDB.name, is_static),
         ];
         let given_keys: Vec<&str> =
             exclusive_keys.into_iter().filter(|(_, is_given)| *is_given).map(|(key, _)| key).collect();
@@ -63,12 +64,12 @@ impl Peers {
 
         match (group, control_plane) {
             (Some(group), _) if !group.is_multicast() => {
-                Err(conf.invalid_value("group", "expected a multicast address (224.0.0.0/4 or ff00::/8)"))
+                Err(conf.invalid_value(keys::GROUP.name, "expected a multicast address (224.0.0.0/4 or ff00::/8)"))
             }
             (Some(group), _) => Ok(Self::Group(group)),
             (None, Some(daemon)) => Ok(Self::ControlPlane(daemon)),
             (None, None) if is_static => Ok(Self::Static { fdb, neighbours }),
-            (None, None) if is_set(&conf, "peers") => Ok(Self::Flood(hosts)),
+            (None, None) if is_set(&conf, keys::PEERS.name) => Ok(Self::Flood(hosts)),
             (None, None) => Ok(Self::ControlPlane(ControlPlane::OverlayAgent)),
         }
     }
@@ -174,18 +175,18 @@ fn required_ip(node: &Node<'_>, key: &str) -> Result<IpAddr, Error> {
 
 /// Parses `controlPlane`; `None` if it is missing.
 fn parse_control_plane(conf: &Node<'_>) -> Result<Option<ControlPlane>, Error> {
-    match conf.text("controlPlane")? {
-        None | Some("") => Ok(None),
+    match keys::CONTROL_PLANE.get(conf)? {
+        None => Ok(None),
         Some("overlay-agent") => Ok(Some(ControlPlane::OverlayAgent)),
         Some("evpn") => Ok(Some(ControlPlane::Evpn)),
-        Some(_) => Err(conf.invalid_value("controlPlane", "expected overlay-agent or evpn")),
+        Some(_) => Err(conf.invalid_value(keys::CONTROL_PLANE.name, "expected overlay-agent or evpn")),
     }
 }
 
 /// Parses the key `fdb`: each container's MAC address, with the VXLAN address (VTEP) of its host.
 fn parse_fdb(conf: &Node<'_>) -> Result<Vec<(Mac, IpAddr)>, Error> {
     let mut fdb: Vec<(Mac, IpAddr)> = Vec::new();
-    for entry in conf.list("fdb")? {
+    for entry in keys::FDB.read(conf)? {
         let mac = parse_mac(&entry)?;
         let vtep = check_vtep(&entry, required_ip(&entry, "vtep")?)?;
         if fdb.iter().any(|(other_mac, other_vtep)| *other_mac == mac && *other_vtep != vtep) {
@@ -201,7 +202,7 @@ fn parse_fdb(conf: &Node<'_>) -> Result<Vec<(Mac, IpAddr)>, Error> {
 fn parse_neighbours(conf: &Node<'_>, fdb: &[(Mac, IpAddr)]) -> Result<Vec<Neighbour>, Error> {
     let macs: HashSet<Mac> = fdb.iter().map(|(mac, _)| *mac).collect();
     let mut neighbours = Vec::new();
-    for entry in conf.list("neighbours")? {
+    for entry in keys::NEIGHBOURS.read(conf)? {
         let neighbour = Neighbour { ip: required_ip(&entry, "ip")?, mac: parse_mac(&entry)? };
         if !macs.contains(&neighbour.mac) {
             return Err(entry.key_error(

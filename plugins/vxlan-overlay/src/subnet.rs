@@ -16,11 +16,13 @@ use cni_protocol::json::{Json, Node};
 use cni_protocol::{Error, Request};
 use ipnet::{IpNet, Ipv4Subnets, Ipv6Subnets};
 use model::interface::first_address;
+use model::keys::host_local::{GATEWAY, RANGE_END, RANGE_START, RANGES, SUBNET};
+use model::keys::vxlan_overlay::HOST_PREFIX;
 use model::plugin_kind::PluginKind;
 use model::{Mac, default_host_prefix, preferred_host_subnet};
 
 /// The keys of `ipam` that describe a range.
-const RANGE_KEYS: [&str; 5] = ["subnet", "rangeStart", "rangeEnd", "gateway", "hostPrefix"];
+const RANGE_KEYS: [&str; 5] = [SUBNET.name, RANGE_START.name, RANGE_END.name, GATEWAY.name, HOST_PREFIX.name];
 
 /// The address ranges (host subnets) that `overlay-agent` has reserved for this host's containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,10 +96,10 @@ impl Division<'_> {
         let mut subnets =
             Subnets { network: Vec::new(), host: Vec::new(), divided: Vec::new(), ipam: ipam.value().clone() };
         let mut range_sets = Vec::new();
-        if ipam.cidr("subnet")?.is_some() {
+        if SUBNET.get(&ipam)?.is_some() {
             range_sets.push(Json::Array(self.convert_range(&ipam, &mut subnets)?));
         }
-        for set in ipam.list("ranges")? {
+        for set in RANGES.read(&ipam)? {
             let ranges = set.as_list()?;
             let ranges = ranges.iter().map(|range| self.convert_range(range, &mut subnets));
             range_sets.push(Json::Array(ranges.collect::<Result<Vec<_>, _>>()?.concat()));
@@ -111,7 +113,7 @@ impl Division<'_> {
         for key in RANGE_KEYS {
             subnets.ipam.remove(key);
         }
-        subnets.ipam.set("ranges", Json::Array(range_sets));
+        subnets.ipam.set(RANGES.name, Json::Array(range_sets));
         Ok(Some(subnets))
     }
 
@@ -121,12 +123,12 @@ impl Division<'_> {
     /// Each returned range keeps the overlay's whole `subnet`, and is limited only by `rangeStart` and `rangeEnd`. So a
     /// container that moves here from another host can still request its old address.
     fn convert_range(&self, range: &Node<'_>, subnets: &mut Subnets) -> Result<Vec<Json>, Error> {
-        let subnet = range.required_cidr("subnet")?;
+        let subnet = range.required_cidr(SUBNET.name)?;
         subnets.network.push(subnet.trunc());
-        let start = range.ip("rangeStart")?;
-        let end = range.ip("rangeEnd")?;
-        let gateway = range.ip("gateway")?;
-        let prefix = range.number("hostPrefix", 1..=128_u8)?;
+        let start = RANGE_START.get(range)?;
+        let end = RANGE_END.get(range)?;
+        let gateway = GATEWAY.get(range)?;
+        let prefix = HOST_PREFIX.get_in(range, 1..=128_u8)?;
 
         // Keep the range as configured if the user has set its bounds, or if the subnet need not be divided between the
         // hosts.
@@ -212,7 +214,7 @@ fn check_host_prefix(range: &Node<'_>, subnet: IpNet, prefix: Option<u8>) -> Res
     let bits = subnet.max_prefix_len();
     if prefix <= subnet.prefix_len() || prefix + 2 > bits {
         let what = format!("expected a prefix longer than the subnet's ({subnet}) and shorter than /{}", bits - 1);
-        return Err(range.invalid_value("hostPrefix", what).with_details(
+        return Err(range.invalid_value(HOST_PREFIX.name, what).with_details(
             "`hostPrefix` is the prefix length of each host's range; correct it, or set rangeStart and rangeEnd",
         ));
     }
@@ -285,8 +287,8 @@ fn last_address(host_subnet: IpNet) -> IpAddr {
 
 /// Builds the JSON object for one range in host-local's configuration.
 fn range_conf(subnet: IpNet, start: Option<IpAddr>, end: Option<IpAddr>, gateway: Option<IpAddr>) -> Json {
-    let mut members = vec![("subnet".to_owned(), Json::String(subnet.to_string()))];
-    for (key, address) in [("rangeStart", start), ("rangeEnd", end), ("gateway", gateway)] {
+    let mut members = vec![(SUBNET.name.to_owned(), Json::String(subnet.to_string()))];
+    for (key, address) in [(RANGE_START.name, start), (RANGE_END.name, end), (GATEWAY.name, gateway)] {
         members.extend(address.map(|address| (key.to_owned(), Json::String(address.to_string()))));
     }
     Json::Object(members)

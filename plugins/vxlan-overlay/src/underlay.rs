@@ -17,6 +17,7 @@ use agent_protocol::LocalSource;
 use cni_protocol::json::Node;
 use cni_protocol::{Command, Error, Request};
 use ipnet::IpNet;
+use model::keys::vxlan_overlay::{CONTROL_PLANE, ENCRYPTED, FDB, GROUP, LOCAL, NEIGHBOURS, PEERS, UNDERLAY};
 use model::{Context, ENCRYPTED_UNDERLAY, Family, Host, KernelFeature, Link, LinkKind, LinkName, Netns};
 
 use crate::agent::advise_cluster_setup;
@@ -64,23 +65,23 @@ pub(crate) struct UnderlayConf {
 
 impl UnderlayConf {
     pub(crate) fn parse(conf: &Node<'_>) -> Result<Self, Error> {
-        if conf.flag("encrypted")? {
+        if ENCRYPTED.read(conf)? {
             return Self::parse_encrypted(conf);
         }
-        let text = conf.text("underlay")?;
+        let text = UNDERLAY.get(conf)?;
         let address = text.and_then(|text| text.parse::<IpAddr>().ok());
-        let device = if address.is_some() { None } else { model::configuration::any_link_name(conf, "underlay")? };
-        let local = conf.ip("local")?;
+        let device = if address.is_some() { None } else { model::configuration::any_link_name(conf, &UNDERLAY)? };
+        let local = LOCAL.get(conf)?;
         if let (Some(address), Some(local)) = (address, local)
             && address != local
         {
-            return Err(conf.invalid_value("local", format!("expected the address in `underlay` ({address})")));
+            return Err(conf.invalid_value(LOCAL.name, format!("expected the address in `underlay` ({address})")));
         }
 
         let local = local.or(address);
         if local.is_some_and(|local| local.is_multicast() || local.is_unspecified()) {
             return Err(conf.invalid_value(
-                if address.is_some() { "underlay" } else { "local" },
+                if address.is_some() { UNDERLAY.name } else { LOCAL.name },
                 "expected an address of this host",
             ));
         }
@@ -90,14 +91,15 @@ impl UnderlayConf {
     /// Returns the underlay for `encrypted: true`, which is `overlay-agent`'s WireGuard device. Fails if another key
     /// also selects the underlay or the peers.
     fn parse_encrypted(conf: &Node<'_>) -> Result<Self, Error> {
-        let mut conflict =
-            ["underlay", "local", "peers", "group", "fdb", "neighbours"].into_iter().find(|key| is_set(conf, key));
-        if conflict.is_none() && matches!(conf.text("controlPlane"), Ok(Some("evpn"))) {
-            conflict = Some("controlPlane");
+        let mut conflict = [UNDERLAY.name, LOCAL.name, PEERS.name, GROUP.name, FDB.name, NEIGHBOURS.name]
+            .into_iter()
+            .find(|key| is_set(conf, key));
+        if conflict.is_none() && matches!(CONTROL_PLANE.get(conf), Ok(Some("evpn"))) {
+            conflict = Some(CONTROL_PLANE.name);
         }
         match conflict {
             Some(key) => Err(conf
-                .key_error("encrypted", format!("cannot be used together with {key}"))
+                .key_error(ENCRYPTED.name, format!("cannot be used together with {key}"))
                 .with_details("overlay-agent connects the hosts by WireGuard; remove one of the keys")),
             None => Ok(Self { device: Some(ENCRYPTED_UNDERLAY.to_owned()), local: None, encrypted: true }),
         }
@@ -149,7 +151,7 @@ impl UnderlayConf {
         if peers.group().is_some() && bound_device.is_none() {
             return Err(request
                 .conf()
-                .key_error("group", "for multicast, `underlay` must name an interface that leads to the other hosts")
+                .key_error(GROUP.name, "for multicast, `underlay` must name an interface that leads to the other hosts")
                 .with_details("set underlay to the interface on which this host joins the multicast group"));
         }
 

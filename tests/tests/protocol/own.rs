@@ -68,7 +68,12 @@ fn every_plugin_has_a_help_text() {
     for kind in PLUGINS {
         let program = host.plugins().program(kind);
         let text = host.run(&format!("{} --help", program.display()));
-        assert!(text.contains(printed_name(kind)) && text.lines().count() < 24, "{text}");
+        assert!(text.contains(printed_name(kind)) && text.lines().all(|line| line.len() <= 100), "{text}");
+        assert_eq!(
+            text.contains("\nKeys:\n"),
+            !host.run(&format!("{} --keys", program.display())).is_empty(),
+            "{text}"
+        );
     }
 }
 

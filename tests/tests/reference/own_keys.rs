@@ -1,5 +1,4 @@
-//! Every key of cnm's plugins is a key of the reference plugin, or is listed in
-//! `crates/host/cni-runtime/src/own_keys.rs`.
+//! Every key of cnm's plugins is a key of the reference plugin, or is declared with `only_cnm`.
 
 use std::path::Path;
 
@@ -59,7 +58,7 @@ mod own {
 
                 let is_refused = host.try_run(&status).error_text().contains(&format!("ignores {key}"));
                 let is_own = reference_keys.iter().all(|known| known != key);
-                assert_eq!(is_refused, is_own, "{kind}: {key} must be either the reference plugin's or in OWN_KEYS");
+                assert_eq!(is_refused, is_own, "{kind}: {key} must be either the reference plugin's or `only_cnm`");
             }
         }
     }

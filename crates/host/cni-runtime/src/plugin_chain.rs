@@ -9,10 +9,10 @@ use std::path::Path;
 
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{
-    ALL_PROBLEMS, AddResult, AttachmentId, Code, Command, Error, KEEP_NEXT_ADDRESS, STABLE_ADDRESSES, STRICT_PORTS,
-    Version,
+    ALL_PROBLEMS, AddResult, AttachmentId, Code, Command, Error, KEEP_NEXT_ADDRESS, STRICT_PORTS, Version,
 };
 use linux::{Sandbox, SandboxError, named_netns};
+use model::keys::host_local::STABLE_ADDRESSES;
 use plugin_process::delegate;
 use serde_json::{Value, json};
 
@@ -134,7 +134,7 @@ impl<'a> PluginChain<'a> {
         let ipam = &request["ipam"];
         let is_host_local = ipam["type"].as_str().map(PluginKind::from_name) == Some(PluginKind::HostLocal);
         if self.network.metadata.origin != Origin::Other && is_host_local && ipam["args"].is_null() {
-            request["ipam"]["args"] = json!({STABLE_ADDRESSES: true});
+            request["ipam"]["args"] = json!({STABLE_ADDRESSES.name: true});
         }
     }
 

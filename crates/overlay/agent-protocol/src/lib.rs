@@ -40,7 +40,7 @@ pub const NO_CLUSTER_ADVICE: &str = "this host is not in a cluster: run `cnm clu
 /// The default UDP port of the agents. It is not 7946, because Docker Swarm's gossip uses that port.
 pub const AGENT_PORT: u16 = 4794;
 /// The UDP port that IANA has assigned to VXLAN.
-pub const VXLAN_PORT: u16 = 4789;
+pub const VXLAN_PORT: u16 = model::keys::vxlan_overlay::PORT.default();
 
 /// VXLAN network identifier.
 pub type Vni = u32;

@@ -29,7 +29,7 @@ pub use names::{validate_container_id, validate_ifname, validate_network_name};
 pub use plugin::{COMMON_KEYS, Command, Plugin, REPAIR, Request};
 pub use protocol::{
     ALL_PROBLEMS, HOST_ONLY, KEEP_NEXT_ADDRESS, MAX_INPUT, OWN_IPAM_ONLY, OWN_VERSION, REFERENCE_VERSION, Reply,
-    STABLE_ADDRESSES, STRICT_PORTS, respond,
+    STRICT_PORTS, respond,
 };
 pub use result::{AddResult, Dns, Interface, Ip, Route};
 pub use version::Version;

@@ -110,15 +110,8 @@ pub trait Plugin {
     /// Returns the plugin's name, which is the `type` in configurations, for example `bridge`.
     fn name(&self) -> &'static str;
 
-    /// Returns the text that `--help` prints: what the plugin does, and which configuration keys it has.
+    /// Returns the introduction of `--help`: what the plugin does.
     fn help(&self) -> &'static str;
-
-    /// Returns the plugin's configuration keys, without [`COMMON_KEYS`]. `--keys` prints them.
-    ///
-    /// For an IPAM plugin, these are keys of the `ipam` object. Other plugins list a key of that object as `ipam.KEY`.
-    fn keys(&self) -> &'static [&'static str] {
-        &[]
-    }
 
     /// Returns the CNI versions that the plugin supports.
     fn versions(&self) -> &'static [Version] {

@@ -55,12 +55,6 @@ pub const STRICT_PORTS: &str = "cnm.dev/strict-ports";
 /// and Docker drivers send the key; runtimes do not.
 pub const KEEP_NEXT_ADDRESS: &str = "cnm.dev/keep-next-address";
 
-/// The key in `ipam.args` that makes `host-local` give a restarted or replaced container its earlier address.
-///
-/// The key is in `ipam.args` so that the same configuration also works with the reference plugin and with earlier cnm
-/// releases. They do not support the key, but silently ignore it in that object.
-pub const STABLE_ADDRESSES: &str = "stableAddresses";
-
 /// What the plugin's process prints, and its exit status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {

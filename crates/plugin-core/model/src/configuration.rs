@@ -5,6 +5,8 @@ use std::ops::RangeInclusive;
 use cni_protocol::json::Node;
 use cni_protocol::{Command, Error, Request};
 
+use crate::keys::types::{Number, Text};
+use crate::keys::{Key, bridge};
 use crate::{Backend, Context, Mac, Route};
 
 /// The MTUs that an Ethernet link can have (`ETH_MIN_MTU`, `ETH_MAX_MTU`), in bytes.
@@ -16,8 +18,8 @@ pub const MAX_LINK_NAME: usize = 15;
 /// A place in a request where the container's MAC address can be specified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MacSource {
-    /// The key `mac` of the configuration.
-    Conf,
+    /// The configuration's key of this name.
+    Conf(&'static str),
     /// `MAC` in `CNI_ARGS`.
     Arguments,
     /// `args.cni.mac`.
@@ -43,13 +45,15 @@ pub fn ignore_error_on_delete<T>(command: Command, value: Result<Option<T>, Erro
 ///
 /// # Errors
 /// `Code::Decoding` if the value is not an integer, `Code::InvalidConfig` if no link can have this MTU.
-pub fn mtu(conf: &Node<'_>) -> Result<Option<u32>, Error> {
-    match conf.integer("mtu")? {
+pub fn mtu(conf: &Node<'_>, key: &Key<Number>) -> Result<Option<u32>, Error> {
+    match key.get(conf)? {
         None | Some(0) => Ok(None),
         Some(value) => match u32::try_from(value).ok().filter(|mtu| VALID_MTUS.contains(mtu)) {
             Some(mtu) => Ok(Some(mtu)),
-            None => Err(conf
-                .invalid_value("mtu", format!("expected 0 or {} to {} bytes", VALID_MTUS.start(), VALID_MTUS.end()))),
+            None => Err(conf.invalid_value(
+                key.name,
+                format!("expected 0 or {} to {} bytes", VALID_MTUS.start(), VALID_MTUS.end()),
+            )),
         },
     }
 }
@@ -60,10 +64,13 @@ pub fn mtu(conf: &Node<'_>) -> Result<Option<u32>, Error> {
 /// # Errors
 /// `Code::InvalidConfig` for an unknown backend, also if masquerading is not `wanted`.
 pub fn masquerade_backend(conf: &Node<'_>, context: &Context<'_>, wanted: bool) -> Result<Option<Backend>, Error> {
-    let backend = match conf.text("ipMasqBackend")? {
+    let backend = match bridge::IP_MASQ_BACKEND.get(conf)? {
         None => wanted.then(context.preferred_backend),
         Some(name) => Some(Backend::from_name(name).ok_or_else(|| {
-            conf.key_error("ipMasqBackend", format!("unknown ipmasq backend {name:?} (nftables or iptables)"))
+            conf.key_error(
+                bridge::IP_MASQ_BACKEND.name,
+                format!("unknown ipmasq backend {name:?} (nftables or iptables)"),
+            )
         })?),
     };
     Ok(if wanted { backend } else { None })
@@ -74,8 +81,8 @@ pub fn masquerade_backend(conf: &Node<'_>, context: &Context<'_>, wanted: bool) 
 ///
 /// # Errors
 /// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if no link can have this name.
-pub fn link_name<'a>(conf: &Node<'a>, key: &str) -> Result<Option<&'a str>, Error> {
-    let Some(name) = conf.text(key)? else { return Ok(None) };
+pub fn link_name<'a>(conf: &Node<'a>, key: &Key<Text>) -> Result<Option<&'a str>, Error> {
+    let Some(name) = key.get(conf)? else { return Ok(None) };
     if name.len() > MAX_LINK_NAME
         || name == "."
         || name == ".."
@@ -83,7 +90,7 @@ pub fn link_name<'a>(conf: &Node<'a>, key: &str) -> Result<Option<&'a str>, Erro
         || name.contains(char::is_whitespace)
     {
         return Err(conf.invalid_value(
-            key,
+            key.name,
             "expected an interface name of at most 15 bytes, with no white space, '/', ':' or '%'",
         ));
     }
@@ -98,8 +105,8 @@ pub const MAX_ALTERNATIVE_NAME: usize = 127;
 ///
 /// # Errors
 /// If the value is neither a valid interface name nor a valid alternative name.
-pub fn any_link_name<'a>(conf: &Node<'a>, key: &str) -> Result<Option<&'a str>, Error> {
-    match conf.text(key)? {
+pub fn any_link_name<'a>(conf: &Node<'a>, key: &Key<Text>) -> Result<Option<&'a str>, Error> {
+    match key.get(conf)? {
         Some(name)
             if (MAX_LINK_NAME + 1..=MAX_ALTERNATIVE_NAME).contains(&name.len()) && !name.contains(['/', ':', ' ']) =>
         {
@@ -167,7 +174,7 @@ pub fn wanted_mac(request: &Request, sources: &[MacSource]) -> Result<Option<Mac
     let mut requested = None;
     for source in sources {
         let (path, text) = match source {
-            MacSource::Conf => ("mac", conf.text("mac")?),
+            MacSource::Conf(key) => (*key, conf.text(key)?),
             MacSource::Arguments => ("CNI_ARGS: MAC", arguments.get("MAC").filter(|text| !text.is_empty())),
             MacSource::ArgsCni => ("args.cni.mac", cni.as_ref().map(|node| node.text("mac")).transpose()?.flatten()),
             MacSource::RuntimeConfig => {

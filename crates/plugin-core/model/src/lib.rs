@@ -25,6 +25,7 @@ mod host_settings;
 pub mod interface;
 mod kernel;
 mod kernel_names;
+pub mod keys;
 mod link;
 mod overlay_agent;
 pub mod pod_admission;

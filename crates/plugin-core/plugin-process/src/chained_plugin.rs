@@ -55,10 +55,6 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
         C::HELP
     }
 
-    fn keys(&self) -> &'static [&'static str] {
-        C::KEYS
-    }
-
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
         let previous = required_prev_result::<C>(request)?;
         // Open the container's network namespace, `CNI_NETNS`. Because of `Isolation::Private`, this fails if

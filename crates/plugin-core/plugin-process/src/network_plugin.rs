@@ -102,10 +102,6 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         D::HELP
     }
 
-    fn keys(&self) -> &'static [&'static str] {
-        D::KEYS
-    }
-
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
         let sandbox = call::open_sandbox(request, D::ISOLATION, D::TYPE)?;
         let (mut linux, driver) = open::<D>(request, sandbox)?;

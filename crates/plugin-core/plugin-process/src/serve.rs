@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use cni_protocol::{Code, Error, MAX_INPUT, Plugin, Reply, respond};
+use model::keys;
 
 use crate::batch::{BATCH_ARGUMENT, serve_batch};
 
@@ -24,7 +25,7 @@ pub fn serve(plugin: &dyn Plugin) -> ExitCode {
 
     // Show the help if a person has started the plugin in a terminal.
     if variable("CNI_COMMAND").is_none_or(|command| command.is_empty()) && io::stdin().is_terminal() {
-        let _ = writeln!(io::stderr(), "{}\n", plugin.help());
+        let _ = writeln!(io::stderr(), "{}", help(plugin));
     }
     // Let this process exit without waiting 10 to 30 ms for the kernel to free deleted links and firewall rules.
     system::grace_period::enable_background_waits();
@@ -63,15 +64,17 @@ fn print_information(plugin: &dyn Plugin, argument: &OsString) -> ExitCode {
     match argument.to_str() {
         Some("--help" | "-h" | "help") => {
             let text = format!(
-                "{}\n\nCNI plugin {}: a runtime calls it with CNI_* variables and a configuration on stdin.\n\
+                "{}\nCNI plugin {}: a runtime calls it with CNI_* variables and a configuration on stdin.\n\
                  To run a network's plugins by hand: cnm connect NETWORK SANDBOX\n",
-                plugin.help(),
+                help(plugin),
                 plugin.name()
             );
             print(&Reply::success(text))
         }
         // `cnm` uses this list to warn of misspelt keys.
-        Some("--keys") => print(&Reply::success(plugin.keys().iter().flat_map(|key| [key, "\n"]).collect())),
+        Some("--keys") => {
+            print(&Reply::success(keys::read_by(plugin.name()).iter().map(|key| key.path() + "\n").collect()))
+        }
         // Without `CNI_COMMAND`, `respond` returns the plugin's version text as stderr. Print that text to stdout.
         Some("--version" | "-V") => print(&Reply::success(respond(plugin, &|_| None, &mut || Ok(Vec::new())).stderr)),
         _ => {
@@ -79,6 +82,13 @@ fn print_information(plugin: &dyn Plugin, argument: &OsString) -> ExitCode {
             print(&Reply { stdout: String::new(), stderr: text, exit: 1 })
         }
     }
+}
+
+/// Returns the plugin's introduction, and the keys that it declares.
+fn help(plugin: &dyn Plugin) -> String {
+    let entries: String = keys::documented_for(plugin.name()).iter().map(|key| key.help_entry()).collect();
+    let heading = if entries.is_empty() { "" } else { "\nKeys:\n" };
+    format!("{}\n{heading}{entries}", plugin.help())
 }
 
 /// Reads an environment variable. Bytes that are not valid UTF-8 are replaced with U+FFFD.

@@ -22,6 +22,7 @@ use std::path::Path;
 use cni_protocol::json::{Json, Node, same_key};
 use cni_protocol::{AddResult, COMMON_KEYS, Command, Ip, Request, Version};
 use fake_kernel::FakeKernel;
+use model::keys::{self, Declaration};
 use model::{
     Address, Chained, Change, Context, Driver, Host, Join, Kernel, LinkKind, LinkName, LinkSpec, Mac, Netns, Route,
 };
@@ -33,18 +34,18 @@ const CONTAINER_ID: &str = "c0ffee";
 /// `CNI_NETNS` of all cases.
 const NETNS: &str = "/run/netns/web1";
 
-/// Compares the descriptions of a driver with the files in `directory`, and checks its list of keys. `host` answers the
-/// driver's queries about interfaces and routes.
+/// Compares the descriptions of a driver with the files in `directory`, and checks its declared keys. `host` answers
+/// the driver's queries about interfaces and routes.
 ///
 /// # Panics
 /// If a description differs, or there are less than `min_cases`.
 pub fn compare_driver<D: Driver>(directory: &Path, min_cases: usize, host: &dyn Host) {
     compare(directory, min_cases, &|case| describe_driver::<D>(case, host));
     let context = context(host);
-    check_keys(directory, D::KEYS, &|request| D::parse(request, &context).map(drop));
+    check_keys(directory, D::TYPE, &|request| D::parse(request, &context).map(drop));
 }
 
-/// Compares the descriptions of a chained plugin with the files in `directory`, and checks its list of keys.
+/// Compares the descriptions of a chained plugin with the files in `directory`, and checks its declared keys.
 ///
 /// # Panics
 /// If a description differs, or there are less than `min_cases`.
@@ -53,7 +54,7 @@ pub fn compare_chained_plugin<C: Chained>(directory: &Path, min_cases: usize) {
     let mut kernel = FakeKernel::without_sandbox();
     let host = RefCell::new(&mut kernel);
     let context = context(&host);
-    check_keys(directory, C::KEYS, &|request| C::parse(request, &context).map(drop));
+    check_keys(directory, C::TYPE, &|request| C::parse(request, &context).map(drop));
 }
 
 /// Checks that DEL and GC accept the invalid configurations of these `cases`, and ADD and STATUS reject them. The
@@ -74,15 +75,22 @@ pub fn del_accepts_invalid_configurations<C: Chained>(directory: &Path, cases: &
     }
 }
 
-/// Checks that a plugin's list of keys has all keys of the cases, and only keys that the plugin reads. It reads a key
-/// if `parse` rejects `[7]` as its value, because no key has this type.
-fn check_keys(directory: &Path, keys: &[&str], parse: &dyn Fn(&Request) -> Result<(), cni_protocol::Error>) {
-    let mut unread = keys.to_vec();
+/// Checks that a plugin declares all keys of the cases, and only keys and words that it reads. It reads a key if
+/// `parse` rejects `[7]` as its value, because no key has this type.
+fn check_keys(directory: &Path, plugin: &str, parse: &dyn Fn(&Request) -> Result<(), cni_protocol::Error>) {
+    let keys: Vec<String> = keys::read_by(plugin).into_iter().map(Declaration::path).collect();
+    let mut unread = keys.clone();
+    let mut refused_words = Vec::new();
+    for key in keys::declared_by(plugin) {
+        refused_words.extend(key.words.iter().map(|word| (key.name, *word)));
+    }
+
     for case in fs::read_dir(directory).unwrap() {
         let request = request(&case.unwrap().path(), Command::Add);
         for (written, _) in request.conf().entries().unwrap() {
-            let listed = keys.iter().chain(COMMON_KEYS).any(|key| same_key(written, key));
-            assert!(listed || written.starts_with("cnm.dev/"), "the list of keys lacks {written:?}");
+            let listed =
+                keys.iter().map(String::as_str).chain(COMMON_KEYS.iter().copied()).any(|key| same_key(written, key));
+            assert!(listed || written.starts_with("cnm.dev/"), "the key {written:?} is not declared");
         }
         unread.retain(|key| {
             let mut conf = request.conf.clone();
@@ -97,8 +105,14 @@ fn check_keys(directory: &Path, keys: &[&str], parse: &dyn Fn(&Request) -> Resul
             }
             !parse(&Request { conf, ..request.clone() }).is_err_and(|error| error.msg.starts_with(key))
         });
+        refused_words.retain(|(key, word)| {
+            let mut conf = request.conf.clone();
+            conf.set(key, Json::from(*word));
+            parse(&Request { conf, ..request.clone() }).is_err()
+        });
     }
-    assert!(unread.is_empty(), "the list of keys has some that the plugin does not read: {unread:?}");
+    assert!(unread.is_empty(), "the plugin does not read these declared keys: {unread:?}");
+    assert!(refused_words.is_empty(), "the plugin refuses these declared words: {refused_words:?}");
 }
 
 /// Compares the result of `describe` for each case with the expected file, or writes the files.

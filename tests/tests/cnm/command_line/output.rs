@@ -89,6 +89,7 @@ fn shells_complete_the_names_of_networks_and_sandboxes() {
         ("network rm we", "web"),
         ("connect web o", "one"),
         ("network create --driver mac", "macvlan"),
+        ("network create -o hostAc", "hostAccess"),
         ("network prun", "prune"),
     ] {
         let index = (line.split(' ').count()).to_string();

@@ -7,7 +7,7 @@ use linux::named_netns;
 
 use cni_runtime::container;
 use cni_runtime::runtime::Runtime;
-use networks::new_network::Driver;
+use networks::new_network::{Driver, option_names};
 use networks::store;
 
 /// The names of all networks.
@@ -27,4 +27,9 @@ pub(super) fn sandboxes() -> Vec<CompletionCandidate> {
 /// The driver names that `cnm network create --driver` offers, like `bridge`.
 pub(super) fn drivers() -> Vec<CompletionCandidate> {
     Driver::ALL.into_iter().map(|driver| CompletionCandidate::new(driver.name())).collect()
+}
+
+/// The names of the driver options, for `cnm network create -o`.
+pub(super) fn options() -> Vec<CompletionCandidate> {
+    BTreeSet::from_iter(option_names()).into_iter().map(CompletionCandidate::new).collect()
 }

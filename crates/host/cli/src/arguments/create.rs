@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::net::IpAddr;
 
-use clap::Args;
+use clap::{Args, Command};
 use clap_complete::ArgValueCandidates;
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
@@ -16,63 +16,20 @@ use super::parsers::{
 };
 use networks::create::CreateOptions;
 use networks::new_network::{
-    Driver, Families, IpamDriver, NewNetwork, Route, collect_options, parse_driver, parse_ipam_driver,
+    Driver, Families, IpamDriver, NewNetwork, Route, collect_options, option_help, parse_driver, parse_ipam_driver,
 };
 
-pub(super) const CREATE_HELP: &str = "\
+/// The text before the list of driver options in the help.
+const INTRODUCTION: &str = "\
 Without --subnet, the network gets the next free subnet of the pools in /etc/cni/cnm.toml:
   default-address-pools = [{ base = \"10.80.0.0/14\", size = 24 }]
 
 The same file can set default options for new networks, separately for each driver:
   default-network-opts.bridge.mtu = \"1400\"
 
-Driver options (-o). Names on one line are synonyms from Docker, podman and the CNI plugins.
-  all drivers
-    mtu, com.docker.network.driver.mtu
-    metric                                     metric of the default route
-    no_default_route                           give containers no default route
-    com.docker.network.enable_ipv4             like --ipv4
-    com.docker.network.enable_ipv6             like --ipv6
-    com.docker.network.container_iface_prefix  prefix of interface names for `cnm connect`
-  bridge, overlay
-    com.docker.network.bridge.name, bridge
-    com.docker.network.bridge.enable_icc, icc
-    com.docker.network.bridge.enable_ip_masquerade, ipMasq
-    com.docker.network.bridge.gateway_mode_ipv4, gatewayModeIPv4
-    com.docker.network.bridge.gateway_mode_ipv6, gatewayModeIPv6
-    com.docker.network.bridge.trusted_host_interfaces
-    com.docker.network.bridge.host_binding_ipv4   default host address for published ports
-    com.docker.network.host_ipv4, outbound_addr4  source address of outbound traffic
-    com.docker.network.host_ipv6, outbound_addr6
-    isolate                 true (default): other networks can reach only the published ports
-    acceptPublishedPorts    whether cnm opens published ports in another firewall, such as ufw
-    ingressRate             limit for the traffic to a container, like 100M for 100 Mbit/s
-    egressRate              limit for the traffic from a container
-    ingressBurst            how many bits may be sent at once, above ingressRate
-    egressBurst             how many bits may be sent at once, above egressRate
-  bridge
-    vlan
-    vrf
-    mode                    unmanaged: use an existing bridge that is connected to a LAN
-  macvlan
-    parent, master
-    mode, macvlan_mode
-    hostAccess              let the host and the containers reach each other
-    hostAddress             the host's address for hostAccess
-    bclim                   multicast frames are queued if they have more receivers than this
-  ipvlan
-    parent, master
-    mode, ipvlan_mode
-    ipvlan_flag, flag
-  overlay
-    vni, com.docker.network.driver.overlay.vxlanid_list
-    port                    the UDP port of VXLAN (default: 4789)
-    underlay                the interface or address by which other hosts reach this one
-    controlPlane            overlay-agent (default) or evpn
-    hostPrefix              prefix length of each host's share of the network's subnet
-    encrypted               WireGuard encrypts the packets between the hosts
-    ingress                 routing mesh: each published port is open on every host
+Driver options (-o). Names on one line are synonyms from Docker, podman and the CNI plugins.";
 
+const EXAMPLES: &str = "\
 Examples:
   cnm network create shop
   cnm network create --subnet 10.7.0.0/24 --ipv6 --internal db
@@ -82,6 +39,11 @@ Examples:
   cnm network create -d ptp -o ipMasq=true direct
   cnm network create -d overlay cluster      # the same command on each host
   cnm network create -d overlay --subnet 10.128.0.0/14 -o hostPrefix=26 many";
+
+/// Adds the list of driver options and the examples to the help of `create`.
+pub(super) fn add_help(create: Command) -> Command {
+    create.after_help(format!("{INTRODUCTION}\n{}\n{EXAMPLES}", option_help()))
+}
 
 /// The arguments of `create`.
 #[derive(Debug, Clone, PartialEq, Args)]
@@ -119,6 +81,7 @@ pub(crate) struct CreateArguments {
     pub(crate) label: Vec<(String, String)>,
     /// Driver option from the list below. Can be repeated
     #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = parse_driver_option)]
+    #[arg(add = ArgValueCandidates::new(candidates::options))]
     pub(crate) options: Vec<(String, Option<String>)>,
     /// Additional route for the containers. To block traffic to SUBNET, write unreachable, blackhole or prohibit as
     /// GATEWAY. Can be repeated

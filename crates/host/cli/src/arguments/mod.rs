@@ -141,7 +141,6 @@ pub(crate) enum Command {
 #[derive(Debug, PartialEq, Subcommand)]
 pub(crate) enum NetworkCommand {
     /// Create a network, and print its ID
-    #[command(after_help = create::CREATE_HELP)]
     Create(CreateArguments),
     /// Remove networks
     #[command(alias = "remove")]
@@ -310,7 +309,10 @@ pub(crate) fn parse(
     read_variable: &dyn Fn(&str) -> Option<String>,
 ) -> Result<(Command, bool), clap::Error> {
     let line = Vec::from_iter(line);
-    let parsed = Arguments::try_parse_from(&line).map_err(explain_unsupported_option);
+    let parsed = Arguments::try_parse_from(&line).map_err(|error| match error.kind() {
+        ErrorKind::DisplayHelp => command_with_all_help().try_get_matches_from(&line).err().unwrap_or(error),
+        _ => explain_unsupported_option(error),
+    });
     let arguments = parsed.map_err(|error| redact_keys(error, &line))?;
     let command = if arguments.version { Some(Command::Version) } else { arguments.command };
     let mut command =
@@ -321,6 +323,12 @@ pub(crate) fn parse(
             .map_err(|error| Arguments::command().error(ErrorKind::ValueValidation, error))?;
     }
     Ok((command, arguments.json))
+}
+
+/// Returns the command with the generated help of `create`, which other calls of `cnm` should not spend time on.
+fn command_with_all_help() -> clap::Command {
+    let add_help = |parent: clap::Command| parent.mut_subcommand("create", create::add_help);
+    add_help(Arguments::command()).mut_subcommand("network", add_help)
 }
 
 /// Rewrites clap's `invalid value 'x' for '--link <LINK>'` for an unsupported option, to say that the option itself is
@@ -369,7 +377,7 @@ pub(crate) fn complete() {
 
 /// Returns the file name and the roff source of each command's manual page.
 pub(crate) fn manual_pages() -> Vec<(String, String)> {
-    let mut root = Arguments::command().disable_help_subcommand(true);
+    let mut root = command_with_all_help().disable_help_subcommand(true);
     root.build();
 
     let mut commands = vec![root];

@@ -171,12 +171,15 @@ fn the_manual_contains_all_commands() {
 }
 
 #[test]
-fn the_help_has_every_name_of_every_option() {
-    let help = error("create --help");
-    // A line begins with the names of one option.
-    let lines = help.lines().filter_map(|line| line.strip_prefix("    ")?.split("  ").next());
-    let listed: Vec<&str> = lines.flat_map(|names| names.split(", ")).collect();
-    for name in networks::new_network::option_names() {
-        assert!(listed.contains(&name), "{name}");
+fn the_help_of_create_lists_the_options_however_it_is_requested() {
+    for line in ["create --help", "network create -h", "help create", "network help create"] {
+        assert!(
+            error(line).contains(
+                "
+  com.docker.network.bridge.enable_icc, icc
+"
+            ),
+            "{line}"
+        );
     }
 }

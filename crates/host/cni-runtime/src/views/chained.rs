@@ -3,13 +3,15 @@
 use std::net::IpAddr;
 
 use cni_protocol::json::Node;
-use serde_json::json;
+use model::keys::types::Bits;
+use model::keys::{Key, bandwidth, portmap};
 
 use crate::configuration::NetworkConfig;
 use crate::plugin_kind::PluginKind;
 
 /// The keys of the plugin `bandwidth` for each direction: rate and burst.
-pub const BANDWIDTH_KEYS: [(&str, &str); 2] = [("ingressRate", "ingressBurst"), ("egressRate", "egressBurst")];
+pub const BANDWIDTH_KEYS: [(Key<Bits>, Key<Bits>); 2] =
+    [(bandwidth::INGRESS_RATE, bandwidth::INGRESS_BURST), (bandwidth::EGRESS_RATE, bandwidth::EGRESS_BURST)];
 
 /// The configuration of the plugin `portmap`.
 #[derive(Debug)]
@@ -40,35 +42,30 @@ impl NetworkConfig {
         let conf = Node::root(&plugin.conf);
         let mut limits = Vec::new();
         for (rate_key, burst_key) in BANDWIDTH_KEYS {
-            if let Some(rate) = read_bits(&conf, rate_key)
-                && let Some(burst) = read_bits(&conf, burst_key)
+            if let Ok(Some(rate)) = rate_key.get(&conf)
+                && let Ok(Some(burst)) = burst_key.get(&conf)
             {
-                limits.push(BandwidthLimit { rate, burst, burst_key });
+                limits.push(BandwidthLimit { rate, burst, burst_key: burst_key.name });
             }
         }
         limits
     }
 }
 
-/// Reads a rate or a burst. Returns `None` if `key` is missing, or its value is not an unsigned integer.
-fn read_bits(conf: &Node<'_>, key: &str) -> Option<u64> {
-    let node = conf.get(key).ok()??;
-    json!(node.value()).as_u64()
-}
-
 impl PortmapConf<'_> {
     /// The host address at which a port is published if its mapping has no `hostIP`.
     pub fn default_host_ip(&self) -> Option<IpAddr> {
-        self.0.ip("defaultHostIP").ok()?
+        portmap::DEFAULT_HOST_IP.get(&self.0).ok()?
     }
 
     /// Whether ports are published on all hosts of the overlay.
     pub fn has_ingress(&self) -> bool {
-        self.0.flag("ingress").unwrap_or_default()
+        portmap::INGRESS.read(&self.0).unwrap_or_default()
     }
 
     /// Whether `conditionsV4` or `conditionsV6` restricts which packets are forwarded to the published ports.
     pub fn has_conditions(&self) -> bool {
-        ["conditionsV4", "conditionsV6"].iter().any(|key| self.0.list(key).is_ok_and(|list| !list.is_empty()))
+        let keys = [portmap::CONDITIONS_V4, portmap::CONDITIONS_V6];
+        keys.iter().any(|key| key.read(&self.0).is_ok_and(|list| !list.is_empty()))
     }
 }

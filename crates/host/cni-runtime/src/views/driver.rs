@@ -6,12 +6,10 @@ use std::net::IpAddr;
 use cni_protocol::Error;
 use cni_protocol::json::Node;
 use model::Family;
+use model::keys::{bridge, vxlan_overlay};
 
 use crate::configuration::{NetworkConfig, Plugin};
 use crate::plugin_kind::PluginKind;
-
-/// The bridge that the plugin `bridge` uses if its configuration names none.
-const DEFAULT_BRIDGE: &str = "cni0";
 
 /// The configuration of a network's driver: the plugin that creates the container's interface, such as `bridge`.
 #[derive(Debug)]
@@ -45,9 +43,9 @@ impl NetworkConfig {
     pub fn bridge_name(&self) -> Option<String> {
         let conf = self.driver_conf();
         let default = match self.main_plugin().kind() {
-            PluginKind::Bridge => DEFAULT_BRIDGE.to_owned(),
+            PluginKind::Bridge => bridge::BRIDGE.default().to_owned(),
             // An overlay's default bridge is named after the VNI, for example `ov42`.
-            PluginKind::Overlay => format!("ov{}", conf.0.integer("vni").ok().flatten().unwrap_or_default()),
+            PluginKind::Overlay => format!("ov{}", vxlan_overlay::VNI.get(&conf.0).ok().flatten().unwrap_or_default()),
             _ => return None,
         };
         Some(conf.bridge().map_or(default, str::to_owned))
@@ -57,43 +55,44 @@ impl NetworkConfig {
 impl<'a> DriverConf<'a> {
     /// The value of the key `bridge`, if it is set. [`NetworkConfig::bridge_name`] falls back to the default name.
     pub fn bridge(&self) -> Option<&'a str> {
-        self.0.text("bridge").ok()?
+        bridge::BRIDGE.get(&self.0).ok()?
     }
 
     /// The MTU of the containers' interfaces. `None` if the plugin chooses the MTU.
     pub fn mtu(&self) -> Option<u32> {
-        self.0.number("mtu", 1..=u32::MAX).ok()?
+        bridge::MTU.get_in(&self.0, 1..=u32::MAX).ok()?
     }
 
     /// The bridge's VLAN that has the containers. `None` if the key `vlan` is missing or 0.
     pub fn vlan(&self) -> Option<u16> {
-        self.0.number("vlan", 1..=u16::MAX).ok()?
+        bridge::VLAN.get_in(&self.0, 1..=u16::MAX).ok()?
     }
 
     /// Whether the network uses an existing bridge that cnm does not manage. Fails if `unmanaged` is not a boolean.
     pub fn is_unmanaged(&self) -> Result<bool, Error> {
-        self.0.flag("unmanaged")
+        bridge::UNMANAGED.read(&self.0)
     }
 
     /// Whether the network is cut off from all other networks.
     pub fn is_internal(&self) -> bool {
-        self.0.flag("internal").unwrap_or_default()
+        bridge::INTERNAL.read(&self.0).unwrap_or_default()
     }
 
     /// Whether the host acts as the containers' gateway, because `isGateway` or `isDefaultGateway` is true.
     pub fn is_gateway(&self) -> bool {
-        self.0.flag("isGateway").unwrap_or_default() || self.0.flag("isDefaultGateway").unwrap_or_default()
+        bridge::IS_GATEWAY.read(&self.0).unwrap_or_default()
+            || bridge::IS_DEFAULT_GATEWAY.read(&self.0).unwrap_or_default()
     }
 
     /// Whether outgoing packets are masqueraded. Fails if `ipMasq` is not a boolean.
     pub fn masquerades(&self) -> Result<bool, Error> {
-        self.0.flag("ipMasq")
+        bridge::IP_MASQ.read(&self.0)
     }
 
     /// The gateway mode of an address family, or `None` if the configuration sets none.
     pub fn gateway_mode(&self, family: Family) -> Option<GatewayMode> {
-        let key = if family.is_v6() { "gatewayModeIPv6" } else { "gatewayModeIPv4" };
-        Some(match self.0.text(key).ok()?? {
+        let key = if family.is_v6() { bridge::GATEWAY_MODE_IPV6 } else { bridge::GATEWAY_MODE_IPV4 };
+        Some(match key.get(&self.0).ok()?? {
             "nat" => GatewayMode::Nat,
             "nat-unprotected" => GatewayMode::NatUnprotected,
             _ => GatewayMode::WithoutNat,
@@ -102,8 +101,8 @@ impl<'a> DriverConf<'a> {
 
     /// The source address that outgoing packets of an address family get.
     pub fn outbound_address(&self, family: Family) -> Option<IpAddr> {
-        let key = if family.is_v6() { "outboundAddressIPv6" } else { "outboundAddressIPv4" };
-        self.0.ip(key).ok()?
+        let key = if family.is_v6() { bridge::OUTBOUND_ADDRESS_IPV6 } else { bridge::OUTBOUND_ADDRESS_IPV4 };
+        key.get(&self.0).ok()?
     }
 
     /// The DNS servers in `dns`. Empty if one of them is invalid.

@@ -5,13 +5,10 @@ use std::net::IpAddr;
 use cni_protocol::Error;
 use cni_protocol::json::{Json, Node};
 use ipnet::IpNet;
+use model::keys::{dhcp, host_local, static_ipam};
 
 use crate::configuration::{NetworkConfig, Plugin};
 use crate::plugin_kind::PluginKind;
-
-/// The `host-local` key that stores `--aux-address`: the names and addresses of other machines in the subnet. No
-/// container gets these addresses.
-pub const AUX_ADDRESSES: &str = "auxiliaryAddresses";
 
 /// The object `ipam` in a plugin's configuration.
 #[derive(Debug)]
@@ -102,17 +99,17 @@ impl<'a> IpamConf<'a> {
 
     /// `dataDir`: the directory in which `host-local` saves its reservations. `None` if the key is not set.
     pub fn data_dir(&self) -> Option<&'a str> {
-        self.0.text("dataDir").ok()?
+        host_local::DATA_DIR.get(&self.0).ok()?
     }
 
     /// `daemonSocketPath`: the socket at which the plugin `dhcp` reaches its daemon. `None` if the key is not set.
     pub fn daemon_socket(&self) -> Option<&'a str> {
-        self.0.text("daemonSocketPath").ok()?
+        dhcp::DAEMON_SOCKET_PATH.get(&self.0).ok()?
     }
 
     /// Returns the names and addresses that `host-local` keeps free for other machines.
     pub fn auxiliary_addresses(&self) -> Vec<(&'a str, IpAddr)> {
-        let Ok(Some(addresses)) = self.0.object(AUX_ADDRESSES) else { return Vec::new() };
+        let Ok(Some(addresses)) = host_local::AUXILIARY_ADDRESSES.get(&self.0) else { return Vec::new() };
         let entries = addresses.entries().unwrap_or_default();
         entries.into_iter().filter_map(|(name, address)| Some((name, address.as_ip().ok()?))).collect()
     }
@@ -122,27 +119,27 @@ impl<'a> IpamConf<'a> {
         if self.kind() != Some(PluginKind::Static) {
             return Vec::new();
         }
-        self.0.list("addresses").unwrap_or_default().iter().filter_map(read_static_address).collect()
+        static_ipam::ADDRESSES.read(&self.0).unwrap_or_default().iter().filter_map(read_static_address).collect()
     }
 
     /// Returns a copy of this `ipam` object, in which `ranges` keeps only the entries for `subnet`.
     pub fn with_only_subnet(&self, subnet: IpNet) -> Result<Json, Error> {
         let mut sets = Vec::new();
-        for set in self.0.list("ranges")? {
+        for set in host_local::RANGES.read(&self.0)? {
             let ranges = set.as_list().unwrap_or_default();
-            if ranges.iter().any(|range| range.cidr("subnet").is_ok_and(|other| other == Some(subnet))) {
+            if ranges.iter().any(|range| host_local::SUBNET.get(range).is_ok_and(|other| other == Some(subnet))) {
                 sets.push(set.value().clone());
             }
         }
         let mut ipam = self.0.value().clone();
-        ipam.set("ranges", Json::Array(sets));
+        ipam.set(host_local::RANGES.name, Json::Array(sets));
         Ok(ipam)
     }
 
     /// Returns the range that is written directly in `ipam`, followed by the ranges in the list `ranges`.
     fn ranges(&self) -> Vec<AddressRange<'a>> {
         let mut ranges = Vec::from_iter(read_range(&self.0));
-        for set in self.0.list("ranges").unwrap_or_default() {
+        for set in host_local::RANGES.read(&self.0).unwrap_or_default() {
             ranges.extend(set.as_list().unwrap_or_default().iter().filter_map(read_range));
         }
         ranges
@@ -151,10 +148,10 @@ impl<'a> IpamConf<'a> {
 
 fn read_range<'a>(range: &Node<'a>) -> Option<AddressRange<'a>> {
     Some(AddressRange {
-        subnet: range.text("subnet").ok()??,
-        gateway: range.ip("gateway").unwrap_or_default(),
-        start: range.ip("rangeStart").unwrap_or_default(),
-        end: range.ip("rangeEnd").unwrap_or_default(),
+        subnet: range.text(host_local::SUBNET.name).ok()??,
+        gateway: host_local::GATEWAY.get(range).unwrap_or_default(),
+        start: host_local::RANGE_START.get(range).unwrap_or_default(),
+        end: host_local::RANGE_END.get(range).unwrap_or_default(),
     })
 }
 

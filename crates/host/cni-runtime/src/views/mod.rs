@@ -14,5 +14,5 @@ mod tests;
 
 pub use chained::{BANDWIDTH_KEYS, BandwidthLimit, PortmapConf};
 pub use driver::{DriverConf, GatewayMode};
-pub use ipam::{AUX_ADDRESSES, AddressRange, IpamConf, StaticAddress};
+pub use ipam::{AddressRange, IpamConf, StaticAddress};
 pub use overlay::{OverlayConf, OverlaySettings};

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cni_protocol::Error;
 use cni_protocol::json::Node;
 use ipnet::IpNet;
+use model::keys::{host_local, vxlan_overlay as keys};
 
 use crate::configuration::NetworkConfig;
 use crate::plugin_kind::PluginKind;
@@ -50,19 +51,21 @@ impl NetworkConfig {
 impl OverlayConf<'_> {
     /// Whether the overlay has a routing mesh (the key `ingress`): a container's published port is open on every host.
     pub fn has_ingress(&self) -> bool {
-        self.0.flag("ingress").unwrap_or_default()
+        keys::INGRESS.read(&self.0).unwrap_or_default()
     }
 
     /// Whether the containers are Kubernetes pods.
     pub fn is_pod_network(&self) -> bool {
-        self.0.flag("podNetwork").unwrap_or_default()
+        keys::POD_NETWORK.read(&self.0).unwrap_or_default()
     }
 
     /// Whether the overlay's hosts discover each other through the daemon `overlay-agent`. The alternatives are static
     /// lists (`peers`, `fdb`), multicast (`group`) and EVPN.
     pub fn uses_agent(&self) -> bool {
-        let names_hosts = ["peers", "group", "fdb"].iter().any(|key| matches!(self.0.get(key), Ok(Some(_))));
-        !names_hosts && self.0.text("controlPlane").is_ok_and(|name| name != Some("evpn"))
+        let names_hosts = [keys::PEERS.name, keys::GROUP.name, keys::FDB.name]
+            .iter()
+            .any(|key| matches!(self.0.get(key), Ok(Some(_))));
+        !names_hosts && keys::CONTROL_PLANE.get(&self.0).is_ok_and(|name| name != Some("evpn"))
     }
 
     /// Reads the settings on which all hosts must agree. Fails if one is invalid, or `vni` is missing.
@@ -71,27 +74,29 @@ impl OverlayConf<'_> {
         let mut subnets = BTreeSet::new();
         let mut host_prefixes = BTreeMap::new();
         if let Some(ipam) = conf.object("ipam")? {
-            let sets = ipam.list("ranges")?;
+            let sets = host_local::RANGES.read(&ipam)?;
             let ranges = sets.iter().flat_map(|set| set.as_list().unwrap_or_default());
             // A subnet can be configured in `ipam.ranges` or directly as `ipam.subnet`. So treat the `ipam` object as
             // one more range.
             for range in ranges.chain([ipam]) {
-                let Some(subnet) = range.cidr("subnet")? else { continue };
+                let Some(subnet) = host_local::SUBNET.get(&range)? else { continue };
                 subnets.insert(subnet.trunc());
-                if let Some(prefix) = range.number("hostPrefix", 1..=128_u8)? {
+                if let Some(prefix) = keys::HOST_PREFIX.get_in(&range, 1..=128_u8)? {
                     host_prefixes.insert(subnet.trunc(), prefix);
                 }
             }
         }
 
         Ok(OverlaySettings {
-            vni: conf.number("vni", 1..=MAX_VNI)?.ok_or_else(|| conf.missing("vni", "expected a number"))?,
-            port: conf.number("port", 1..=u16::MAX)?,
-            mtu: conf.number("mtu", 1..=u32::MAX)?,
+            vni: keys::VNI
+                .get_in(conf, 1..=MAX_VNI)?
+                .ok_or_else(|| conf.missing(keys::VNI.name, "expected a number"))?,
+            port: keys::PORT.get_in(conf, 1..=u16::MAX)?,
+            mtu: keys::MTU.get_in(conf, 1..=u32::MAX)?,
             subnets,
             host_prefixes,
-            encrypted: conf.flag("encrypted")?,
-            ingress: conf.flag("ingress")?,
+            encrypted: keys::ENCRYPTED.read(conf)?,
+            ingress: keys::INGRESS.read(conf)?,
         })
     }
 }

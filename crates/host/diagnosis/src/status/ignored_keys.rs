@@ -10,7 +10,7 @@ use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::container::describe;
 use cni_runtime::endpoint::Locator;
 use cni_runtime::metadata::Origin;
-use cni_runtime::own_keys::{self, Purpose};
+use cni_runtime::own_keys;
 use cni_runtime::plugin_chain::network_of;
 use cni_runtime::plugin_choice::has_foreign_link;
 use cni_runtime::runtime::Runtime;
@@ -38,7 +38,7 @@ pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, networ
         let advice = "replace the plugin binary with cnm's, or delete the binary and configure the runtime to use \
                       cnm's plugin directory";
         let problem = network_problem(&network.name, Error::config(msg).with_details(advice));
-        let is_unsafe = ignored.keys.iter().any(|key| key.purpose == Purpose::Safety);
+        let is_unsafe = ignored.keys.iter().any(|key| key.restricts_traffic);
         let severity = if is_unsafe { Severity::Error } else { Severity::Warning };
         findings.add(Problem { severity, ..problem });
     }
@@ -46,7 +46,7 @@ pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, networ
 
 /// Reports the containers in `running` that should be isolated, but are not.
 ///
-/// This happens if a network's configuration has a cnm-specific key that restricts traffic (`Purpose::Safety`), like
+/// This happens if a network's configuration has a cnm-specific key that restricts traffic, like
 /// `internal` or `icc`, but another project's plugin has connected the container and ignored the key.
 pub(super) fn examine_containers(findings: &mut Findings, runtime: &Runtime, running: &[SavedResult]) {
     let locator = Locator::default();
@@ -55,7 +55,7 @@ pub(super) fn examine_containers(findings: &mut Findings, runtime: &Runtime, run
         let Ok(network) = network_of(runtime, saved) else { continue };
         let driver = network.main_plugin();
         let mut keys = own_keys::used_by_plugin(&driver.name, &Node::root(&driver.conf));
-        keys.retain(|key| key.purpose == Purpose::Safety);
+        keys.retain(|key| key.restricts_traffic);
         if !keys.is_empty() && has_foreign_link(&locator, saved) {
             exposed.push((saved, keys));
         }

@@ -31,7 +31,7 @@ use crate::properties::is_internal;
 use crate::store;
 
 /// The two names of the driver option that sets the MTU.
-pub const MTU_OPTION_NAMES: [&str; 2] = ["mtu", "com.docker.network.driver.mtu"];
+pub const MTU_OPTION_NAMES: &[&str] = model::keys::bridge::MTU.declaration.option_names;
 
 /// The response of `overlay-agent` to a request about one overlay: `Request::Find`, `Request::Define` or
 /// `Request::Forget`.

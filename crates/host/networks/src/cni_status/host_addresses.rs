@@ -7,6 +7,8 @@ use std::net::IpAddr;
 
 use cni_protocol::{Code, Error};
 use linux::Linux;
+use model::keys::bridge::{OUTBOUND_ADDRESS_IPV4, OUTBOUND_ADDRESS_IPV6};
+use model::keys::portmap::DEFAULT_HOST_IP;
 use model::{Family, Kernel, Netns};
 
 use crate::new_network::error::NetworkError;
@@ -24,12 +26,12 @@ pub(crate) fn check_host_addresses(network: &NetworkConfig) -> Result<(), Networ
         return Ok(());
     }
 
-    for (key, family) in [("outboundAddressIPv4", Family::V4), ("outboundAddressIPv6", Family::V6)] {
+    for (key, family) in [(OUTBOUND_ADDRESS_IPV4.name, Family::V4), (OUTBOUND_ADDRESS_IPV6.name, Family::V6)] {
         let address = network.driver_conf().outbound_address(family);
         check_address(network, key, address, "containers get no answers from other machines")?;
     }
     for portmap in network.portmaps() {
-        check_address(network, "defaultHostIP", portmap.default_host_ip(), "published ports do not answer")?;
+        check_address(network, DEFAULT_HOST_IP.name, portmap.default_host_ip(), "published ports do not answer")?;
     }
     Ok(())
 }

@@ -1,6 +1,8 @@
 //! Finds the keys that should protect a network, but are empty, repeated or in the wrong place. The plugins cannot
 //! report these mistakes: each sees only its own keys, after the runtime has dropped repeated ones.
 
+use std::collections::BTreeMap;
+
 use cni_protocol::Error;
 use cni_protocol::json::Json;
 use cni_runtime::configuration::{NetworkConfig, Plugin};
@@ -8,34 +10,23 @@ use cni_runtime::plugin_kind::PluginKind;
 use cni_runtime::published_ports::accept_published_ports_of;
 use cni_runtime::runtime::Runtime;
 use model::ACCEPT_PUBLISHED_PORTS;
+use model::keys::{self, bandwidth};
 
 use crate::new_network::safety_options::{find_conflicting_names, opening_key};
 
-const BRIDGES: &[&str] = &["bridge", "vxlan-overlay"];
-
-/// The keys that decide who can reach a network's containers or read their packets, each with the plugins that read it.
-const SAFETY_KEYS: &[(&str, &[&str])] = &[
-    (ACCEPT_PUBLISHED_PORTS, &["firewall"]),
-    ("ingressPolicy", &["firewall"]),
-    ("firewalldZone", &["firewall"]),
-    ("defaultHostIP", &["portmap"]),
-    ("conditionsV4", &["portmap"]),
-    ("conditionsV6", &["portmap"]),
-    ("ingress", &["vxlan-overlay", "portmap"]),
-    ("encrypted", &["vxlan-overlay"]),
-    ("underlay", &["vxlan-overlay"]),
-    ("internal", &["bridge", "vxlan-overlay", "macvlan", "dnsname"]),
-    ("hostAccess", &["macvlan"]),
-    ("icc", BRIDGES),
-    ("gatewayModeIPv4", BRIDGES),
-    ("gatewayModeIPv6", BRIDGES),
-    ("portIsolation", BRIDGES),
-    ("macspoofchk", BRIDGES),
-    ("vrf", BRIDGES),
-];
-
 /// The objects in a network's or a plugin's configuration into which a key may slip.
 const NESTED_OBJECTS: [&str; 5] = ["args", "capabilities", "dns", "ipam", "runtimeConfig"];
+
+/// Returns the names of the keys that are declared to concern safety, each with the plugins that read it.
+fn safety_keys() -> BTreeMap<&'static str, Vec<&'static str>> {
+    let mut readers = BTreeMap::<_, Vec<_>>::new();
+    for (plugin, _) in keys::PLUGINS {
+        for key in keys::read_by(plugin).iter().filter(|key| key.safety.is_some()) {
+            readers.entry(key.name).or_default().push(*plugin);
+        }
+    }
+    readers
+}
 
 /// Reports each of [`find_mistakes`] as a warning.
 pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
@@ -56,7 +47,7 @@ pub fn find_mistakes(network: &NetworkConfig) -> Vec<Error> {
     let plugins: Vec<&Plugin> = network.plugins.iter().filter(is_known).collect();
 
     let mut mistakes = Vec::new();
-    for (key, readers) in SAFETY_KEYS {
+    for (key, readers) in &safety_keys() {
         if let Some(place) = find_wrong_place(&document, &plugins, key, readers) {
             let error = Error::config(format!("the key {key} has no effect {place}"));
             mistakes
@@ -139,7 +130,7 @@ fn check_bandwidth_entries(network: &NetworkConfig) -> Option<Error> {
     let entries = network.plugins.iter().filter(|plugin| plugin.kind() == PluginKind::Bandwidth).count();
     let mut limits = network.bandwidth_limits();
     limits.retain(|limit| limit.rate != 0);
-    if entries < 2 || !matches!(limits.as_slice(), [limit] if limit.burst_key == "ingressBurst") {
+    if entries < 2 || !matches!(limits.as_slice(), [limit] if limit.burst_key == bandwidth::INGRESS_BURST.name) {
         return None;
     }
     let error = Error::config("the plugin bandwidth is listed twice, so the ingressRate of its first entry is lost");
@@ -158,7 +149,8 @@ mod tests {
 
     #[test]
     fn every_safety_key_is_reported_if_it_is_misplaced_repeated_or_empty() {
-        for (key, readers) in SAFETY_KEYS {
+        assert_eq!(safety_keys()["internal"], ["bridge", "vxlan-overlay", "macvlan", "dnsname"]);
+        for (key, readers) in &safety_keys() {
             let plugin = |keys: &str| format!(r#"{{{keys} "type": "{}"}}"#, readers[0]);
             let set = format!(r#""{key}": false,"#);
             let upper = key.to_uppercase();
@@ -168,7 +160,7 @@ mod tests {
             for (keys, plugins, expected) in [
                 (format!(r#""{upper}": false,"#), plugin(""), "no effect beside"),
                 (format!(r#""args": {{"{key}": false}},"#), plugin(""), "no effect in \"args\""),
-                (String::new(), format!(r#"{{{set} "type": "tuning"}}"#), "no effect in the plugin tuning"),
+                (String::new(), format!(r#"{{{set} "type": "ptp"}}"#), "no effect in the plugin ptp"),
                 (String::new(), plugin(&format!(r#""ipam": {{"{key}": false}},"#)), "no effect in \"ipam\""),
                 (String::new(), plugin(&format!(r#"{set} "{upper}": true,"#)), "different values"),
                 (String::new(), format!("{}, {}", plugin(""), plugin(&set)), "different values"),

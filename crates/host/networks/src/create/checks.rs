@@ -6,6 +6,7 @@ use cni_runtime::runtime::{ContainerVariables, Runtime};
 use cni_runtime::views::BandwidthLimit;
 use ipnet::IpNet;
 use model::Family;
+use model::keys::bridge::BRIDGE;
 use serde_json::json;
 
 use crate::cni_status::{check_plugins, is_invalid_configuration, safety_keys};
@@ -74,7 +75,7 @@ pub fn check_unlisted_networks(
     let conf = new.driver_conf();
     if let Some(bridge) = conf.bridge()
         && !conf.is_unmanaged()?
-        && let Some(file) = unlisted.invalid_files.iter().find(|file| file.values("bridge").contains(&bridge))
+        && let Some(file) = unlisted.invalid_files.iter().find(|file| file.values(BRIDGE.name).contains(&bridge))
     {
         return Err(Error::config(format!("the invalid file {} has the bridge {bridge} already", file.path.display()))
             .with_details("correct or delete that file"));

@@ -9,6 +9,10 @@ use std::collections::BTreeMap;
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
 use model::Family;
+use model::keys::bridge::{
+    GATEWAY_MODE_IPV4, GATEWAY_MODE_IPV6, ICC, IP_MASQ, OUTBOUND_ADDRESS_IPV4, OUTBOUND_ADDRESS_IPV6,
+};
+use model::keys::vxlan_overlay::{ENCRYPTED, INGRESS};
 use serde_json::Value;
 
 use crate::cluster::definitions;
@@ -44,17 +48,17 @@ type Condition = fn(&Choices, &OptionValues) -> bool;
 /// For example, `com.docker.network.host_ipv4` sets the source address for masquerading. So a network gets this default
 /// only if it masquerades.
 ///
-/// If an option has several names, this table must use the name that comes first in `options::OPTIONS`.
+/// The table has each option's canonical name, which is the name of the key that it sets.
 const CONDITIONS: [(&str, Condition); 7] = [
-    ("com.docker.network.host_ipv4", |choices, options| choices.masquerades(options, "gatewayModeIPv4")),
-    ("com.docker.network.host_ipv6", |choices, options| choices.masquerades(options, "gatewayModeIPv6")),
+    (OUTBOUND_ADDRESS_IPV4.name, |choices, options| choices.masquerades(options, GATEWAY_MODE_IPV4.name)),
+    (OUTBOUND_ADDRESS_IPV6.name, |choices, options| choices.masquerades(options, GATEWAY_MODE_IPV6.name)),
     (ENABLE_IPV4, |choices, _| choices.is_undecided(Family::V4)),
     (ENABLE_IPV6, |choices, _| choices.is_undecided(Family::V6)),
     ("no_default_route", |choices, _| !choices.dhcp),
     ("metric", |choices, _| choices.has_default_route()),
     // Do not add `ingress` (the routing mesh) to a network with `--internal` or `icc=false`, because cnm would refuse
     // to create that network.
-    ("ingress", |choices, options| !choices.internal && choices.driver_key(options, "icc") != false),
+    (INGRESS.name, |choices, options| !choices.internal && choices.driver_key(options, ICC.name) != false),
 ];
 
 impl Choices {
@@ -72,7 +76,7 @@ impl Choices {
     fn masquerades(&self, options: &OptionValues, mode_key: &str) -> bool {
         !self.internal
             && !self.dhcp
-            && self.driver_key(options, "ipMasq") != false
+            && self.driver_key(options, IP_MASQ.name) != false
             && self.driver_key(options, mode_key) != "routed"
     }
 
@@ -117,7 +121,8 @@ impl Defaults {
         // evaluated on the defaults and the user's options together.
         let combined: OptionValues = defaults.clone().into_iter().chain(options.clone()).collect();
         defaults.retain(|name, _| {
-            let condition = CONDITIONS.iter().find(|(first, _)| names_of(name).is_some_and(|names| names[0] == *first));
+            let canonical_name = options::canonical_name_of(choices.driver, name);
+            let condition = CONDITIONS.iter().find(|(other, _)| canonical_name == Some(other));
             condition.is_none_or(|(_, applies)| applies(choices, &combined))
         });
         options.extend(defaults.clone());
@@ -140,7 +145,7 @@ impl Defaults {
         let exists_on_host = store::read_networks(runtime)?.networks.iter().any(|network| network.name == name);
         if exists_on_host || definitions::find(name).is_some() {
             defaults.retain(|option, value| {
-                let applies = option == "encrypted" || may_differ_between_hosts(option);
+                let applies = option == ENCRYPTED.name || may_differ_between_hosts(option);
                 if !applies {
                     runtime.note(format!("{name} exists already; ignoring the default {option}={value} in {FILE}"));
                 }

@@ -5,8 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use model::keys::{DefaultValue, Scope};
+
 use super::driver::Driver;
-use super::options::{DefaultValue, OPTIONS, Scope, find_option, parse_bits, parse_flag};
+use super::options::{OPTIONS, find_option, parse_bits, parse_flag};
 
 /// Whether each host of an overlay may choose its own value for the driver option `option`. True for an unknown option.
 pub(crate) fn may_differ_between_hosts(option: &str) -> bool {
@@ -21,11 +23,11 @@ pub(crate) fn may_differ_between_hosts(option: &str) -> bool {
 /// of `OverlayDefinition`.
 pub fn cluster_options(options: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let mut normalized = BTreeMap::new();
-    for option in OPTIONS {
-        let Scope::Cluster(name, default) = option.scope else { continue };
+    for option in OPTIONS.iter() {
+        let Scope::Cluster(default) = option.scope else { continue };
         let Some(value) = option.names.iter().find_map(|name| options.get(*name)) else { continue };
         if let Some(value) = normalize_unless_default(value, default) {
-            normalized.insert(name.to_owned(), value);
+            normalized.insert(option.canonical_name().to_owned(), value);
         }
     }
     normalized
@@ -40,8 +42,11 @@ fn normalize_unless_default(value: &str, default: DefaultValue) -> Option<String
             // Keep the flag only if it differs from its default.
             (value != (default == DefaultValue::On)).then(|| value.to_string())
         }
-        DefaultValue::ZeroBits => parse_bits(value).ok().filter(|bits| *bits != 0).map(|bits| bits.to_string()),
+        DefaultValue::Integer(default) => {
+            parse_bits(value).ok().filter(|bits| *bits != u64::from(default)).map(|bits| bits.to_string())
+        }
         DefaultValue::Word(default) => (value != default).then(|| value.to_owned()),
+        DefaultValue::Described(_) => Some(value.to_owned()),
     }
 }
 

@@ -6,6 +6,7 @@
 use cni_protocol::{Error, Version};
 use cni_runtime::id::network_id;
 use model::Family;
+use model::keys::{self, bridge, macvlan, vxlan_overlay};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
@@ -91,9 +92,9 @@ impl NewNetwork {
         let mut plugins = Vec::new();
         if self.driver.is_routed_by_host() {
             let mut portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
-            if options.keys.get("ingress") == Some(&json!(true)) {
+            if options.keys.get(vxlan_overlay::INGRESS.name) == Some(&json!(true)) {
                 self.check_ingress(options)?;
-                portmap["ingress"] = json!(true);
+                portmap[keys::portmap::INGRESS.name] = json!(true);
             }
             plugins.push(portmap);
             plugins.push(json!({"type": "firewall"}));
@@ -108,7 +109,7 @@ impl NewNetwork {
             // Without this key, `dnsname` may take the missing route as a sign of an internal network, and then forward
             // no queries to upstream servers.
             if self.internal || self.dhcp || !options.default_route {
-                dnsname["internal"] = json!(self.internal);
+                dnsname[keys::dnsname::INTERNAL.name] = json!(self.internal);
             }
             plugins.push(dnsname);
         }
@@ -120,20 +121,20 @@ impl NewNetwork {
     fn check_ingress(&self, options: &ParsedOptions) -> Result<(), NetworkError> {
         let (setting, reason) = if self.internal {
             ("--internal", "other machines cannot reach an internal network")
-        } else if options.keys.get("icc") == Some(&json!(false)) {
+        } else if options.keys.get(bridge::ICC.name) == Some(&json!(false)) {
             ("icc=false", "icc=false would block the connections that `ingress` forwards between hosts")
         } else {
             return Ok(());
         };
         let error =
             Error::config(format!("option ingress cannot be used together with {setting}")).with_details(reason);
-        Err(NetworkError::of_options(&["ingress", "icc"], error))
+        Err(NetworkError::of_options(&[vxlan_overlay::INGRESS.name, bridge::ICC.name], error))
     }
 
     /// Checks that only an internal network has the gateway mode `isolated`. The plugin checks this, too, but its error
     /// suggests a JSON key instead of the flag `--internal`.
     fn check_gateway_modes(&self, options: &ParsedOptions) -> Result<(), NetworkError> {
-        for key in ["gatewayModeIPv4", "gatewayModeIPv6"] {
+        for key in [bridge::GATEWAY_MODE_IPV4.name, bridge::GATEWAY_MODE_IPV6.name] {
             if !self.internal && options.keys.get(key) == Some(&json!("isolated")) {
                 let error = Error::config(format!("{key}: the gateway mode `isolated` needs an internal network"));
                 // In the message, replace the plugin's JSON key with the `-o` option that the user has typed.
@@ -168,22 +169,24 @@ impl NewNetwork {
         let mut set = |key: &str, value: Value| drop(plugin.insert(key.to_owned(), value));
         set("type", json!(self.driver.plugin()));
         match self.driver {
-            Driver::Bridge => set("bridge", json!(bridge_name(&self.name, options))),
-            Driver::Overlay => set("vni", json!(derived_vni(&self.name))),
-            Driver::UnmanagedBridge => set("unmanaged", json!(true)),
+            Driver::Bridge => set(bridge::BRIDGE.name, json!(bridge_name(&self.name, options))),
+            Driver::Overlay => set(vxlan_overlay::VNI.name, json!(derived_vni(&self.name))),
+            Driver::UnmanagedBridge => set(bridge::UNMANAGED.name, json!(true)),
             Driver::Macvlan | Driver::Ipvlan | Driver::Plugin(_) => {}
         }
 
         if self.driver.has_bridge() {
-            set("hairpinMode", json!(true));
-            set("isGateway", json!(!self.subnets.is_empty() || ipam.is_some()));
-            set("ipMasq", json!(!self.internal && !self.dhcp));
+            set(bridge::HAIRPIN_MODE.name, json!(true));
+            set(bridge::IS_GATEWAY.name, json!(!self.subnets.is_empty() || ipam.is_some()));
+            set(bridge::IP_MASQ.name, json!(!self.internal && !self.dhcp));
             // Isolate the network as Docker does: the gateway mode `nat` lets connections from outside of the network
             // reach only published ports. The user can turn this off with `-o isolate=false`.
             //
             // The `firewall` plugin's `ingressPolicy` is not used for this, because it would also keep other networks
             // from reaching the published ports.
-            for (key, family) in [("gatewayModeIPv4", Family::V4), ("gatewayModeIPv6", Family::V6)] {
+            for (key, family) in
+                [(bridge::GATEWAY_MODE_IPV4.name, Family::V4), (bridge::GATEWAY_MODE_IPV6.name, Family::V6)]
+            {
                 if options.isolated && !self.internal && (self.has_family(family) || ipam.is_some()) {
                     set(key, json!("nat"));
                 }
@@ -194,8 +197,8 @@ impl NewNetwork {
         // interface (the key `master`), which connects the containers to a LAN. For such a network, `--internal` only
         // omits the default route, as in podman.
         let can_be_internal = matches!(self.driver, Driver::Bridge | Driver::Overlay | Driver::Macvlan);
-        if self.internal && can_be_internal && !options.keys.contains_key("master") {
-            set("internal", json!(true));
+        if self.internal && can_be_internal && !options.keys.contains_key(macvlan::MASTER.name) {
+            set(bridge::INTERNAL.name, json!(true));
         }
         // An ipvlan interface always has its parent's MAC address.
         let can_set_mac = self.driver != Driver::Ipvlan;
@@ -212,17 +215,17 @@ impl NewNetwork {
                 ipam::add_default_routes(self.driver, &mut ipam, options.metric)?;
                 if self.driver.has_bridge() {
                     // Let the driver's plugin add the default route, because the IPAM plugin may return no routes.
-                    set("isDefaultGateway", json!(true));
+                    set(bridge::IS_DEFAULT_GATEWAY.name, json!(true));
                 }
             }
             set("ipam", ipam);
         }
 
         plugin.extend(options.keys.clone());
-        if self.driver == Driver::UnmanagedBridge && !plugin.contains_key("bridge") {
+        if self.driver == Driver::UnmanagedBridge && !plugin.contains_key(bridge::BRIDGE.name) {
             let error = Error::config("option mode=unmanaged: the network needs the name of a bridge that exists");
             return Err(NetworkError::of_options(
-                &["mode"],
+                &[options::MODE],
                 error.with_details("specify the bridge with --interface-name"),
             ));
         }
@@ -240,7 +243,7 @@ pub(crate) fn dns_plugin() -> Value {
 /// With a VLAN, the id is cut to 7 digits, so that the gateway's interface name, like `br-4b5e57f.4094`, fits the
 /// kernel's limit of 15 characters.
 fn bridge_name(network: &str, options: &ParsedOptions) -> String {
-    let digits = if options.keys.contains_key("vlan") { 7 } else { 12 };
+    let digits = if options.keys.contains_key(bridge::VLAN.name) { 7 } else { 12 };
     format!("br-{}", &network_id(network)[..digits])
 }
 

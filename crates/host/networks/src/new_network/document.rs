@@ -7,11 +7,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use cni_protocol::Error;
 use cni_protocol::json::{Json, same_key};
-use cni_protocol::{Error, STABLE_ADDRESSES};
 use cni_runtime::configuration::NetworkConfig;
 use cni_runtime::metadata::{CNM, CREATED_BY, DOCKER_ID, PODMAN_ID};
 use cni_runtime::plugin_kind::PluginKind;
+use model::keys::{host_local, portmap, tuning};
 use serde_json::{Map, Value, json};
 
 use super::safety_options::opening_key;
@@ -106,7 +107,7 @@ impl Conflist {
         keys.remove("capabilities");
         keys.remove("dns");
         if let Some(ipam) = keys.remove("ipam") {
-            keys.insert("ranges".to_owned(), ipam["ranges"].clone());
+            keys.insert(host_local::RANGES.name.to_owned(), ipam[host_local::RANGES.name].clone());
         }
         keys
     }
@@ -138,7 +139,7 @@ impl Conflist {
     fn enable_stable_addresses(&mut self) {
         let ipam = &self.main_plugin()["ipam"];
         if kind_of(ipam) == PluginKind::HostLocal && ipam["args"].is_null() {
-            self.main_plugin_mut()["ipam"]["args"] = json!({STABLE_ADDRESSES: true});
+            self.main_plugin_mut()["ipam"]["args"] = json!({host_local::STABLE_ADDRESSES.name: true});
         }
     }
 
@@ -170,7 +171,7 @@ impl Conflist {
     /// container's DNS names even if `portmap` fails.
     pub(crate) fn publish_only_ingress_ports(&mut self) {
         if let Some(plugins) = self.json["plugins"].as_array_mut() {
-            plugins.retain(|plugin| kind_of(plugin) != PluginKind::Portmap || plugin["ingress"] == true);
+            plugins.retain(|plugin| kind_of(plugin) != PluginKind::Portmap || plugin[portmap::INGRESS.name] == true);
             plugins.sort_by_key(|plugin| kind_of(plugin) == PluginKind::Portmap);
         }
     }
@@ -185,7 +186,7 @@ impl Conflist {
     /// Sets the directory in which `host-local` saves its reservations. Does nothing for other IPAM plugins.
     pub(crate) fn set_reservation_directory(&mut self, directory: &Path) {
         if kind_of(&self.main_plugin()["ipam"]) == PluginKind::HostLocal {
-            self.main_plugin_mut()["ipam"]["dataDir"] = json!(directory);
+            self.main_plugin_mut()["ipam"][host_local::DATA_DIR.name] = json!(directory);
         }
     }
 
@@ -213,7 +214,7 @@ impl Conflist {
         }
         for tuning in self.plugins_mut(PluginKind::Tuning) {
             for (name, value) in sysctls {
-                tuning["sysctl"][name] = value.clone();
+                tuning[tuning::SYSCTL.name][name] = value.clone();
             }
         }
         self.json["args"][ENDPOINT_SYSCTLS] = json!(sysctls);

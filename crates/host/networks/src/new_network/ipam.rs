@@ -9,9 +9,11 @@ use std::net::IpAddr;
 use cni_protocol::Error;
 use cni_protocol::json::{Json, Node};
 use cni_runtime::metadata::IPAM_OPTIONS;
-use cni_runtime::views::{AUX_ADDRESSES, IpamConf, StaticAddress};
+use cni_runtime::views::{IpamConf, StaticAddress};
 use ipnet::IpNet;
 use model::interface::first_address;
+use model::keys::vxlan_overlay::HOST_PREFIX;
+use model::keys::{dhcp, host_local};
 use model::{Family, default_host_prefix};
 use serde_json::{Value, json};
 
@@ -39,7 +41,7 @@ impl NewNetwork {
         // into one /26 per host, but cannot split an IPv6 /64. `range_json` omits the option where it does not fit.
         // Fail only if it fits no subnet.
         if let Some(prefix) = options.host_prefix
-            && ranges.iter().all(|set| set[0]["hostPrefix"].is_null())
+            && ranges.iter().all(|set| set[0][HOST_PREFIX.name].is_null())
         {
             let subnets: Vec<String> = self.subnets.iter().map(|new| new.subnet.to_string()).collect();
             let msg = format!(
@@ -47,7 +49,7 @@ impl NewNetwork {
                 subnets.join(", ")
             );
             let advice = "choose a longer prefix than the subnet's prefix, and leave out --ip-range";
-            return Err(NetworkError::of_options(&["hostPrefix"], Error::config(msg).with_details(advice)));
+            return Err(NetworkError::of_options(&[HOST_PREFIX.name], Error::config(msg).with_details(advice)));
         }
 
         let mut ipam = json!({"type": "host-local", "ranges": ranges});
@@ -63,7 +65,7 @@ impl NewNetwork {
                 }
                 routes.push(route);
             }
-            ipam["routes"] = Value::Array(routes);
+            ipam[host_local::ROUTES.name] = Value::Array(routes);
         }
         Ok(ipam)
     }
@@ -96,10 +98,10 @@ impl NewNetwork {
         if self.driver != Driver::Overlay
             && let Some(gateway) = gateway
         {
-            conf["gateway"] = json!(gateway);
+            conf[host_local::GATEWAY.name] = json!(gateway);
         }
         if let Some(prefix) = new.host_prefix(host_prefix) {
-            conf["hostPrefix"] = json!(prefix);
+            conf[HOST_PREFIX.name] = json!(prefix);
         }
 
         if let Some((first, last)) = range {
@@ -114,10 +116,10 @@ impl NewNetwork {
             // Omit a bound that is the subnet's network or broadcast address. host-local skips these two addresses by
             // default, but would assign them if the range named them.
             if *first != subnet.network() {
-                conf["rangeStart"] = json!(first);
+                conf[host_local::RANGE_START.name] = json!(first);
             }
             if *last != subnet.broadcast() {
-                conf["rangeEnd"] = json!(last);
+                conf[host_local::RANGE_END.name] = json!(last);
             }
         }
         Ok(conf)
@@ -137,7 +139,7 @@ pub(crate) fn dhcp_config(options: &ParsedOptions) -> Result<Value, NetworkError
     let dhcp_options = [host_name_from("K8S_POD_NAME"), host_name_from("NERDCTL_CNI_DHCP_HOSTNAME")];
     let mut ipam = json!({"type": "dhcp", "provide": dhcp_options});
     if let Some(metric) = options.metric {
-        ipam["priority"] = json!(metric);
+        ipam[dhcp::PRIORITY.name] = json!(metric);
     }
     Ok(ipam)
 }
@@ -155,13 +157,14 @@ fn static_addresses(ipam: &Value) -> Vec<StaticAddress> {
 pub(crate) fn complete_default_routes(driver: Driver, ipam: &mut Value) -> Vec<&mut Value> {
     for StaticAddress { address, gateway } in static_addresses(ipam) {
         let destination = DEFAULT_ROUTES[Family::of(address.addr()) as usize];
-        let is_listed = ipam["routes"].as_array().into_iter().flatten().any(|route| route["dst"] == destination);
+        let is_listed =
+            ipam[host_local::ROUTES.name].as_array().into_iter().flatten().any(|route| route["dst"] == destination);
         // If the host routes the containers' packets, it is their gateway even without a configured `gateway`.
         if !is_listed && (gateway.is_some() || driver.is_routed_by_host()) {
-            push(&mut ipam["routes"], json!({"dst": destination}));
+            push(&mut ipam[host_local::ROUTES.name], json!({"dst": destination}));
         }
     }
-    let routes = ipam.get_mut("routes").and_then(Value::as_array_mut).into_iter().flatten();
+    let routes = ipam.get_mut(host_local::ROUTES.name).and_then(Value::as_array_mut).into_iter().flatten();
     routes.filter(|route| DEFAULT_ROUTES.iter().any(|destination| route["dst"] == *destination)).collect()
 }
 
@@ -218,13 +221,13 @@ impl NewNetwork {
                 );
             }
 
-            if !ipam[AUX_ADDRESSES][name].is_null() {
+            if !ipam[host_local::AUXILIARY_ADDRESSES.name][name].is_null() {
                 return refuse(
                     &format!("has the name {name}, which another address already has"),
                     "give each address its own name",
                 );
             }
-            ipam[AUX_ADDRESSES][name] = json!(address);
+            ipam[host_local::AUXILIARY_ADDRESSES.name][name] = json!(address);
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use cni_runtime::plugin_kind::PluginKind;
 use linux::Linux;
+use model::keys::bridge::{BRIDGE, MTU};
 use model::{Kernel, LinkName, Netns};
 use serde_json::{Value, json};
 
@@ -24,7 +25,7 @@ pub(crate) const DEFAULT: u32 = 1500;
 impl Conflist {
     /// Chooses the MTU of a bridge network that has no key `mtu`.
     pub fn choose_missing_mtu(&mut self) {
-        if self.main_plugin()["mtu"].is_null() {
+        if self.main_plugin()[MTU.name].is_null() {
             choose_bridge_mtu(self.main_plugin_mut());
         }
     }
@@ -32,7 +33,7 @@ impl Conflist {
     /// Chooses the MTU of a bridge network whose `mtu` is 0. cnm's driver for podman saves 0 when it creates a network,
     /// to postpone the choice until a container starts.
     pub(crate) fn choose_postponed_mtu(&mut self) {
-        if self.main_plugin()["mtu"] == 0 {
+        if self.main_plugin()[MTU.name] == 0 {
             choose_bridge_mtu(self.main_plugin_mut());
         }
     }
@@ -46,11 +47,11 @@ fn choose_bridge_mtu(plugin: &mut Value) {
     if kind_of(plugin) != PluginKind::Bridge {
         return;
     }
-    let bridge = plugin["bridge"].as_str().unwrap_or_default().to_owned();
+    let bridge = plugin[BRIDGE.name].as_str().unwrap_or_default().to_owned();
     let find = |mut host: Linux| mtu_of_ports(&mut host, bridge).or_else(|| mtu_of_uplink(&mut host));
     match Linux::open(None).ok().and_then(find).filter(|mtu| *mtu != DEFAULT) {
-        Some(mtu) => plugin["mtu"] = json!(mtu),
-        None => drop(plugin.as_object_mut().and_then(|keys| keys.remove("mtu"))),
+        Some(mtu) => plugin[MTU.name] = json!(mtu),
+        None => drop(plugin.as_object_mut().and_then(|keys| keys.remove(MTU.name))),
     }
 }
 

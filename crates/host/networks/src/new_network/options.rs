@@ -1,20 +1,19 @@
-//! Lists the options of network drivers (`-o KEY=VALUE`), and the keys that they set in the CNI plugins' configuration.
+//! Lists the options of network drivers (`-o KEY=VALUE`). An option that sets a plugin's key is declared with that key,
+//! in [`model::keys`]. This file has the other options.
 //!
 //! An option can have several names, because Docker, podman and the plugins name it differently. For example,
 //! `-o parent=eth0` and `-o master=eth0` both set the key `master` of the plugin `macvlan`.
-//!
-//! An overlay network spans several hosts, which must agree on some of its options. The hosts advertise these options
-//! to each other in an `OverlayDefinition`. An option's `Scope` says whether it is one of them.
 
 use std::collections::BTreeMap;
+use std::slice;
+use std::sync::LazyLock;
 
 use cni_protocol::Error;
+use model::keys::DefaultValue::{Off, On};
+use model::keys::Scope::{Cluster, Field, Host, Refused};
+use model::keys::{self, Declaration, Drivers, Scope};
 
-use self::DefaultValue::{Off, On, Word, ZeroBits};
-use self::Scope::{Cluster, Field, FieldWithHostDefault, Host};
-use self::Setting::{
-    Bits, Chained, Flag, HostPrefix, Isolate, List, Metric, NoDefaultRoute, Number, ReadByCnm, Text, Unsupported,
-};
+use self::Setting::{Chained, Isolate, Key, Metric, NoDefaultRoute, ReadByCnm, Unsupported};
 use super::description::Families;
 use super::driver::Driver;
 use crate::new_network::error::NetworkError;
@@ -23,99 +22,61 @@ use crate::new_network::error::NetworkError;
 const BRIDGES: &[Driver] = &[Driver::Bridge, Driver::Overlay];
 /// The drivers that connect each container with a veth pair.
 const WITH_VETH: &[Driver] = &[Driver::Bridge, Driver::UnmanagedBridge, Driver::Overlay];
+/// The drivers of `--driver bridge`.
+const ANY_BRIDGE: &[Driver] = &[Driver::Bridge, Driver::UnmanagedBridge];
 /// Stands for "every driver" in an option's list of drivers. The drivers cannot be enumerated, because any CNI plugin
 /// can be one.
-const ALL_DRIVERS: &[Driver] = &[];
+pub(super) const ALL_DRIVERS: &[Driver] = &[];
 
 /// What an option changes in the configuration.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Setting {
-    /// A key of the driver's plugin whose value is `true` or `false`.
-    Flag(&'static str),
-    /// A key of the driver's plugin whose value is a number.
-    Number(&'static str),
-    /// A key of the driver's plugin whose value is a string.
-    Text(&'static str),
-    /// A key of the driver's plugin whose value is a list. The user separates the items with colons: `eth0:eth1`.
-    List(&'static str),
-    /// A key whose value is a number of bits. The user may write the number with the suffix `k`, `M` or `G`, like
-    /// `100M`.
-    Bits(&'static str),
-    /// A key of a chained plugin. For example, `Chained("portmap", &Text("defaultHostIP"))` sets the string
-    /// `defaultHostIP` in the configuration of `portmap`.
-    Chained(&'static str, &'static Setting),
+    /// A key of the driver's plugin.
+    Key(&'static Declaration),
+    /// A key of the chained plugin with this name.
+    Chained(&'static str, &'static Declaration),
     /// An option that is not passed to a plugin. [`families`], [`Driver::with_mode`] or `cnm connect` reads it.
     ReadByCnm,
     /// The option `isolate`. If it is true, containers of other networks can reach this network's containers only
     /// through published ports.
     Isolate,
-    /// The prefix length of the address range (host subnet) that each host gets in an overlay.
-    HostPrefix,
     /// The option `no_default_route`: if it is true, the containers get no default route through this network.
     NoDefaultRoute,
     /// The metric of the default route.
     Metric,
-    /// An option of Docker or podman that is not supported, and what to do instead.
-    Unsupported(&'static str),
+    /// An option of Docker or podman that is not supported. Its help says what to do instead.
+    Unsupported,
 }
 
 impl Setting {
     /// Returns the plugin's configuration key that receives the option's value, if there is such a key.
     pub(super) const fn key(self) -> Option<&'static str> {
         match self {
-            Flag(key) | Number(key) | Text(key) | List(key) | Bits(key) => Some(key),
-            Chained(_, setting) => setting.key(),
+            Key(key) | Chained(_, key) => Some(key.name),
             _ => None,
         }
     }
 }
 
-/// Whether the hosts of an overlay must agree on an option.
-#[derive(Clone, Copy)]
-pub(super) enum Scope {
-    /// All hosts of an overlay must use the same value, and advertise it in the map `OverlayDefinition::options`.
-    ///
-    /// The first field is the option's key in that map. The second is its default value, which is not advertised.
-    Cluster(&'static str, DefaultValue),
-    /// All hosts of an overlay must use the same value. The option has its own field in `OverlayDefinition`, as `vni`
-    /// does.
-    Field,
-    /// The hosts of an overlay share a value, but each host may override it. Only `mtu` has this scope.
-    ///
-    /// The shared value has its own field in `OverlayDefinition`. A host that joins the overlay inherits this value,
-    /// unless its `/etc/cni/cnm.toml` has a default for the option.
-    FieldWithHostDefault,
-    /// Each host of an overlay may use its own value, because the option depends on the host's setup. An example is the
-    /// option `underlay`. Options that overlays do not support have this scope, too.
-    Host,
-    /// cnm refuses the option for every network, so hosts never compare it.
-    Unsupported,
-}
-
-/// The type and the default value of an option that must be the same on all hosts of an overlay.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum DefaultValue {
-    /// A boolean option that defaults to `true`.
-    On,
-    /// A boolean option that defaults to `false`.
-    Off,
-    /// A rate or burst that defaults to 0, which means unlimited.
-    ZeroBits,
-    /// A string option that defaults to this value.
-    Word(&'static str),
-}
-
 /// Describes one `-o` option: which drivers support it, its names, and what it changes.
+#[derive(Clone, Copy)]
 pub(super) struct OptionSpec {
     /// The drivers that support the option, or [`ALL_DRIVERS`].
-    drivers: &'static [Driver],
+    pub(super) drivers: &'static [Driver],
     /// All names of the option. The first one is shown in errors.
     pub(super) names: &'static [&'static str],
     pub(super) setting: Setting,
     pub(super) scope: Scope,
+    /// What the option does, in Markdown.
+    pub(super) help: &'static str,
 }
 
 impl OptionSpec {
+    /// Returns the name of the option's key, or else the option's first name. Hosts advertise the option by this name.
+    pub(super) fn canonical_name(&self) -> &'static str {
+        self.setting.key().unwrap_or(self.names[0])
+    }
+
     /// Whether `driver` supports the option.
     pub(super) fn is_for(&self, driver: Driver) -> bool {
         // An option of a chained plugin, such as `portmap`, works with any driver whose packets the host routes. That
@@ -125,92 +86,79 @@ impl OptionSpec {
     }
 }
 
+/// The plugins whose keys can be options, each with the drivers that usually have these options.
+const PLUGINS_WITH_OPTIONS: [(&str, &[Driver]); 7] = [
+    ("bridge", BRIDGES),
+    ("portmap", BRIDGES),
+    ("firewall", BRIDGES),
+    ("bandwidth", WITH_VETH),
+    ("macvlan", &[Driver::Macvlan]),
+    ("ipvlan", &[Driver::Ipvlan]),
+    ("vxlan-overlay", &[Driver::Overlay]),
+];
+
+/// All driver options that cnm knows. The options for all drivers come first.
+pub(super) static OPTIONS: LazyLock<Vec<OptionSpec>> = LazyLock::new(|| {
+    let mut options = Vec::new();
+    for (plugin, drivers) in PLUGINS_WITH_OPTIONS {
+        options.extend(keys::documented_for(plugin).into_iter().filter_map(|key| option_of_key(plugin, drivers, key)));
+    }
+    options.extend(OPTIONS_WITHOUT_KEY);
+    options.sort_by_key(|option| option.drivers != ALL_DRIVERS);
+    options
+});
+
+/// Returns the option that sets a plugin's key, if the key's declaration has one.
+fn option_of_key(
+    plugin: &'static str,
+    usual_drivers: &'static [Driver],
+    key: &'static Declaration,
+) -> Option<OptionSpec> {
+    let drivers = match key.drivers {
+        None => usual_drivers,
+        Some(Drivers::All) => ALL_DRIVERS,
+        Some(Drivers::WithVeth) => WITH_VETH,
+        Some(Drivers::AnyBridge) => ANY_BRIDGE,
+        Some(Drivers::ManagedBridge) => &[Driver::Bridge],
+    };
+    let names = if key.option_names.is_empty() { slice::from_ref(&key.name) } else { key.option_names };
+    let is_main_plugin = usual_drivers.iter().any(|driver| driver.plugin() == plugin);
+    let setting = if is_main_plugin { Key(key) } else { Chained(plugin, key) };
+    Some(option(drivers, names, setting, key.option?, key.help))
+}
+
 const fn option(
     drivers: &'static [Driver],
     names: &'static [&'static str],
     setting: Setting,
     scope: Scope,
+    help: &'static str,
 ) -> OptionSpec {
-    OptionSpec { drivers, names, setting, scope }
+    OptionSpec { drivers, names, setting, scope, help }
 }
 
-/// All driver options that cnm knows. Each entry has four arguments:
-///
-/// 1. the drivers that support the option;
-/// 2. the option's names;
-/// 3. what the option changes in the configuration;
-/// 4. whether all hosts of an overlay must use the same value.
-pub(super) const OPTIONS: &[OptionSpec] = &[
-    option(ALL_DRIVERS, &["mtu", "com.docker.network.driver.mtu"], Number("mtu"), FieldWithHostDefault),
-    option(ALL_DRIVERS, &["no_default_route"], NoDefaultRoute, Cluster("no_default_route", Off)),
-    option(ALL_DRIVERS, &["metric"], Metric, Host),
-    option(ALL_DRIVERS, &[ENABLE_IPV4], ReadByCnm, Field),
-    option(ALL_DRIVERS, &[ENABLE_IPV6], ReadByCnm, Field),
-    option(ALL_DRIVERS, &[INTERFACE_PREFIX], ReadByCnm, Host),
-    option(BRIDGES, &["com.docker.network.host_ipv4", "outbound_addr4"], Text("outboundAddressIPv4"), Host),
-    option(BRIDGES, &["com.docker.network.host_ipv6", "outbound_addr6"], Text("outboundAddressIPv6"), Host),
-    option(BRIDGES, &["com.docker.network.bridge.host_binding_ipv4"], Chained("portmap", &Text("defaultHostIP")), Host),
-    option(BRIDGES, &["com.docker.network.bridge.trusted_host_interfaces"], List("trustedInterfaces"), Host),
-    option(BRIDGES, &["acceptPublishedPorts"], Chained("firewall", &Flag("acceptPublishedPorts")), Host),
-    option(WITH_VETH, &["ingressRate"], Chained("bandwidth", &Bits("ingressRate")), Cluster("ingressRate", ZeroBits)),
-    option(
-        WITH_VETH,
-        &["ingressBurst"],
-        Chained("bandwidth", &Bits("ingressBurst")),
-        Cluster("ingressBurst", ZeroBits),
-    ),
-    option(WITH_VETH, &["egressRate"], Chained("bandwidth", &Bits("egressRate")), Cluster("egressRate", ZeroBits)),
-    option(WITH_VETH, &["egressBurst"], Chained("bandwidth", &Bits("egressBurst")), Cluster("egressBurst", ZeroBits)),
-    option(BRIDGES, &["com.docker.network.bridge.name", "bridge"], Text("bridge"), Host),
-    option(
-        BRIDGES,
-        &["com.docker.network.bridge.enable_ip_masquerade", "ipMasq"],
-        Flag("ipMasq"),
-        Cluster("ipMasq", On),
-    ),
-    option(BRIDGES, &["com.docker.network.bridge.enable_icc", "icc"], Flag("icc"), Cluster("icc", On)),
-    option(
-        BRIDGES,
-        &["com.docker.network.bridge.gateway_mode_ipv4", "gatewayModeIPv4"],
-        Text("gatewayModeIPv4"),
-        Cluster("gatewayModeIPv4", Word("nat")),
-    ),
-    option(
-        BRIDGES,
-        &["com.docker.network.bridge.gateway_mode_ipv6", "gatewayModeIPv6"],
-        Text("gatewayModeIPv6"),
-        Cluster("gatewayModeIPv6", Word("nat")),
-    ),
-    option(BRIDGES, &["isolate"], Isolate, Cluster("isolate", On)),
-    option(&[Driver::Bridge, Driver::UnmanagedBridge], &["vlan"], Number("vlan"), Host),
-    option(&[Driver::Bridge, Driver::UnmanagedBridge], &[MODE], ReadByCnm, Host),
-    option(&[Driver::UnmanagedBridge], &["com.docker.network.bridge.name", "bridge"], Text("bridge"), Host),
-    option(&[Driver::Bridge], &["vrf"], Text("vrf"), Host),
-    option(&[Driver::Macvlan, Driver::Ipvlan], &["parent", "master"], Text("master"), Host),
-    option(&[Driver::Macvlan], &["mode", "macvlan_mode"], Text("mode"), Host),
-    option(&[Driver::Ipvlan], &["mode", "ipvlan_mode"], Text("mode"), Host),
-    option(&[Driver::Macvlan], &["bclim"], Number("bclim"), Host),
-    option(&[Driver::Ipvlan], &["ipvlan_flag", "flag"], Text("flag"), Host),
-    option(&[Driver::Macvlan], &["hostAccess"], Flag("hostAccess"), Host),
-    option(&[Driver::Macvlan], &["hostAddress"], Text("hostAddress"), Host),
-    option(&[Driver::Overlay], &["vni", "com.docker.network.driver.overlay.vxlanid_list"], Number("vni"), Field),
-    option(&[Driver::Overlay], &["port"], Number("port"), Field),
-    option(&[Driver::Overlay], &["underlay"], Text("underlay"), Host),
-    option(&[Driver::Overlay], &["controlPlane"], Text("controlPlane"), Host),
-    option(&[Driver::Overlay], &["hostPrefix"], HostPrefix, Field),
-    option(&[Driver::Overlay], &["encrypted"], Flag("encrypted"), Field),
-    option(&[Driver::Overlay], &["ingress"], Flag("ingress"), Field),
+/// The options that set no single key of a plugin.
+const OPTIONS_WITHOUT_KEY: &[OptionSpec] = &[
+    option(ALL_DRIVERS, &["no_default_route"], NoDefaultRoute, Cluster(Off), "Containers get no default route."),
+    option(ALL_DRIVERS, &["metric"], Metric, Host, "The metric of the default route."),
+    option(ALL_DRIVERS, &[ENABLE_IPV4], ReadByCnm, Field, "Like `--ipv4`."),
+    option(ALL_DRIVERS, &[ENABLE_IPV6], ReadByCnm, Field, "Like `--ipv6`."),
+    option(ALL_DRIVERS, &[INTERFACE_PREFIX], ReadByCnm, Host, "The prefix of interface names, only for `cnm connect`."),
+    option(BRIDGES, &["isolate"], Isolate, Cluster(On), "Other networks can reach only the published ports."),
+    option(ANY_BRIDGE, &[MODE], ReadByCnm, Host, "`unmanaged` uses an existing bridge that is connected to a LAN."),
     option(
         BRIDGES,
         &["com.docker.network.bridge.inhibit_ipv4"],
-        Unsupported("for a bridge without an IP address, create the bridge yourself, and add -o mode=unmanaged"),
-        Scope::Unsupported,
+        Unsupported,
+        Refused,
+        "for a bridge without an IP address, create the bridge yourself, and add -o mode=unmanaged",
     ),
     option(
         ALL_DRIVERS,
         &["com.docker.network.advertise_addr_nmsgs", "com.docker.network.advertise_addr_ms"],
-        Unsupported("leave it out: the kernel announces a new container's addresses by itself"),
-        Scope::Unsupported,
+        Unsupported,
+        Refused,
+        "leave it out: the kernel announces a new container's addresses by itself",
     ),
 ];
 
@@ -219,7 +167,7 @@ pub(crate) const ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
 /// The option that sets the prefix of interface names in containers. For example, `net` gives net0, net1, …
 pub const INTERFACE_PREFIX: &str = "com.docker.network.container_iface_prefix";
 /// podman's option that says whether the network creates its bridge (`managed`) or uses an existing one (`unmanaged`).
-const MODE: &str = "mode";
+pub(super) const MODE: &str = "mode";
 
 impl Driver {
     /// Applies a bridge network's option `mode`: returns [`Driver::UnmanagedBridge`] for `mode=unmanaged`, and
@@ -257,6 +205,11 @@ pub(crate) fn names_of(driver: Driver, name: &str) -> Option<&'static [&'static 
     find_option(driver, name).map(|option| option.names)
 }
 
+/// Returns the canonical name of an option, given any of its names.
+pub(crate) fn canonical_name_of(driver: Driver, name: &str) -> Option<&'static str> {
+    find_option(driver, name).map(OptionSpec::canonical_name)
+}
+
 /// Finds a driver's option by any of its names.
 pub(super) fn find_option(driver: Driver, name: &str) -> Option<&'static OptionSpec> {
     OPTIONS.iter().find(|option| option.is_for(driver) && option.names.contains(&name))
@@ -264,7 +217,7 @@ pub(super) fn find_option(driver: Driver, name: &str) -> Option<&'static OptionS
 
 /// Returns the names of all options that at least one driver supports.
 pub fn option_names() -> impl Iterator<Item = &'static str> {
-    OPTIONS.iter().filter(|option| !matches!(option.setting, Unsupported(_))).flat_map(|option| option.names).copied()
+    OPTIONS.iter().filter(|option| option.scope != Refused).flat_map(|option| option.names).copied()
 }
 
 pub(super) fn invalid_value(name: &str, value: &str, error: Error) -> NetworkError {
@@ -284,7 +237,7 @@ pub(crate) fn replace_key_with_option(
     // Plugins format their errors as `key: reason`, so splitting at the colons isolates the keys.
     let mut parts: Vec<String> = error.msg.split(": ").map(str::to_owned).collect();
     let mut names = Vec::new();
-    for option in OPTIONS {
+    for option in OPTIONS.iter() {
         let name = option.names.iter().copied().find(|name| options.contains_key(*name));
         let Some((name, key)) = name.zip(option.setting.key()) else { continue };
         let Some(part) = parts.iter_mut().find(|part| *part == key) else { continue };

@@ -1,6 +1,6 @@
 //! Translates a new network's `-o KEY=VALUE` options to keys in the configuration of its CNI plugins.
 //!
-//! The table [`OPTIONS`] lists the known options. Each entry has a [`Setting`], which says what the option changes: a
+//! The table [`OPTIONS`] lists the known options. Each entry has a `Setting`, which says what the option changes: a
 //! key of the driver's plugin (such as `bridge`), a key of a chained plugin (such as `portmap`), or something that cnm
 //! handles itself.
 
@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 
 use cni_protocol::Error;
 use cni_runtime::views::BANDWIDTH_KEYS;
+use model::keys::vxlan_overlay::HOST_PREFIX;
+use model::keys::{Declaration, ValueType};
 use serde_json::{Map, Value, json};
 
 use super::driver::Driver;
 use super::error::NetworkError;
-use super::options::Setting::{
-    Bits, Chained, Flag, HostPrefix, Isolate, List, Metric, NoDefaultRoute, Number, ReadByCnm, Text, Unsupported,
-};
-use super::options::{INTERFACE_PREFIX, OPTIONS, OptionSpec, Setting, families, invalid_value, parse_bits, parse_flag};
+use super::options::Setting::{Chained, Isolate, Key, Metric, NoDefaultRoute, ReadByCnm, Unsupported};
+use super::options::{INTERFACE_PREFIX, OPTIONS, OptionSpec, families, invalid_value, parse_bits, parse_flag};
 use crate::text::misspelling::most_similar;
 
 /// A new network's `-o` options after parsing, grouped by the plugin that receives them.
@@ -61,15 +61,16 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
 
         let context = |error: Error| invalid_value(name, value, error);
         match option.setting {
-            Flag(_) | Number(_) | Text(_) | List(_) | Bits(_) => {
-                parsed.keys.extend(to_plugin_key(option.setting, value).map_err(context)?);
+            Key(key) if key == HOST_PREFIX.declaration => {
+                let prefix = value.parse().map_err(|_| context(Error::config("expected a prefix length, like 26")))?;
+                parsed.host_prefix = Some(prefix);
             }
-            Chained(plugin, setting) => {
-                parsed
-                    .chained_plugin_keys
-                    .entry(plugin)
-                    .or_default()
-                    .extend(to_plugin_key(*setting, value).map_err(context)?);
+            Key(key) => {
+                parsed.keys.insert(key.name.to_owned(), to_json(key, value).map_err(context)?);
+            }
+            Chained(plugin, key) => {
+                let keys = parsed.chained_plugin_keys.entry(plugin).or_default();
+                keys.insert(key.name.to_owned(), to_json(key, value).map_err(context)?);
             }
             ReadByCnm => {
                 // This option is not passed to any plugin: cnm reads it elsewhere. The following calls parse the
@@ -86,15 +87,11 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
             // themselves. cnm treats it like `true`.
             Isolate => parsed.isolated = value == "strict" || parse_flag(value).map_err(context)?,
             NoDefaultRoute => parsed.default_route = !parse_flag(value).map_err(context)?,
-            HostPrefix => {
-                let prefix = value.parse().map_err(|_| context(Error::config("expected a prefix length, like 26")))?;
-                parsed.host_prefix = Some(prefix);
-            }
             Metric => {
                 parsed.metric = Some(value.parse().map_err(|_| context(Error::config("expected a number")))?);
             }
-            Unsupported(instead) => {
-                let error = Error::config(format!("option {name} is not supported")).with_details(instead);
+            Unsupported => {
+                let error = Error::config(format!("option {name} is not supported")).with_details(option.help);
                 return Err(NetworkError::of_options(&[name], error));
             }
         }
@@ -116,27 +113,25 @@ const MIN_DEFAULT_BURST: u64 = 66_000 * 8;
 /// second of traffic.
 fn add_bursts(limits: &mut Map<String, Value>) {
     for (rate, burst) in BANDWIDTH_KEYS {
-        if let Some(rate) = limits.get(rate).and_then(Value::as_u64).filter(|rate| *rate != 0) {
-            limits.entry(burst).or_insert_with(|| json!(rate.clamp(MIN_DEFAULT_BURST, MAX_BURST)));
+        if let Some(rate) = limits.get(rate.name).and_then(Value::as_u64).filter(|rate| *rate != 0) {
+            limits.entry(burst.name).or_insert_with(|| json!(rate.clamp(MIN_DEFAULT_BURST, MAX_BURST)));
         }
     }
 }
 
-/// Converts an option to a key and a JSON value for a plugin's configuration. For example, the `setting`
-/// `Number("mtu")` and the user's `value` `"1400"` give `"mtu": 1400`.
-///
-/// Returns `None` if `setting` does not directly name a key, as with `Isolate`.
-fn to_plugin_key(setting: Setting, value: &str) -> Result<Option<(String, Value)>, Error> {
-    let (key, value) = match setting {
-        Flag(key) => (key, json!(parse_flag(value)?)),
-        Number(key) => (key, json!(value.parse::<i64>().map_err(|_| Error::config("expected a number"))?)),
-        Text(key) => (key, json!(value)),
-        List(_) if value.contains(',') => return Err(Error::config("expected a colon between the names, not a comma")),
-        List(key) => (key, json!(value.split(':').filter(|name| !name.is_empty()).collect::<Vec<_>>())),
-        Bits(key) => (key, json!(parse_bits(value)?)),
-        _ => return Ok(None),
-    };
-    Ok(Some((key.to_owned(), value)))
+/// Converts an option's `value` to the type of `key`. The user separates a list's items with colons: `eth0:eth1`.
+fn to_json(key: &Declaration, value: &str) -> Result<Value, Error> {
+    Ok(match key.value_type {
+        ValueType::Flag => json!(parse_flag(value)?),
+        ValueType::Number => json!(value.parse::<i64>().map_err(|_| Error::config("expected a number"))?),
+        ValueType::Bits => json!(parse_bits(value)?),
+        ValueType::Text | ValueType::Address | ValueType::Subnet => json!(value),
+        ValueType::List if value.contains(',') => {
+            return Err(Error::config("expected a colon between the names, not a comma"));
+        }
+        ValueType::List => json!(value.split(':').filter(|name| !name.is_empty()).collect::<Vec<_>>()),
+        ValueType::Object => json_or_text(value),
+    })
 }
 
 /// Parses an option's value as JSON, or else takes it as a string. Used for keys whose types cnm does not know.
@@ -145,7 +140,7 @@ pub(crate) fn json_or_text(value: &str) -> Value {
 }
 
 fn unknown_option<'a>(driver: Driver, name: &str, known: impl Iterator<Item = &'a OptionSpec>) -> Error {
-    let known = known.filter(|option| !matches!(option.setting, Unsupported(_)));
+    let known = known.filter(|option| !matches!(option.setting, Unsupported));
     let known: Vec<&str> = known.flat_map(|option| option.names.iter().copied()).collect();
     let details = match most_similar(name, &known) {
         Some(similar) => format!("did you mean {similar}?"),

@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use cni_protocol::Error;
 use cni_runtime::plugin_kind::PluginKind;
 use ipnet::IpNet;
+use model::keys::host_local::ROUTES;
+use model::keys::tuning::UNREACHABLE;
 use serde_json::{Value, json};
 
 use super::document::{Conflist, kind_of};
@@ -45,7 +47,7 @@ impl Conflist {
                     return refuse("an unreachable, blackhole or prohibit route cannot have a custom metric", &advice);
                 }
                 for tuning in self.plugins_mut(PluginKind::Tuning) {
-                    push(&mut tuning["unreachable"], json!(destination));
+                    push(&mut tuning[UNREACHABLE.name], json!(destination));
                 }
                 continue;
             };
@@ -62,7 +64,7 @@ impl Conflist {
             if let Some(metric) = metric {
                 entry["priority"] = json!(metric);
             }
-            push(&mut ipam["routes"], entry);
+            push(&mut ipam[ROUTES.name], entry);
         }
         Ok(())
     }

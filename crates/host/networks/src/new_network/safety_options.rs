@@ -6,12 +6,14 @@ use std::collections::BTreeMap;
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
 use model::ACCEPT_PUBLISHED_PORTS;
+use model::keys::{bridge, macvlan, vxlan_overlay};
 
 use super::driver::Driver;
 use super::options::{OPTIONS, find_option, parse_flag};
 
 /// The plugin keys of the boolean options that give more access if they are true, as an empty value makes them.
-const PERMISSIVE_FLAGS: [&str; 4] = ["icc", "ipMasq", "ingress", "hostAccess"];
+const PERMISSIVE_FLAGS: [&str; 4] =
+    [bridge::ICC.name, bridge::IP_MASQ.name, vxlan_overlay::INGRESS.name, macvlan::HOST_ACCESS.name];
 
 /// Collects the options of a command line, in which the last value of an option counts. A value is `None` if the
 /// option has no `=`.
@@ -72,14 +74,14 @@ pub(crate) fn find_conflicting_names(options: &BTreeMap<String, String>, key: &s
 pub fn opening_key(name: &str, value: &str) -> Option<&'static str> {
     overlay_key(name).filter(|key| match *key {
         ACCEPT_PUBLISHED_PORTS => !matches!(parse_flag(value), Ok(false)),
-        "trustedInterfaces" => !value.is_empty(),
-        _ => false,
+        key => key == bridge::TRUSTED_INTERFACES.name && !value.is_empty(),
     })
 }
 
 /// Whether an overlay's option is the source address of one host's outgoing connections.
 pub(crate) fn is_outbound_address(name: &str) -> bool {
-    matches!(overlay_key(name), Some("outboundAddressIPv4" | "outboundAddressIPv6"))
+    overlay_key(name)
+        .is_some_and(|key| [bridge::OUTBOUND_ADDRESS_IPV4.name, bridge::OUTBOUND_ADDRESS_IPV6.name].contains(&key))
 }
 
 /// Whether a host may copy an option from the definition of another host's overlay.
@@ -96,8 +98,9 @@ fn overlay_key(name: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use model::keys::Scope;
+
     use super::*;
-    use crate::new_network::options::Scope;
 
     /// A new option that each host sets itself must be added to one of the two lists.
     #[test]
@@ -111,8 +114,8 @@ mod tests {
             [
                 "metric",
                 "com.docker.network.container_iface_prefix",
-                "com.docker.network.bridge.host_binding_ipv4",
                 "com.docker.network.bridge.name",
+                "com.docker.network.bridge.host_binding_ipv4",
                 "underlay",
                 "controlPlane",
             ]

@@ -75,7 +75,7 @@ impl InvalidFile {
 
     /// Returns the subnets that the file names.
     pub(crate) fn subnets(&self) -> Vec<IpNet> {
-        self.values("subnet").into_iter().filter_map(|subnet| subnet.parse().ok()).collect()
+        self.values(model::keys::host_local::SUBNET.name).into_iter().filter_map(|subnet| subnet.parse().ok()).collect()
     }
 }
 

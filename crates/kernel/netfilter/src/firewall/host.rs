@@ -90,7 +90,7 @@ const NO_BRIDGE_FAMILY_ERRORS: [i32; 3] = [ENOENT, EOPNOTSUPP, EAFNOSUPPORT];
 const OLDEST_KERNEL: (u32, u32) = (5, 8);
 
 /// The default name of the iptables chain for the administrator's rules.
-pub(crate) const ADMIN_CHAIN: &str = "CNI-ADMIN";
+pub(crate) const ADMIN_CHAIN: &str = model::keys::firewall::IPTABLES_ADMIN_CHAIN_NAME.default();
 
 impl HostFirewall {
     /// Creates the firewall without opening a socket. `is_own_address` tests whether an address belongs to the host,

@@ -6,6 +6,7 @@
 //! is the last rule of the last hop.
 
 use cni_protocol::Error;
+use model::keys::{bridge, firewall};
 use model::{is_endpoint_group, is_shared_group};
 use netfilter::tracer::{Action, HookPoint, Layer, MatchedRule, Position};
 
@@ -20,14 +21,14 @@ const SHARE_ADVICE: &str = "connect both containers to the same network";
 /// cnm's network options that drop packets on purpose. Each entry has the name prefix of the chain that implements the
 /// option, the option's name, and advice for the user.
 const DROPPING_OPTIONS: [(&str, &str, &str); 8] = [
-    ("isolate-internal", "internal", INTERNAL_ADVICE),
-    ("isolate-all", "internal", INTERNAL_ADVICE),
+    ("isolate-internal", bridge::INTERNAL.name, INTERNAL_ADVICE),
+    ("isolate-all", bridge::INTERNAL.name, INTERNAL_ADVICE),
     ("isolate-icc", "icc=false", ICC_ADVICE),
-    ("gateway-mode4", "gatewayModeIPv4", PUBLISH_ADVICE),
-    ("gateway-mode6", "gatewayModeIPv6", PUBLISH_ADVICE),
-    ("ingress-same-bridge", "ingressPolicy", SHARE_ADVICE),
-    ("ingress-isolated", "ingressPolicy", ICC_ADVICE),
-    ("macspoofchk", "macspoofchk", "restore the container's original MAC address"),
+    ("gateway-mode4", bridge::GATEWAY_MODE_IPV4.name, PUBLISH_ADVICE),
+    ("gateway-mode6", bridge::GATEWAY_MODE_IPV6.name, PUBLISH_ADVICE),
+    ("ingress-same-bridge", firewall::INGRESS_POLICY.name, SHARE_ADVICE),
+    ("ingress-isolated", firewall::INGRESS_POLICY.name, ICC_ADVICE),
+    ("macspoofchk", bridge::MAC_SPOOF_CHECK.name, "restore the container's original MAC address"),
 ];
 const PUBLISH_ADVICE: &str = "publish the port and use the host's address, or connect the client to the same network";
 

@@ -29,7 +29,6 @@ pub(crate) struct Described {
 impl Driver for Described {
     const TYPE: &'static str = "described";
     const HELP: &'static str = "";
-    const KEYS: &'static [&'static str] = &[];
 
     fn parse(_: &Request, _: &Context<'_>) -> Result<Self, Error> {
         Ok(Self::default())

@@ -29,7 +29,6 @@ struct Limiter;
 impl Chained for Limiter {
     const TYPE: &'static str = "limiter";
     const HELP: &'static str = "";
-    const KEYS: &'static [&'static str] = &[];
     const UNCHAINED: &'static str = "";
 
     fn parse(_: &Request, _: &Context<'_>) -> Result<Self, Error> {

@@ -50,10 +50,8 @@ pub enum Cleanup {
 pub trait Chained: Sized {
     /// The `type` in configurations, for example `portmap`.
     const TYPE: &'static str;
-    /// The help text.
+    /// The introduction of the plugin's `--help`. Its [keys](crate::keys) follow.
     const HELP: &'static str;
-    /// The configuration's keys that the plugin reads. [`cni_protocol::COMMON_KEYS`] are not listed.
-    const KEYS: &'static [&'static str];
     /// The error message with which ADD and CHECK fail if prevResult is missing. The text is the same as in the
     /// reference plugin.
     const UNCHAINED: &'static str;

@@ -191,10 +191,8 @@ pub enum Need {
 pub trait Driver: Sized {
     /// The `type` in configurations, for example `bridge`.
     const TYPE: &'static str;
-    /// The text that the plugin prints for `--help`.
+    /// The introduction of the plugin's `--help`. Its [keys](crate::keys) follow.
     const HELP: &'static str;
-    /// The configuration's keys that the driver reads. [`cni_protocol::COMMON_KEYS`] are not listed.
-    const KEYS: &'static [&'static str];
 
     /// Which network namespaces the driver accepts as sandbox.
     const ISOLATION: Isolation = Isolation::Private;

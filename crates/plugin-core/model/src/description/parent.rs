@@ -5,6 +5,7 @@ use cni_protocol::Error;
 use cni_protocol::json::Node;
 
 use crate::configuration::link_name;
+use crate::keys::macvlan::{MASTER, PARENT};
 use crate::{Host, LinkKind, LinkSpec, Netns, Parent, SharedResource};
 
 impl Parent {
@@ -14,13 +15,13 @@ impl Parent {
     /// # Errors
     /// When the two keys name different interfaces, or a value is not a valid interface name.
     pub fn of_conf(conf: &Node<'_>, netns: Netns) -> Result<Option<Self>, Error> {
-        let name = match (link_name(conf, "master")?, link_name(conf, "parent")?) {
+        let name = match (link_name(conf, &MASTER)?, link_name(conf, &PARENT)?) {
             (Some(master), Some(parent)) if master != parent => {
                 let what = format!(
                     "this key is a synonym of `master`, but master is {master:?} and parent is \
                      {parent:?}; set only one of them"
                 );
-                return Err(conf.key_error("parent", what));
+                return Err(conf.key_error(PARENT.name, what));
             }
             (master, parent) => master.or(parent),
         };

@@ -7,7 +7,7 @@ use crate::Backend;
 
 /// The configuration key for [`Forwarding::accepts_published`]. The key has this name both in the configuration of the
 /// plugin `firewall` and in the host-wide file `/etc/cni/cnm-firewall.json`.
-pub const ACCEPT_PUBLISHED_PORTS: &str = "acceptPublishedPorts";
+pub const ACCEPT_PUBLISHED_PORTS: &str = crate::keys::firewall::ACCEPT_PUBLISHED_PORTS.name;
 
 /// The settings for the rules of the plugin `firewall`. These rules let a container's packets pass a host firewall that
 /// drops forwarded packets by default.

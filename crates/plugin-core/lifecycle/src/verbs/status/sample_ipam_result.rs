@@ -4,6 +4,7 @@
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{AddResult, Ip, Request};
 use model::interface::first_address;
+use model::keys::host_local;
 use model::plugin_kind::PluginKind;
 
 /// Returns a made-up IPAM result for STATUS. For each subnet in the configuration of `host-local`, the result has one
@@ -24,7 +25,7 @@ pub(super) fn sample_ipam_result(request: Option<&Request>, ipam_conf: Option<&J
 
     // `host-local` accepts one range directly in `ipam`, and further ranges in `ipam.ranges`.
     ipam_result.ips.extend(sample_address(&ipam));
-    for set in &ipam.list("ranges").unwrap_or_default() {
+    for set in &host_local::RANGES.read(&ipam).unwrap_or_default() {
         for ip in set.as_list().unwrap_or_default().iter().filter_map(sample_address) {
             if !ipam_result.ips.contains(&ip) {
                 ipam_result.ips.push(ip);
@@ -37,7 +38,7 @@ pub(super) fn sample_ipam_result(request: Option<&Request>, ipam_conf: Option<&J
 /// Returns the made-up result entry for one address range of `host-local`, or `None` if the range has no `subnet` or is
 /// invalid.
 fn sample_address(range: &Node<'_>) -> Option<Ip> {
-    let subnet = range.cidr("subnet").ok()??;
-    let gateway = range.ip("gateway").ok()?.or_else(|| first_address(subnet));
+    let subnet = host_local::SUBNET.get(range).ok()??;
+    let gateway = host_local::GATEWAY.get(range).ok()?.or_else(|| first_address(subnet));
     Some(Ip { address: subnet, gateway, interface: None })
 }

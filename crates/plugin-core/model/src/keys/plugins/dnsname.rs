@@ -1,0 +1,12 @@
+//! The keys of the plugin `dnsname`.
+
+use crate::keys::declaration::*;
+
+declare_keys! {
+    /// Domain of the names: with `dns.podman`, `web` is also `web.dns.podman`.
+    DOMAIN_NAME: Text = key("domainName");
+    /// Marks the network as having no access to the outside. For a container that is only in such networks, no queries
+    /// are forwarded to the servers in the host's `/etc/resolv.conf`.
+    INTERNAL: Flag = key("internal").only_cnm().off_value(Off).safety(Restricts)
+        .default(Described("[depends on the preceding plugin](../../dns.md#internal-networks)"));
+}

@@ -1,0 +1,22 @@
+//! The keys of the plugin `firewall`.
+
+use crate::keys::declaration::*;
+
+declare_keys! {
+    /// How the rules are written.
+    BACKEND: Text = key("backend").words(&["nftables", "iptables", "firewalld"])
+        .default(Described("`nftables` if the kernel supports it, else `iptables`"));
+    /// Whether cnm opens [published ports](#published-ports) in [another firewall](../../security.md#other-firewalls),
+    /// such as ufw, that would drop the connections.
+    ACCEPT_PUBLISHED_PORTS: Flag = key("acceptPublishedPorts").only_cnm().safety(Restricts).option(Host)
+        .default(Described("the host's setting, else `true` unless ufw is active"));
+    /// `same-bridge` [drops traffic](#isolation-between-bridges) from other bridges that are not `open`. `isolated`
+    /// also drops traffic between this bridge's containers.
+    INGRESS_POLICY: Text = key("ingressPolicy").words(&["open", "same-bridge", "isolated"]).default(Word("open"))
+        .safety(Restricts);
+    /// The iptables chain for your own rules, which is evaluated before the plugin's accept rules. For nftables rules,
+    /// use the chain `admin` in `table inet cnm`.
+    IPTABLES_ADMIN_CHAIN_NAME: Text = key("iptablesAdminChainName").default(Word("CNI-ADMIN"));
+    /// The firewalld zone to which the network's subnets are added.
+    FIREWALLD_ZONE: Text = key("firewalldZone").default(Word("trusted")).safety(Restricts);
+}
