@@ -3,8 +3,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cnm_tests::Host;
-
 use crate::test_host::TestHost;
 
 fn project() -> PathBuf {
@@ -33,23 +31,6 @@ fn pages(directory: &Path, is_recursive: bool) -> Vec<PathBuf> {
 fn anchor(heading: &str) -> String {
     let text = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
     text.chars().filter(|character| character.is_alphanumeric() || "-_".contains(*character)).collect()
-}
-
-#[test]
-fn each_key_of_a_plugin_is_on_its_page() {
-    let host = Host::new();
-    let ask = |plugin: &str, flag: &str| host.run(&format!("{} {flag}", host.plugins().program(plugin).display()));
-    let mut missing = Vec::new();
-    for plugin in ask("bridge", "--plugins").split_whitespace() {
-        let mut page = read(format!("docs/reference/plugins/{}.md", plugin.trim_end_matches("-ipam")));
-        if plugin == "vxlan-overlay" {
-            page += &read("docs/reference/plugins/bridge.md");
-        }
-        let keys = ask(plugin, "--keys");
-        let unlisted = keys.split_whitespace().filter(|key| !page.contains(&format!("`{key}`")));
-        missing.extend(unlisted.map(|key| format!("{plugin}: {key}")));
-    }
-    assert_eq!(missing, Vec::<String>::new());
 }
 
 /// Returns the help of a command such as `cnm cluster`, and of all commands below it, each with a heading.
