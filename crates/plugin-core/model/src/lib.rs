@@ -15,7 +15,6 @@
 #![forbid(unsafe_code)]
 
 mod addressing;
-mod comparison;
 pub mod configuration;
 mod description;
 mod dns;
@@ -41,7 +40,6 @@ pub use addressing::host_subnet::{default_host_prefix, other_host_subnets, prefe
 pub use addressing::ingress::{IngressTarget, ingress_address, ingress_addresses, ingress_subnet, is_ingress_address};
 pub use addressing::mac::Mac;
 pub use cni_protocol::AttachmentId;
-pub use comparison::compare_link;
 pub use description::chained::{Adjustment, Chained, Cleanup};
 pub use description::driver::{
     Context, Driver, Endpoint, EndpointLinks, ExistingLinks, Isolation, Join, LinkLifetime, Need, Network,
@@ -73,6 +71,7 @@ pub use kernel_names::{
     KernelNames, attachment_of_alias, attachment_of_iptables_comment, is_network_alias, is_route_metric, network_alias,
     network_of_alias,
 };
+pub use link::comparison::compare_link;
 pub use link::{
     CreatedLink, FdbEntry, Flood, IpvlanFlag, IpvlanMode, Link, LinkKind, LinkName, LinkSpec, MacvlanMode, Neighbour,
     Parent, Peer, PortFlags, PortVlan, Tap, VlanRange, Vxlan,

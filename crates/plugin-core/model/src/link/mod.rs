@@ -2,6 +2,7 @@
 //! describes an existing link, as the kernel reports it.
 
 mod bridge_port;
+pub(crate) mod comparison;
 mod ipvlan;
 mod kind;
 mod macvlan;
