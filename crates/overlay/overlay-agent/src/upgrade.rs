@@ -41,9 +41,9 @@ pub(crate) fn subnet_selector(id: Option<HostId>, address: SocketAddr, vtep: Opt
     vtep.or(id.is_none().then(|| address.ip()))
 }
 
-/// Whether the agent's record of another host identifies that host only by its address. This is the case if the host
-/// ran 0.1.0-beta, which has no host id. A host that later appears at that address is assumed to be the same host after
-/// an upgrade.
+/// Whether the agent's announcement of another host identifies that host only by its address. This is the case if the
+/// host ran 0.1.0-beta, which has no host id. A host that later appears at that address is assumed to be the same host
+/// after an upgrade.
 pub(crate) const fn is_known_by_address(id: Option<HostId>) -> bool {
     id.is_none()
 }

@@ -121,8 +121,8 @@ impl Dataplane {
     pub(super) fn keep_connections(&mut self, agent: SocketAddr, cluster: &Cluster) {
         let Some(host) = cluster.members().others().find(|host| host.address == agent) else { return };
         for vni in cluster.ingress_networks().into_keys() {
-            if let Some((record, remote)) = host.networks.get(&vni).zip(cluster.remote().get(&vni)) {
-                self.ingress.begin_outage(vni, record.vtep, remote);
+            if let Some((announcement, remote)) = host.networks.get(&vni).zip(cluster.remote().get(&vni)) {
+                self.ingress.begin_outage(vni, announcement.vtep, remote);
             }
         }
     }
@@ -135,12 +135,12 @@ impl Dataplane {
         Ok(())
     }
 
-    /// Records in `self.kernel` which other hosts have sent their complete list of containers since the agent started.
+    /// Notes in `self.kernel` which other hosts have sent their complete list of containers since the agent started.
     ///
     /// A restarted agent finds FDB and neighbour entries in the kernel, and cannot yet tell which are stale. So it
     /// keeps the entries for each host until that host's complete list has arrived, or until a short grace period ends.
     ///
-    /// Call this before each write to the kernel. A host that has left the cluster cannot be recorded any more, so its
+    /// Call this before each write to the kernel. A host that has left the cluster cannot be noted any more, so its
     /// entries would stay for the whole grace period.
     fn note_complete_hosts(&mut self, cluster: &Cluster) {
         if self.kernel.is_starting() {

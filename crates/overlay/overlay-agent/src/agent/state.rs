@@ -243,7 +243,7 @@ impl StateDirectory {
                 continue;
             }
             // Try again to write the file to the state directory. If that fails, `save` writes a fallback copy and
-            // records the error. If both the copy and a recorded error already exist, use `write_to` instead, which
+            // stores the error. If both the copy and a stored error already exist, use `write_to` instead, which
             // does not rewrite the copy.
             if location == Location::Memory || self.write_error.is_none() {
                 self.save(file);
@@ -331,7 +331,7 @@ impl StateDirectory {
         self.unsaved.insert(file, location);
     }
 
-    /// Records that the state directory has the current content of `file`.
+    /// Notes that the state directory has the current content of `file`.
     fn mark_saved(&mut self, file: StateFile) {
         // Delete the fallback copy, and then the fallback directory if it is empty. Ignore errors: usually there is no
         // copy, or the directory is not empty.

@@ -66,11 +66,11 @@ fn endpoint_status(host: &str, (mac, endpoint): (&Mac, &networks::Endpoint)) -> 
 /// - Neither flag is set if the heartbeats have stopped, but the host still answers pings.
 fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
     let up = members.others().map(|member| Host {
-        name: member.record.name.clone(),
+        name: member.announcement.name.clone(),
         address: member.address,
         alive: !members.is_unreachable(member.address),
         down: false,
-        version: Some(upgrade::agent_version(member.record.version.as_deref())),
+        version: Some(upgrade::agent_version(member.announcement.version.as_deref())),
         silence_seconds: members.heartbeat_age(member).as_secs_f64(),
         round_trip_seconds: None,
         encryption: encryption(member, local),

@@ -17,9 +17,9 @@ use system::message::short_list;
 use tracing::debug;
 
 use super::Cluster;
+use super::announcements::{KnownHost, Member};
 use super::members::Members;
 use super::problems::{duplicate_vtep_problem, find_host_inside_subnet};
-use super::records::{KnownHost, Member};
 use super::subnets::claims::{Claims, Exhausted};
 use super::subnets::usage::Usage;
 use crate::networks::LocalNetwork;
@@ -159,7 +159,7 @@ fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> 
     // `unclaimed` has the configured ranges that this host has not reserved yet.
     let unclaimed = configured.iter().filter(|net| claims.get(*vni).is_none_or(|own| !own.subnets.contains_key(net)));
     for (host, network) in
-        members.other_machines().filter_map(|host| Some((&host.record.name, host.networks.get(vni)?)))
+        members.other_machines().filter_map(|host| Some((&host.announcement.name, host.networks.get(vni)?)))
     {
         // The cluster has no network with the requested name, but `host` already uses the VNI for another network.
         if decision.definition.is_none() && network.definition.name != definition.name {
@@ -219,7 +219,7 @@ fn find_address_conflict(request: &AdmitRequest, members: &Members, waited: Dura
                 return Some(Admission::Pending);
             }
 
-            let what = format!("{address} belongs to {} on {}", endpoint.short_name(), host.record.name);
+            let what = format!("{address} belongs to {} on {}", endpoint.short_name(), host.announcement.name);
             return Some(refuse(request, host, &what, "stop that container first, or request another address"));
         }
     }
@@ -261,11 +261,11 @@ fn refuse_exhausted(request: &AdmitRequest, members: &Members, Exhausted(subnet)
                       --subnet 10.128.0.0/14 -o hostPrefix=26"
         .to_owned();
 
-    let holders = members
+    let claimants = members
         .known
         .iter()
         .filter(|host| host.claims.get(&request.vni).is_some_and(|claim| !claim.subnets.is_empty()));
-    let mut down: Vec<&KnownHost> = holders.filter(|host| !members.sends_heartbeats(host)).collect();
+    let mut down: Vec<&KnownHost> = claimants.filter(|host| !members.sends_heartbeats(host)).collect();
     down.sort_by_key(|host| host.last_heartbeat);
     if !down.is_empty() {
         let names: Vec<&str> = down.iter().take(MAX_NAMES).map(|host| host.name.as_str()).collect();
@@ -280,5 +280,5 @@ fn refuse_exhausted(request: &AdmitRequest, members: &Members, Exhausted(subnet)
 }
 
 fn refuse(request: &AdmitRequest, host: &Member, what: &str, advice: &str) -> Admission {
-    Admission::Refused(network_problem(request.vni, &request.definition.name, &host.record.name, what, advice))
+    Admission::Refused(network_problem(request.vni, &request.definition.name, &host.announcement.name, what, advice))
 }

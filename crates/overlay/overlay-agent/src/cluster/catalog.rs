@@ -3,7 +3,7 @@
 //! An overlay's settings are stored in two places:
 //!
 //! - The catalog has one entry for each overlay. The entry holds the overlay's *definition*: the subnets and options
-//!   that must be the same on all hosts. If the overlay was removed, the entry records the removal instead.
+//!   that must be the same on all hosts. If the overlay was removed, the entry describes the removal instead.
 //! - Each host on which the overlay was created keeps the settings that it was created with: the host's *copy*.
 //!
 //! Every host stores the whole catalog and may change any entry, so two hosts can change an entry without seeing each
@@ -17,7 +17,7 @@
 //! A definition should disappear when `network rm` deletes the last copy. But a host cannot know whether its copy was
 //! the last, so removal works like this:
 //!
-//! 1. Every `network rm` records a removal in the catalog. The removal requires all hosts to give up their copies.
+//! 1. Every `network rm` writes a removal to the catalog. The removal requires all hosts to give up their copies.
 //! 2. The hosts that may still need the network are *exempt* from that requirement. The removal lists them.
 //! 3. If an exempt host does have the network, it undoes the removal with a `Join`.
 //!
@@ -42,7 +42,7 @@ const DETECTION_TIME: u64 = 2;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog(pub(super) BTreeMap<String, Entry>);
 
-/// The catalog's entry for one network. It holds either the network's definition, or the record of its removal.
+/// The catalog's entry for one network. It holds either the network's definition, or its removal.
 ///
 /// When two hosts have different entries for a network, the greater entry wins. The derived `Ord` compares the fields
 /// from top to bottom, so do not reorder them.
@@ -63,7 +63,7 @@ pub(super) struct Entry {
     pub(super) removal: Option<Removal>,
 }
 
-/// The record that a network was removed from the cluster.
+/// A network's removal from the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Removal {
     /// The definition that the cluster had until the removal.
@@ -111,7 +111,7 @@ impl Entry {
         self.network.as_ref().or(self.removal.as_ref().map(|removal| &removal.network))
     }
 
-    /// Whether this entry records a removal that forces `host` to give up the network. `network` holds the settings
+    /// Whether this entry is a removal that forces `host` to give up the network. `network` holds the settings
     /// with which that host has created the network.
     ///
     /// The host keeps its network in these cases:

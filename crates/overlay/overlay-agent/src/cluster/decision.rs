@@ -29,9 +29,9 @@ use std::cmp::Reverse;
 
 use agent_protocol::{AdmitRequest, Creator, Difference, OverlayDefinition};
 
+use super::announcements::HostDefinition;
 use super::catalog::Entry;
 use super::members::Members;
-use super::records::HostDefinition;
 use crate::problem::{Problem, network_problem};
 
 /// The cluster's definition of one overlay, and the hosts that have the overlay.
@@ -63,8 +63,10 @@ impl Members {
         // the host may keep the overlay. For example, a host that was unreachable during the removal is exempt from it.
         let is_valid = |copy: &HostDefinition<'_>| !entry.removes(&copy.network, copy.id);
         // Hosts that are down also count, with their last known settings.
-        let down =
-            self.known.iter().filter(|host| self.replicas.get(host.address).is_none_or(|up| up.record.id != host.id));
+        let down = self
+            .known
+            .iter()
+            .filter(|host| self.replicas.get(host.address).is_none_or(|up| up.announcement.id != host.id));
         let copies =
             self.other_machines().map(|host| host.definition_of(name)).chain(down.map(|host| host.definition_of(name)));
         let others: Vec<HostDefinition<'_>> = copies.flatten().filter(is_valid).collect();

@@ -26,9 +26,9 @@ use std::collections::BTreeSet;
 use agent_protocol::{OverlayDefinition, Vni};
 
 use super::Cluster;
+use super::announcements::Claim;
 use super::catalog::{Edit, Entry, Removal};
 use super::decision::Decision;
-use super::records::Claim;
 use crate::clock::unix_time;
 
 /// How often, in seconds, the hosts that have a network rewrite its entry in the catalog (the cluster's replicated list
@@ -43,12 +43,12 @@ impl Cluster {
     /// Advertises that this host has `network`. There are two cases:
     ///
     /// - A `network create` command has just created the network. The caller indicates this by setting
-    ///   `network.version`. The creation is also recorded in the catalog (the cluster's list of networks).
+    ///   `network.version`. The creation is also written to the catalog (the cluster's list of networks).
     /// - The network already existed, for example before the agent was started. Nothing has checked that its settings
     ///   agree with the other hosts' settings, so this function does not write them to the catalog.
     pub fn define_network(&mut self, mut network: OverlayDefinition) {
         if network.version.is_some() {
-            self.record_creation(network.clone());
+            self.write_creation(network.clone());
         } else {
             network.version = self.claims.get(network.vni).and_then(|claim| claim.network.version);
             // If the user adds `internal` to the configuration while containers are running, these containers are not
@@ -80,8 +80,8 @@ impl Cluster {
         self.advertise_claims();
     }
 
-    /// Records in the catalog that `network create` has created the network `new` on this host.
-    fn record_creation(&mut self, new: OverlayDefinition) {
+    /// Writes to the catalog that `network create` has created the network `new` on this host.
+    fn write_creation(&mut self, new: OverlayDefinition) {
         let Decision { definition, may_replace, entry, .. } = self.members.decide(&new.name);
         let edit = match definition {
             // The name is new to the cluster.
@@ -121,7 +121,7 @@ impl Cluster {
         self.advertise_claims();
     }
 
-    /// Returns the record that `network` is removed from the whole cluster. Other hosts may still need the network, so
+    /// Returns the removal of `network` from the whole cluster. Other hosts may still need the network, so
     /// these hosts may undo the removal:
     ///
     /// - The hosts that have the network.
@@ -142,7 +142,8 @@ impl Cluster {
     /// - This host created the network before it joined the cluster.
     pub(super) fn complete_catalog(&mut self) {
         let is_alone = self.members.others().next().is_none();
-        // Wait until the other hosts' records have arrived, because this host's catalog may be outdated until then.
+        // Wait until the other hosts' announcements have arrived, because this host's catalog may be outdated until
+        // then.
         if self.members.is_starting() || !(is_alone || self.members.replicas.has_all_states) {
             return;
         }
@@ -206,7 +207,7 @@ impl Cluster {
         // it writes the lowest revision, 0. This host counts as outside if it knows no other host, and one of these is
         // true:
         // - The entry still has revision 0, as on a new host.
-        // - This host was switched off for so long that its records of the other hosts have expired.
+        // - This host was switched off for so long that it has forgotten the other hosts.
         let is_outsider = known.iter().next().is_none() && (entry.revision == 0 || !known.expired_at_start.is_empty());
         entry.apply(edit);
         if is_outsider {

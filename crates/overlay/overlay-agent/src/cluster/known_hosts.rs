@@ -2,11 +2,12 @@
 //!
 //! A host reserves *host subnets*: ranges of an overlay's subnet from which only that host assigns addresses. This
 //! reservation, its *claim*, must stay valid while the host is down, but gossip forgets an unreachable host quickly. So
-//! each agent keeps a record ([`KnownHost`]) of every other host. Live hosts advertise the records of unreachable
-//! ("absent") hosts on their behalf. Of two records of the same host, the one with the later heartbeat wins.
+//! each agent keeps an announcement ([`KnownHost`]) of every other host. Live hosts advertise the announcements of
+//! unreachable ("absent") hosts on their behalf. Of two announcements of the same host, the one with the later
+//! heartbeat wins.
 //!
-//! When a host leaves the cluster or is removed from it, its record becomes a *tombstone* (a "removal"). A tombstone
-//! reserves nothing, and overrides the older records of that host.
+//! When a host leaves the cluster or is removed from it, its announcement becomes a *tombstone* (a "removal"). A
+//! tombstone reserves nothing, and overrides the older announcements of that host.
 //!
 //! A [`Member`] holds what a host advertises about itself by gossip, including the host's id. The id stays the same
 //! when the host's address changes.
@@ -15,7 +16,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::records::{KnownHost, Member};
+use super::announcements::{KnownHost, Member};
 use crate::clock::{CLAIM_LIFETIME_SECONDS, unix_time};
 use crate::host::HostId;
 use crate::upgrade;
@@ -28,31 +29,32 @@ const ABSENT_AFTER: u64 = 5;
 /// status lists the host only if address ranges (host subnets) are still reserved for it.
 pub(super) const RECENTLY_DOWN_SECONDS: u64 = 24 * 3600;
 
-/// When a host is removed from the cluster, its record gets a timestamp that lies this many seconds in the future.
+/// When a host is removed from the cluster, its announcement gets a timestamp that lies this many seconds in the
+/// future.
 ///
-/// Of two records of the same host, the newer one wins. So the record of the removal must be newer than every heartbeat
-/// that other hosts have recorded for the removed host, even if their clocks are ahead.
+/// Of two announcements of the same host, the newer one wins. So the removal must be newer than every heartbeat
+/// that other hosts have noted for the removed host, even if their clocks are ahead.
 const REMOVAL_LEAD: u64 = 60;
 
-/// A gap of this many seconds between two updates of the records means that the agent or its host was paused. It is
-/// shorter than [`REMOVAL_LEAD`], because after that time an old heartbeat would override a removal.
+/// A gap of this many seconds between two updates of the announcements means that the agent or its host was paused. It
+/// is shorter than [`REMOVAL_LEAD`], because after that time an old heartbeat would override a removal.
 const PAUSE_SECONDS: u64 = REMOVAL_LEAD / 2;
 
-/// Limits how many tombstones (records of removed hosts) the agent advertises. The newest tombstones, up to this
+/// Limits how many tombstones (announcements of removed hosts) the agent advertises. The newest tombstones, up to this
 /// number, are always advertised. An older tombstone is advertised only while the removed host sends heartbeats, or
 /// while another host still lists the removed host as a member.
 const ADVERTISED_REMOVALS: usize = 64;
 
-/// The records of the other hosts, keyed by address and host id. The address alone does not identify a host, because
-/// DHCP may give the address to another host while the first one is down.
+/// The announcements of the other hosts, keyed by address and host id. The address alone does not identify a host,
+/// because DHCP may give the address to another host while the first one is down.
 #[derive(Debug, Default)]
 pub(crate) struct KnownHosts {
     pub(crate) hosts: BTreeMap<(SocketAddr, Option<HostId>), KnownHost>,
-    /// The records from the agent's state file, if all of them had already expired when the agent started. Otherwise
-    /// this list is empty.
+    /// The announcements from the agent's state file, if all of them had already expired when the agent started.
+    /// Otherwise this list is empty.
     ///
-    /// A record expires after 30 days without a heartbeat. So a host that was switched off for that long knows no other
-    /// hosts, just like a new host. This list tells the two cases apart.
+    /// An announcement expires after 30 days without a heartbeat. So a host that was switched off for that long knows
+    /// no other hosts, just like a new host. This list tells the two cases apart.
     pub(super) expired_at_start: Vec<KnownHost>,
     /// When [`Self::detect_pause`] was last called (Unix time).
     last_update: Option<u64>,
@@ -61,7 +63,7 @@ pub(crate) struct KnownHosts {
 }
 
 impl KnownHosts {
-    /// Loads the records that [`Self::to_saved`] has produced for the state file, and drops the expired ones.
+    /// Loads the announcements that [`Self::to_saved`] has produced for the state file, and drops the expired ones.
     pub(super) fn restore(saved: &[KnownHost]) -> Self {
         let mut known = Self::default();
         saved.iter().for_each(|host| known.insert(host.clone()));
@@ -100,8 +102,8 @@ impl KnownHosts {
         {
             host.last_heartbeat -= host.last_heartbeat % 3600;
         }
-        // If no host is known, write the expired records back to the state file. They are the only evidence that this
-        // host has been in a cluster before, and the agent needs that evidence after its next restart, too.
+        // If no host is known, write the expired announcements back to the state file. They are the only evidence that
+        // this host has been in a cluster before, and the agent needs that evidence after its next restart, too.
         if hosts.is_empty() { self.expired_at_start.clone() } else { hosts }
     }
 
@@ -111,7 +113,8 @@ impl KnownHosts {
         self.hosts.retain(|_, host| now.saturating_sub(host.last_heartbeat) < CLAIM_LIFETIME_SECONDS);
     }
 
-    /// Notes whether the agent or its host has just resumed from a pause. Call it before each update of the records.
+    /// Notes whether the agent or its host has just resumed from a pause. Call it before each update of the
+    /// announcements.
     ///
     /// This needs the wall clock, because the monotonic clock stands still while the host is suspended.
     pub(super) fn detect_pause(&mut self) {
@@ -121,33 +124,33 @@ impl KnownHosts {
         }
     }
 
-    /// Stores the record of a host that sends heartbeats. If the host announces that it leaves the cluster, marks it as
-    /// removed instead.
+    /// Stores the announcement of a host that sends heartbeats. If the host announces that it leaves the cluster, marks
+    /// it as removed instead.
     ///
     /// Does nothing for a removed host that may not rejoin yet ([`KnownHost::still_excludes`]).
     pub(super) fn add_live(&mut self, member: &Member) {
-        let Member { address, record, claims, .. } = member;
-        if self.hosts.get(&(*address, record.id)).is_some_and(|host| host.still_excludes(member)) {
+        let Member { address, announcement, claims, .. } = member;
+        if self.hosts.get(&(*address, announcement.id)).is_some_and(|host| host.still_excludes(member)) {
             return;
         }
-        if !self.hosts.contains_key(&(*address, record.id)) {
-            // No record has this address and id yet. If the machine was reinstalled, delete its old record.
-            self.hosts.retain(|_, host| !host.is_replaced_by(*address, &record.name));
+        if !self.hosts.contains_key(&(*address, announcement.id)) {
+            // No announcement has this address and id yet. If the machine was reinstalled, delete its old announcement.
+            self.hosts.retain(|_, host| !host.is_replaced_by(*address, &announcement.name));
         }
 
         // Right after a pause, a host may look alive only because of heartbeats from before or during the pause.
         let has_just_resumed = self.resumed.is_some_and(|resumed| resumed.abs_diff(unix_time()) < ABSENT_AFTER);
-        let last_heartbeat = match self.hosts.get(&(*address, record.id)) {
+        let last_heartbeat = match self.hosts.get(&(*address, announcement.id)) {
             Some(stored) if has_just_resumed && !stored.is_removed => {
-                // The record must not expire, even if the clock was set forward by years.
+                // The announcement must not expire, even if the clock was set forward by years.
                 stored.last_heartbeat.max(unix_time().saturating_sub(CLAIM_LIFETIME_SECONDS / 2))
             }
             _ => unix_time(),
         };
         let host = KnownHost {
-            id: record.id,
-            name: record.name.clone(),
-            version: record.version.clone(),
+            id: announcement.id,
+            name: announcement.name.clone(),
+            version: announcement.version.clone(),
             address: *address,
             last_heartbeat,
             vteps: member.vteps(),
@@ -155,22 +158,22 @@ impl KnownHosts {
             claims: claims.clone(),
             is_removed: false,
         };
-        if record.has_left { self.remove(host) } else { self.insert(host) }
+        if announcement.has_left { self.remove(host) } else { self.insert(host) }
     }
 
-    /// Stores the record of an unreachable host, which a third host has advertised. Does nothing if this host already
-    /// has a record that is at least as new.
+    /// Stores the announcement of an unreachable host, which a third host has advertised. Does nothing if this host
+    /// already has an announcement that is at least as new.
     pub(super) fn add_absent(&mut self, absent: &KnownHost) {
         if self.hosts.get(&(absent.address, absent.id)).is_some_and(|host| host.last_heartbeat >= absent.last_heartbeat)
         {
             return;
         }
-        // The machine that the received record `absent` describes may already be stored under another address or id.
-        // Discard the received record if such a stored record is at least as new.
+        // The machine that the received announcement `absent` describes may already be stored under another address or
+        // id. Discard the received announcement if such a stored announcement is at least as new.
         let is_outdated = self.hosts.values().any(|host| {
-            // Records with the same address and name normally describe the same machine. But if the stored record
-            // `host` marks a host as removed, the ids must match, too. A machine that was reinstalled has a new id, and
-            // the removal of its old installation does not apply to it.
+            // Announcements with the same address and name normally describe the same machine. But if the stored
+            // announcement `host` marks a host as removed, the ids must match, too. A machine that was reinstalled has
+            // a new id, and the removal of its old installation does not apply to it.
             let is_replaced =
                 absent.is_replaced_by(host.address, &host.name) && (!host.is_removed || host.id == absent.id);
             let is_same = is_replaced || (host.id.is_some() && host.id == absent.id);
@@ -178,7 +181,7 @@ impl KnownHosts {
         });
         if !is_outdated {
             if absent.is_removed && absent.id.is_some() {
-                // A tombstone replaces all records of the removed host, whatever their addresses are.
+                // A tombstone replaces all announcements of the removed host, whatever their addresses are.
                 self.hosts.retain(|_, host| host.id != absent.id);
             }
             self.insert(absent.clone());
@@ -198,8 +201,8 @@ impl KnownHosts {
         })
     }
 
-    /// Returns the tombstones (records of removed hosts) that must be advertised to the cluster. `alive` lists the
-    /// hosts that currently send heartbeats.
+    /// Returns the tombstones (announcements of removed hosts) that must be advertised to the cluster. `alive` lists
+    /// the hosts that currently send heartbeats.
     ///
     /// The newest [`ADVERTISED_REMOVALS`] tombstones are always included. An older tombstone is included only if some
     /// host has missed the removal. There are two signs of that:
@@ -207,7 +210,8 @@ impl KnownHosts {
     /// - A live host still lists the removed host as a member.
     pub(super) fn removals(&self, alive: &[&Member]) -> Vec<&KnownHost> {
         let absent = alive.iter().flat_map(|host| &host.absent).filter(|host| !host.is_removed).map(|host| host.id);
-        let member_ids: BTreeSet<Option<HostId>> = absent.chain(alive.iter().map(|host| host.record.id)).collect();
+        let member_ids: BTreeSet<Option<HostId>> =
+            absent.chain(alive.iter().map(|host| host.announcement.id)).collect();
 
         let mut removed = Vec::from_iter(self.removed());
         removed.sort_by_key(|host| Reverse(host.last_heartbeat));
@@ -218,17 +222,18 @@ impl KnownHosts {
 
     /// Whether a host has left the cluster, or was removed.
     pub(super) fn is_removed(&self, host: &Member) -> bool {
-        self.hosts.get(&(host.address, host.record.id)).is_some_and(|host| host.is_removed)
+        self.hosts.get(&(host.address, host.announcement.id)).is_some_and(|host| host.is_removed)
     }
 
-    /// Deletes the records that hosts have left behind at their old addresses.
+    /// Deletes the announcements that hosts have left behind at their old addresses.
     ///
-    /// Records are keyed by address and id, so a host that changes its address gets a second record. For each host in
-    /// `alive`, only the record with its current address is kept. Records with this host's id, `own_id`, are deleted,
-    /// too. For a host that is not alive, a tombstone replaces the older records at its other addresses.
+    /// Announcements are keyed by address and id, so a host that changes its address gets a second announcement. For
+    /// each host in `alive`, only the announcement with its current address is kept. Announcements with this host's id,
+    /// `own_id`, are deleted, too. For a host that is not alive, a tombstone replaces the older announcements at its
+    /// other addresses.
     pub(super) fn remove_previous_addresses(&mut self, own_id: HostId, alive: &[&Member]) {
-        let keys: BTreeSet<_> = alive.iter().map(|host| (host.address, host.record.id)).collect();
-        let ids: BTreeSet<HostId> = alive.iter().filter_map(|host| host.record.id).chain([own_id]).collect();
+        let keys: BTreeSet<_> = alive.iter().map(|host| (host.address, host.announcement.id)).collect();
+        let ids: BTreeSet<HostId> = alive.iter().filter_map(|host| host.announcement.id).chain([own_id]).collect();
         self.hosts.retain(|key, host| keys.contains(key) || host.id.is_none_or(|id| !ids.contains(&id)));
 
         let removal_times: BTreeMap<HostId, u64> =
@@ -241,7 +246,7 @@ impl KnownHosts {
 }
 
 impl KnownHost {
-    /// Returns whether `member` was removed from the cluster according to this record, and may not rejoin yet.
+    /// Returns whether `member` was removed from the cluster according to this announcement, and may not rejoin yet.
     ///
     /// After a removal, other hosts may reserve the removed host's address ranges (host subnets). If that host returned
     /// with its old reservations, it would take the ranges back, because the older reservation wins a conflict.
@@ -249,24 +254,25 @@ impl KnownHost {
     /// So the host stays excluded as long as any of its reservations is older than the removal. When the host learns of
     /// its removal, it gives its reservations new start times, and can then rejoin.
     pub(super) fn still_excludes(&self, member: &Member) -> bool {
-        // `member` stays excluded if it began to use any of its host subnets before its removal. In the record of a
-        // removed host, `last_heartbeat` holds the time of the removal, plus a margin for clock differences.
+        // `member` stays excluded if it began to use any of its host subnets before its removal. In the announcement of
+        // a removed host, `last_heartbeat` holds the time of the removal, plus a margin for clock differences.
         let mut claim_start_times = member.claims.values().flat_map(|claim| claim.subnets.values().flatten());
         self.is_removed
-            && self.id == member.record.id
+            && self.id == member.announcement.id
             // COMPAT(0.1.0): let an agent before 0.2.0 rejoin at once. It does not know about removals, so it would
             // never update its subnet reservations, and would stay excluded.
-            && !upgrade::is_before_0_2_0(member.record.version.as_deref())
+            && !upgrade::is_before_0_2_0(member.announcement.version.as_deref())
             && claim_start_times.any(|since| *since < self.last_heartbeat)
     }
 
-    /// Whether a host with the given `address` and `name` replaces this record. It does if the record has the same
-    /// address and name: the host is then the same machine, for example after an upgrade or a reinstallation.
+    /// Whether a host with the given `address` and `name` replaces this announcement. It does if the announcement has
+    /// the same address and name: the host is then the same machine, for example after an upgrade or a reinstallation.
     ///
-    /// The record of a removed host (its tombstone) is an exception. It stays even if both match, because it must keep
-    /// overriding older records of the removed host.
+    /// The announcement of a removed host (its tombstone) is an exception. It stays even if both match, because it must
+    /// keep overriding older announcements of the removed host.
     pub(super) fn is_replaced_by(&self, address: SocketAddr, name: &str) -> bool {
-        // COMPAT(0.1.0-beta): a host that runs 0.1.0-beta has no id, so any host at its address replaces its record.
+        // COMPAT(0.1.0-beta): a host that runs 0.1.0-beta has no id, so any host at its address replaces its
+        // announcement.
         self.address == address && ((self.name == name && !self.is_removed) || upgrade::is_known_by_address(self.id))
     }
 }
@@ -274,12 +280,13 @@ impl KnownHost {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::records::HostRecord;
+    use crate::cluster::announcements::HostAnnouncement;
 
     fn member(id: HostId) -> Member {
         let name = format!("host{id}");
-        let record = HostRecord { name, epoch: 1, id: Some(id), version: None, tunnel: None, has_left: false };
-        Member::new(([198, 18, (id >> 8) as u8, id as u8], 4794).into(), record)
+        let announcement =
+            HostAnnouncement { name, epoch: 1, id: Some(id), version: None, tunnel: None, has_left: false };
+        Member::new(([198, 18, (id >> 8) as u8, id as u8], 4794).into(), announcement)
     }
 
     #[test]
@@ -304,7 +311,7 @@ mod tests {
     fn a_host_that_has_moved_and_left_is_forgotten_at_both_addresses() {
         let before_move = member(1);
         let mut leaving = Member { address: member(2).address, ..member(1) };
-        leaving.record.has_left = true;
+        leaving.announcement.has_left = true;
         let mut known = KnownHosts::default();
         known.add_live(&before_move);
         known.add_live(&leaving);

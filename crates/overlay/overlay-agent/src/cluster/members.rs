@@ -31,12 +31,12 @@ use rand::seq::SliceRandom;
 use tokio::sync::Notify;
 use tracing::warn;
 
+use super::announcements::{HostAnnouncement, KnownHost, Member};
 use super::catalog::Catalog;
 use super::gossip::instance::{Instance, MEMBERSHIP_INSTANCE};
 use super::gossip::replicas::{REPORT_TIMEOUT, Replicas};
 use super::gossip::seeds::Seeds;
 use super::known_hosts::{KnownHosts, RECENTLY_DOWN_SECONDS};
-use super::records::{HostRecord, KnownHost, Member};
 use super::subnets::claims::Competition;
 use crate::clock::{RESTART_GRACE_PERIOD, unix_time};
 use crate::config::Config;
@@ -104,9 +104,15 @@ impl Members {
         let seeds = Seeds::contact(config.seeds.clone(), addresses.underlay, gossip.clone());
 
         let version = Some(env!("CARGO_PKG_VERSION").to_owned());
-        let record =
-            HostRecord { name: config.name.clone(), epoch: 1, id: Some(id), version, tunnel: None, has_left: false };
-        let this = Member::new(address, record);
+        let announcement = HostAnnouncement {
+            name: config.name.clone(),
+            epoch: 1,
+            id: Some(id),
+            version,
+            tunnel: None,
+            has_left: false,
+        };
+        let this = Member::new(address, announcement);
         Ok(Self {
             id,
             addresses,
@@ -136,18 +142,18 @@ impl Members {
 
         self.socket.set_keys(config.keys.clone());
         self.seeds.replace(config.seeds.clone());
-        let has_changed = self.this.record.name != config.name;
-        self.this.record.name.clone_from(&config.name);
+        let has_changed = self.this.announcement.name != config.name;
+        self.this.announcement.name.clone_from(&config.name);
         has_changed
     }
 
-    /// Copies the other hosts' records from the gossip state. Returns whether any record has changed.
+    /// Copies the other hosts' announcements from the gossip state. Returns whether any announcement has changed.
     pub(super) async fn read(&mut self) -> bool {
         let generation = self.gossip.generation();
         self.gossip.read(|states| self.replicas.copy_hosts(states, generation)).await
     }
 
-    /// Writes this host's records to the gossip state, and sends the changes to the other hosts.
+    /// Writes this host's announcements to the gossip state, and sends the changes to the other hosts.
     pub(super) async fn write(&self) {
         let written = self.gossip.write(&self.this.encode()).await;
         self.gossip.push(&written, self.others().map(|host| host.address));
@@ -160,10 +166,10 @@ impl Members {
     /// higher epoch.
     pub(super) fn raise_epoch(&mut self) -> bool {
         // The previous process's state comes back by gossip, stored under this host's own address.
-        let previous = self.replicas.get(self.this.address).map_or(0, |host| host.record.epoch);
-        let is_behind = previous >= self.this.record.epoch;
+        let previous = self.replicas.get(self.this.address).map_or(0, |host| host.announcement.epoch);
+        let is_behind = previous >= self.this.announcement.epoch;
         if is_behind {
-            self.this.record.epoch = previous + 1;
+            self.this.announcement.epoch = previous + 1;
         }
         is_behind
     }
@@ -188,23 +194,25 @@ impl Members {
 
         // To a new agent process, the arrival of a dead host's last state looks like a heartbeat. So a removed host
         // counts as alive only when it sends heartbeats steadily.
-        let records = known.removed().chain(alive.iter().flat_map(|host| &host.absent));
-        let removed_ids: BTreeSet<HostId> = records.filter(|host| host.is_removed).filter_map(|host| host.id).collect();
-        let was_removed = |host: &Member| host.record.id.is_some_and(|id| removed_ids.contains(&id));
+        let announcements = known.removed().chain(alive.iter().flat_map(|host| &host.absent));
+        let removed_ids: BTreeSet<HostId> =
+            announcements.filter(|host| host.is_removed).filter_map(|host| host.id).collect();
+        let was_removed = |host: &Member| host.announcement.id.is_some_and(|id| removed_ids.contains(&id));
         alive.retain(|host| !was_removed(host) || replicas.is_steady(host.address));
 
         alive.iter().for_each(|host| known.add_live(host));
         for absent in alive.iter().flat_map(|host| &host.absent) {
-            // Ignore a record that describes this host itself. Compare the address and the name as well as the id,
-            // because a reinstallation gives this host a new id.
-            let is_own = absent.id == Some(*id) || absent.is_replaced_by(this.address, &this.record.name);
-            // Ignore the record of a removal if the removed host has joined the cluster again.
+            // Ignore an announcement that describes this host itself. Compare the address and the name as well as the
+            // id, because a reinstallation gives this host a new id.
+            let is_own = absent.id == Some(*id) || absent.is_replaced_by(this.address, &this.announcement.name);
+            // Ignore a removal if the removed host has joined the cluster again.
             //
             // The host counts as back only after it has renewed its subnet reservations (`still_excludes` checks this).
             // If two hosts reserve the same subnet, the older reservation wins. So with its old reservations, the host
             // could take a subnet away from a host that has reserved it in the meantime.
             let is_back = |host: &&Member| {
-                let is_same = absent.id == host.record.id || absent.is_replaced_by(host.address, &host.record.name);
+                let is_same =
+                    absent.id == host.announcement.id || absent.is_replaced_by(host.address, &host.announcement.name);
                 host.address == absent.address && is_same && !absent.still_excludes(host)
             };
             let has_returned = absent.is_removed && alive.iter().any(is_back);
@@ -220,7 +228,7 @@ impl Members {
             socket.send_handshake(host.address);
         }
 
-        let has_lowest_id = alive.iter().filter_map(|host| host.record.id).all(|other_id| other_id > *id);
+        let has_lowest_id = alive.iter().filter_map(|host| host.announcement.id).all(|other_id| other_id > *id);
         let removals = known.removals(&alive).into_iter();
         let absent: Vec<KnownHost> = if has_lowest_id {
             known.absent().chain(removals).cloned().collect()
@@ -238,7 +246,7 @@ impl Members {
         has_changed
     }
 
-    /// Records in `proven_seeds` which seeds (the hosts to contact first) have turned out to be members of the cluster.
+    /// Notes in `proven_seeds` which seeds (the hosts to contact first) have turned out to be members of the cluster.
     /// A seed qualifies if it is this host itself, if its heartbeats arrive, or if it is in the list of known hosts.
     pub(super) fn note_proven_seeds(&mut self) {
         for seed in self.seeds.addresses() {
@@ -256,7 +264,8 @@ impl Members {
     /// advertises it.
     pub(super) fn merge_catalogs(&mut self) -> bool {
         self.catalog.merge(self.replicas.live_hosts(&self.this).map(|host| &host.catalog));
-        let hosts_with_lower_id = self.replicas.live_hosts(&self.this).filter(|host| host.record.id < Some(self.id));
+        let hosts_with_lower_id =
+            self.replicas.live_hosts(&self.this).filter(|host| host.announcement.id < Some(self.id));
         let advertised = self.catalog.without(hosts_with_lower_id.map(|host| &host.catalog));
 
         let has_changed = self.this.catalog != advertised;
@@ -275,12 +284,12 @@ impl Members {
     /// whether all of a host's containers have been received.
     pub(super) fn forget_previous_addresses(&mut self, has_all_containers_of: impl Fn(&Member) -> bool) -> bool {
         let complete = self.replicas.live_hosts(&self.this).filter(|host| has_all_containers_of(host));
-        let ids: BTreeSet<HostId> = complete.filter_map(|host| host.record.id).chain([self.id]).collect();
+        let ids: BTreeSet<HostId> = complete.filter_map(|host| host.announcement.id).chain([self.id]).collect();
         // A moved host has two states with the same id. Only the state under the new address is alive, so the filter
         // `!is_alive` below selects the old state.
         let removed_or_moved = self
             .others()
-            .filter(|host| self.known.is_removed(host) || host.record.id.is_some_and(|id| ids.contains(&id)));
+            .filter(|host| self.known.is_removed(host) || host.announcement.id.is_some_and(|id| ids.contains(&id)));
         let previous: Vec<SocketAddr> =
             removed_or_moved.map(|host| host.address).filter(|address| !self.replicas.is_alive(*address)).collect();
 
@@ -327,7 +336,8 @@ impl Members {
     /// The stale entry has this host's id. A running clone of this machine has that id too, but is not omitted.
     /// `outlives_relay_delay` tells the two apart: only the clone keeps sending heartbeats.
     pub(super) fn other_machines(&self) -> impl Iterator<Item = &Member> + Clone {
-        self.others().filter(|host| host.record.id != Some(self.id) || self.replicas.outlives_relay_delay(host.address))
+        self.others()
+            .filter(|host| host.announcement.id != Some(self.id) || self.replicas.outlives_relay_delay(host.address))
     }
 
     /// Whether a heartbeat of `host` has arrived recently, directly or through another host. `false` may mean that only
@@ -339,7 +349,7 @@ impl Members {
     /// Whether `host`, an entry in the list of known hosts, is sending heartbeats. If a different host has taken over
     /// the address of `host`, its heartbeats do not count.
     pub(super) fn sends_heartbeats(&self, host: &KnownHost) -> bool {
-        self.replicas.get(host.address).is_some_and(|member| member.record.id == host.id && self.is_alive(member))
+        self.replicas.get(host.address).is_some_and(|member| member.announcement.id == host.id && self.is_alive(member))
     }
 
     /// Whether this host, with the hosts whose heartbeats arrive, is at most half of the cluster. It then cannot tell
@@ -350,7 +360,7 @@ impl Members {
         let running = self.known.iter().filter(|host| self.sends_heartbeats(host)).count();
         let absent = self.known.iter().filter(|host| !self.sends_heartbeats(host));
         let has_lost_address =
-            |host: &KnownHost| self.replicas.get(host.address).is_some_and(|member| member.record.id != host.id);
+            |host: &KnownHost| self.replicas.get(host.address).is_some_and(|member| member.announcement.id != host.id);
         absent.filter(|host| running == 0 || (is_shown_while_down(host) && !has_lost_address(host))).count() > running
     }
 
@@ -371,10 +381,10 @@ impl Members {
 
     /// Returns the WireGuard address of another host, if both hosts have WireGuard.
     pub(crate) fn wireguard_address_of(&self, host: &Member) -> Option<IpAddr> {
-        if self.this.record.tunnel.is_none() || host.record.tunnel.is_none() {
+        if self.this.announcement.tunnel.is_none() || host.announcement.tunnel.is_none() {
             return None;
         }
-        Some(wireguard_address(host.record.id?).into())
+        Some(wireguard_address(host.announcement.id?).into())
     }
 
     /// Returns the hosts that are down, and that the user sees (`is_shown_while_down`).

@@ -11,9 +11,9 @@ use std::net::IpAddr;
 
 use model::Mac;
 
+use super::announcements::{EndpointAnnouncement, Endpoints, Member, NetworkAnnouncement};
 use super::decision::difference_problem;
 use super::problems::duplicate_vtep_problem;
-use super::records::{EndpointRecord, Endpoints, Member, NetworkRecord};
 use crate::networks::{Endpoint, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
 use crate::problem::{Problem, network_problem};
 
@@ -28,7 +28,7 @@ pub(super) struct Merged {
 
 /// Combines all hosts' endpoints in the overlay with this VNI. `this_host` is the host on which the agent runs, and
 /// `local` is what that host advertises about the overlay.
-pub(super) fn merge(vni: Vni, local: &NetworkRecord, this_host: &Member, other_hosts: &[&Member]) -> Merged {
+pub(super) fn merge(vni: Vni, local: &NetworkAnnouncement, this_host: &Member, other_hosts: &[&Member]) -> Merged {
     let name = &local.definition.name;
     let mut problems = Vec::new();
     let mut remote = RemoteNetwork::default();
@@ -61,23 +61,23 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this_host: &Member, other_h
 
     // Resolve duplicates in favour of the newest endpoint. An older endpoint with the same IP address loses only that
     // address. An older endpoint with the same MAC address is omitted entirely.
-    for advertised @ AdvertisedEndpoint { host, mac, record } in &owners.endpoints {
-        let addresses = record.endpoint.addresses.iter().copied();
+    for advertised @ AdvertisedEndpoint { host, mac, announcement } in &owners.endpoints {
+        let addresses = announcement.endpoint.addresses.iter().copied();
         let addresses: BTreeSet<IpAddr> =
             addresses.filter(|address| owners.addresses[address].is(advertised)).collect();
         let has_mac = owners.macs[mac].is(advertised);
-        if !has_mac || addresses != record.endpoint.addresses {
+        if !has_mac || addresses != announcement.endpoint.addresses {
             problems.push(owners.duplicate_address_problem(vni, name, this_host, advertised));
         }
         if has_mac && host.address != this_host.address {
-            let endpoint = Endpoint { addresses, ..record.endpoint.clone() };
+            let endpoint = Endpoint { addresses, ..announcement.endpoint.clone() };
             remote.endpoints.insert(*mac, RemoteEndpoint { vtep: host.networks[&vni].vtep, endpoint });
         }
     }
 
     // Check whether all addresses are unique. `owners.macs` and `owners.addresses` have one entry per distinct address,
     // so a duplicate leaves them with fewer entries than the number of advertised addresses.
-    let count: usize = owners.endpoints.iter().map(|advertised| advertised.record.endpoint.addresses.len()).sum();
+    let count: usize = owners.endpoints.iter().map(|advertised| advertised.announcement.endpoint.addresses.len()).sum();
     let is_unique = owners.macs.len() == owners.endpoints.len() && owners.addresses.len() == count;
     Merged { remote, addresses: is_unique.then(|| owners.addresses.into_keys().collect()), problems }
 }
@@ -87,19 +87,20 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this_host: &Member, other_h
 struct AdvertisedEndpoint<'a> {
     host: &'a Member,
     mac: Mac,
-    record: &'a EndpointRecord,
+    announcement: &'a EndpointAnnouncement,
 }
 
 impl AdvertisedEndpoint<'_> {
     fn is(&self, endpoint: &Self) -> bool {
-        std::ptr::eq(self.record, endpoint.record)
+        std::ptr::eq(self.announcement, endpoint.announcement)
     }
 
     /// Unless a newer endpoint (with a higher sequence number) owns `address`, stores this endpoint as the owner.
     fn insert_if_newest<K: Eq + Hash>(self, owners: &mut HashMap<K, Self>, address: K) {
         let owner = owners.entry(address).or_insert(self);
         // If the sequence numbers are equal, the host's address and then the MAC address break the tie.
-        if (self.record.sequence, self.host.address, self.mac) > (owner.record.sequence, owner.host.address, owner.mac)
+        if (self.announcement.sequence, self.host.address, self.mac)
+            > (owner.announcement.sequence, owner.host.address, owner.mac)
         {
             *owner = self;
         }
@@ -116,10 +117,10 @@ struct Owners<'a> {
 
 impl<'a> Owners<'a> {
     fn add(&mut self, host: &'a Member, vni: Vni) {
-        for (&mac, record) in host.endpoints.get(&vni).into_iter().flatten() {
-            let advertised = AdvertisedEndpoint { host, mac, record };
+        for (&mac, announcement) in host.endpoints.get(&vni).into_iter().flatten() {
+            let advertised = AdvertisedEndpoint { host, mac, announcement };
             advertised.insert_if_newest(&mut self.macs, mac);
-            record
+            announcement
                 .endpoint
                 .addresses
                 .iter()
@@ -137,7 +138,7 @@ impl<'a> Owners<'a> {
         this_host: &Member,
         loser: &AdvertisedEndpoint<'a>,
     ) -> Problem {
-        let endpoint = &loser.record.endpoint;
+        let endpoint = &loser.announcement.endpoint;
         let lost_ip = endpoint.addresses.iter().find(|address| !self.addresses[address].is(loser));
         let (address, winner) = match lost_ip {
             Some(ip) => (ip.to_string(), self.addresses[ip]),
@@ -149,7 +150,7 @@ impl<'a> Owners<'a> {
         let id = endpoint.names.first().map_or("the gateway", |id| id.get(..12).unwrap_or(id));
         let loser_host = host_label(loser.host, this_host);
         let winner_host = host_label(winner.host, this_host);
-        let winner_name = winner.record.endpoint.short_name();
+        let winner_name = winner.announcement.endpoint.short_name();
         let what = format!(
             "address conflict: {id} on {loser_host} has lost its address {address} to {winner_name} on {winner_host}"
         );
@@ -164,7 +165,7 @@ impl<'a> Owners<'a> {
             claim.is_some_and(|(claim, ip)| !claim.subnets.keys().any(|subnet| subnet.contains(ip)))
         });
         let advice = match host_without_subnet {
-            Some(host) if endpoint.is_gateway() && winner.record.endpoint.is_gateway() => format!(
+            Some(host) if endpoint.is_gateway() && winner.announcement.endpoint.is_gateway() => format!(
                 "both hosts took the same part of the network as their host subnet (the address range for a host's \
                  containers) while they could not reach each other. On {}, stop all containers of the network, and \
                  start them again. If the network has `ingress`, also recreate the network while they are stopped",
@@ -177,16 +178,16 @@ impl<'a> Owners<'a> {
         };
 
         let other_host = if loser.host.address == this_host.address { winner.host } else { loser.host };
-        network_problem(vni, network, &other_host.record.name, &what, advice)
+        network_problem(vni, network, &other_host.announcement.name, &what, advice)
     }
 }
 
 fn host_label<'a>(host: &'a Member, this_host: &Member) -> &'a str {
-    if host.address == this_host.address { "this host" } else { &host.record.name }
+    if host.address == this_host.address { "this host" } else { &host.announcement.name }
 }
 
-/// Assigns a sequence number ([`EndpointRecord::sequence`]) to each local endpoint. If two endpoints have the same
-/// address, the endpoint with the higher number gets the packets.
+/// Assigns a sequence number ([`EndpointAnnouncement::sequence`]) to each local endpoint. If two endpoints have the
+/// same address, the endpoint with the higher number gets the packets.
 ///
 /// `previous` holds the endpoints that this host has already advertised. They keep their numbers, even across a restart
 /// of the agent.
@@ -197,14 +198,14 @@ pub(super) fn number_endpoints(local: &LocalNetwork, previous: &[&Endpoints], re
     let mut numbered = Endpoints::new();
     for (mac, endpoint) in &local.endpoints {
         let same = previous.iter().filter_map(|endpoints| endpoints.get(mac));
-        let same = same.filter(|record| record.endpoint.addresses == endpoint.addresses);
-        let sequence = same.map(|record| record.sequence).max().unwrap_or_else(|| {
-            let conflicts = remote.iter().copied().flatten().filter(|(remote_mac, record)| {
-                *remote_mac == mac || !record.endpoint.addresses.is_disjoint(&endpoint.addresses)
+        let same = same.filter(|announcement| announcement.endpoint.addresses == endpoint.addresses);
+        let sequence = same.map(|announcement| announcement.sequence).max().unwrap_or_else(|| {
+            let conflicts = remote.iter().copied().flatten().filter(|(remote_mac, announcement)| {
+                *remote_mac == mac || !announcement.endpoint.addresses.is_disjoint(&endpoint.addresses)
             });
-            conflicts.map(|(_, record)| record.sequence).max().unwrap_or(0) + 1
+            conflicts.map(|(_, announcement)| announcement.sequence).max().unwrap_or(0) + 1
         });
-        numbered.insert(*mac, EndpointRecord { sequence, endpoint: endpoint.clone() });
+        numbered.insert(*mac, EndpointAnnouncement { sequence, endpoint: endpoint.clone() });
     }
     numbered
 }

@@ -16,6 +16,7 @@
 //! *advertise* it to the other hosts.
 
 mod admission;
+mod announcements;
 mod catalog;
 mod decision;
 mod definitions;
@@ -24,7 +25,6 @@ mod known_hosts;
 mod members;
 mod merge;
 mod problems;
-mod records;
 mod removal;
 mod subnets;
 mod subscriptions;
@@ -48,12 +48,12 @@ use crate::problem::{Problem, network_problem};
 use crate::transport::{Datagrams, Sockets};
 use crate::wireguard::{Tunnel, TunnelHost};
 pub use admission::Admission;
+pub use announcements::KnownHost;
+pub(crate) use announcements::Member;
 pub use catalog::Catalog;
 use gossip::schedule::{CHECK_INTERVAL, REMEMBER_INTERVAL, Schedule};
 use known_hosts::KnownHosts;
 pub use members::Members;
-pub use records::KnownHost;
-pub(crate) use records::Member;
 pub use subnets::claims::OwnClaim;
 use subnets::claims::{Claims, Settled};
 use subscriptions::{JOIN_TIMEOUT, ReadScope, Subscriptions};
@@ -273,7 +273,7 @@ impl Cluster {
 
     /// Sends this host's networks, reserved address ranges and endpoints to the other hosts.
     async fn write(&mut self) {
-        let networks = self.subscriptions.records(&self.claims);
+        let networks = self.subscriptions.announcements(&self.claims);
         self.view.is_outdated |= self.members.this.networks != networks;
         self.members.this.networks = networks;
 
@@ -337,8 +337,8 @@ impl Cluster {
 
     /// Advertises how the other hosts reach this host through WireGuard.
     pub(crate) fn set_tunnel(&mut self, tunnel: Tunnel) {
-        if self.members.this.record.tunnel.as_ref() != Some(&tunnel) {
-            self.members.this.record.tunnel = Some(tunnel);
+        if self.members.this.announcement.tunnel.as_ref() != Some(&tunnel) {
+            self.members.this.announcement.tunnel = Some(tunnel);
             self.schedule.request_write();
         }
     }
@@ -445,7 +445,7 @@ impl Cluster {
             let lacks_links = !self.subscriptions.networks.contains_key(&vni);
             if lacks_links && self.members.others().any(|host| host.networks.contains_key(&vni)) {
                 let name = &claim.network.name;
-                let host = &self.members.this.record.name;
+                let host = &self.members.this.announcement.name;
                 let advice = format!("connect a container to the network, or run: cnm repair {name}");
                 problems.push(network_problem(
                     vni,

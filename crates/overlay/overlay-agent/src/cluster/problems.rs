@@ -8,8 +8,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use model::Severity;
 
+use super::announcements::NetworkAnnouncement;
 use super::members::{ANSWER_TIMEOUT, Members};
-use super::records::NetworkRecord;
 use crate::host::is_wireguard_address;
 use crate::networks::{LinkSettings, Vni};
 use crate::problem::{Problem, host_problem, network_problem};
@@ -39,7 +39,7 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
 
     problems.extend(nat_problems(members, &statistics));
 
-    for host in members.others().filter(|host| host.record.id == Some(members.id)) {
+    for host in members.others().filter(|host| host.announcement.id == Some(members.id)) {
         // A cluster member with this machine's id is one of two things:
         // - A clone of this machine, which must be reported.
         // - This machine's own stale entry, from before its IP address changed.
@@ -47,10 +47,11 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
         // Other hosts relay the last heartbeats of a stale entry for a few seconds. So the member is a clone only if
         // its heartbeats keep arriving after that time.
         if members.replicas.outlives_relay_delay(host.address) {
-            let msg = format!("{} has the same id as this host: one machine is a copy of the other", host.record.name);
+            let msg =
+                format!("{} has the same id as this host: one machine is a copy of the other", host.announcement.name);
             let advice = "on one of them, run: systemctl stop overlay-agent; rm -r /var/lib/cni/overlay-agent; \
                           systemctl start overlay-agent. If /run/overlay-agent.state exists, delete it, too";
-            problems.push(host_problem(&host.record.name, msg, advice));
+            problems.push(host_problem(&host.announcement.name, msg, advice));
         }
     }
     // Each gossip message lists all agent processes in the cluster that the sender has heard of. A restarted agent
@@ -59,7 +60,7 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
     if statistics.senders_with(Rejection::TooManyProcesses).next().is_some() {
         let msg = "the cluster has too many hosts, or some agents are in a restart loop";
         let advice = "look for repeated restarts on each host with: journalctl -u overlay-agent";
-        problems.push(host_problem(&members.this.record.name, msg, advice));
+        problems.push(host_problem(&members.this.announcement.name, msg, advice));
     }
 
     // Seeds are only needed to find the cluster. So an unreachable seed is a warning if this host has found the
@@ -143,7 +144,7 @@ fn seed_problems(members: &Members, seeds: Vec<(String, Option<SocketAddr>)>) ->
 /// same subnet under a different network name.
 pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for (&vni, NetworkRecord { definition, .. }) in &members.this.networks {
+    for (&vni, NetworkAnnouncement { definition, .. }) in &members.this.networks {
         problems.extend(find_host_inside_subnet(vni, definition, members));
         if members.others().any(|host| host.networks.contains_key(&vni)) {
             continue;
@@ -162,7 +163,7 @@ pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
                 && !other.definition.subnets.is_disjoint(&definition.subnets)
         });
         if let Some((host, (_, other))) = with_same_subnet {
-            let host = &host.record.name;
+            let host = &host.announcement.name;
             let other = &other.definition.name;
             let what = format!(
                 "{host} has the same subnet in the network {other}; the names differ, so the two \
@@ -184,7 +185,7 @@ pub(super) fn find_host_inside_subnet(vni: Vni, definition: &LinkSettings, membe
         let (address, subnet) = addresses
             .find_map(|address| Some((address, definition.subnets.iter().find(|subnet| subnet.contains(&address))?)))?;
 
-        let name = &host.record.name;
+        let name = &host.announcement.name;
         let what = format!("its subnet {subnet} contains {address}, the address of {name}; that host would be cut off");
         Some(network_problem(vni, &definition.name, name, &what, "create the network with another --subnet"))
     })
@@ -199,7 +200,7 @@ pub(super) fn duplicate_vtep_problem(vni: Vni, network: &str, host: &str, vtep: 
 
 fn describe_host(members: &Members, ip: IpAddr) -> String {
     match members.others().find(|host| host.address.ip() == ip) {
-        Some(host) => format!("{} ({ip})", host.record.name),
+        Some(host) => format!("{} ({ip})", host.announcement.name),
         None => ip.to_string(),
     }
 }

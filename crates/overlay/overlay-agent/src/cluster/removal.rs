@@ -1,12 +1,12 @@
 //! Takes a host out of the cluster of hosts that share overlays. This immediately frees its *host subnets*: the address
 //! ranges that the host has reserved for its containers.
 //!
-//! Every agent keeps a *record* of each other host, with that host's subnets and the time of its last heartbeat. Agents
-//! exchange these records. Of two records for the same host, they keep the one with the later time.
+//! Every agent keeps an *announcement* of each other host, with that host's subnets and the time of its last heartbeat.
+//! Agents exchange these announcements. Of two announcements for the same host, they keep the one with the later time.
 //!
-//! To remove a host, an agent writes a *tombstone*: a record that has no subnets, and a time later than the host's last
-//! heartbeat. The tombstone then replaces the host's record on all agents. An agent that is too old to know about
-//! removals accepts the tombstone, too, as an ordinary newer record.
+//! To remove a host, an agent writes a *tombstone*: an announcement that has no subnets, and a time later than the
+//! host's last heartbeat. The tombstone then replaces the host's announcement on all agents. An agent that is too old
+//! to know about removals accepts the tombstone, too, as an ordinary newer announcement.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,8 +16,8 @@ use agent_protocol::token;
 use ipnet::IpNet;
 
 use super::Cluster;
+use super::announcements::KnownHost;
 use super::members::Members;
-use super::records::KnownHost;
 use crate::clock::{RESTART_GRACE_PERIOD, unix_time};
 use crate::problem::{Problem, host_problem};
 
@@ -55,7 +55,7 @@ impl Cluster {
         let down: Vec<KnownHost> = down.into_iter().cloned().collect();
 
         let Some(name) = down.first().map(|host| host.name.clone()) else {
-            return Err(if !running.is_empty() || members.this.record.name.eq_ignore_ascii_case(wanted) {
+            return Err(if !running.is_empty() || members.this.announcement.name.eq_ignore_ascii_case(wanted) {
                 host_problem(wanted, format!("the agent of {wanted} is running"), "run on that host: cnm cluster leave")
             } else {
                 // The user may have passed a join token or the cluster's key by mistake. Keep it out of the message.
@@ -82,7 +82,7 @@ impl Cluster {
                 members.catalog.end_exemptions(id, host.last_heartbeat);
             }
         }
-        // Replace each host's record with a tombstone: a record that marks the host as removed.
+        // Replace each host's announcement with a tombstone: an announcement that marks the host as removed.
         down.into_iter().for_each(|host| members.known.remove(host));
         // The agent normally updates its list of known hosts, and the tombstones that it advertises, on a timer. `None`
         // makes that update due at once.
@@ -93,7 +93,7 @@ impl Cluster {
 
     /// Releases all host subnets of this host, and advertises that it leaves. Returns the released subnets.
     pub(crate) fn leave(&mut self) -> BTreeSet<IpNet> {
-        self.members.this.record.has_left = true;
+        self.members.this.announcement.has_left = true;
         self.claims.networks.clear();
         let subnets = self.members.own_subnets();
         self.advertise_claims();
@@ -107,9 +107,9 @@ impl Cluster {
     /// two hosts reserve the same subnet, the older reservation wins. So this host gives its own reservations a new
     /// timestamp.
     pub(super) fn accept_own_removal(&mut self) {
-        // Other hosts advertise the records of unreachable and removed hosts in the field `absent`. Search there for a
-        // record that marks this host as removed. In such a record, `last_heartbeat` is the time of the removal, plus
-        // about a minute to allow for clock differences.
+        // Other hosts advertise the announcements of unreachable and removed hosts in the field `absent`. Search there
+        // for an announcement that marks this host as removed. In such an announcement, `last_heartbeat` is the time of
+        // the removal, plus about a minute to allow for clock differences.
         let advertised = self.members.others().flat_map(|host| &host.absent);
         let removals = advertised.filter(|host| host.is_removed && host.id == Some(self.members.id));
         let Some(removed_at) = removals.map(|host| host.last_heartbeat).max() else { return };
@@ -134,7 +134,7 @@ fn is_named(host: &KnownHost, wanted: &str) -> bool {
 fn time_for_restart(members: &Members, host: &KnownHost, answering: &[IpAddr]) -> Option<Duration> {
     let is_up = match members.replicas.get(host.address) {
         // The agent drops the state of a host that is down. Another id means that another machine has the address.
-        Some(member) => member.record.id == host.id,
+        Some(member) => member.announcement.id == host.id,
         // This agent process may never have had the state, if it was started after the other agent had stopped.
         None => {
             let is_own_address = host.address == members.own_address();

@@ -26,11 +26,11 @@ use rand::seq::IndexedRandom;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::announcements::{Endpoints, Member, NetworkAnnouncement};
 use super::gossip::endpoint_entries::encode_endpoints;
 use super::gossip::instance::Instance;
 use super::members::Members;
 use super::merge::number_endpoints;
-use super::records::{Endpoints, Member, NetworkRecord};
 use super::subnets::claims::Claims;
 use super::subnets::ingress::ingress_subnet;
 use super::subnets::usage::{ClusterAddresses, Usage};
@@ -173,7 +173,7 @@ impl Subscriptions {
         Ok(has_new_addresses)
     }
 
-    /// Records that the agent has allowed an ADD in the network `vni` to proceed.
+    /// Notes that the agent has allowed an ADD in the network `vni` to proceed.
     ///
     /// The ADD is about to take an address, so [`Subscriptions::usage`] counts one more address as used. That lasts
     /// until the agent finds the container's address in the kernel, at most for [`CONNECT_TIMEOUT`].
@@ -238,9 +238,9 @@ impl Subscriptions {
 
     /// Returns what this host advertises to the cluster about each of its networks, such as its VTEP and gateway
     /// addresses. `claims` holds the address ranges that this host has reserved.
-    pub(super) fn records(&self, claims: &Claims) -> BTreeMap<Vni, NetworkRecord> {
-        let records = self.local().map(|(vni, Subscription { local, gossip, .. })| {
-            let record = NetworkRecord {
+    pub(super) fn announcements(&self, claims: &Claims) -> BTreeMap<Vni, NetworkAnnouncement> {
+        let announcements = self.local().map(|(vni, Subscription { local, gossip, .. })| {
+            let announcement = NetworkAnnouncement {
                 definition: local.definition.clone(),
                 internal: Some(local.is_internal),
                 vtep: local.vtep,
@@ -248,9 +248,9 @@ impl Subscriptions {
                 generation: gossip.generation(),
                 ingress: claims.get(*vni).and_then(ingress_subnet),
             };
-            (*vni, record)
+            (*vni, announcement)
         });
-        records.collect()
+        announcements.collect()
     }
 
     /// Advertises this host's endpoints: writes them to each network's gossip instance, and sends the changes to the

@@ -6,7 +6,7 @@
 //!
 //! The fields named `is_behind_nat` are narrower: they are `true` only after the host has made this switch.
 //!
-//! The agent's gossip socket detects NAT in its handshakes with other agents, and records the findings in
+//! The agent's gossip socket detects NAT in its handshakes with other agents, and stores the findings in
 //! `socket.statistics()`:
 //! - `translated` lists the other hosts that are behind NAT. It maps the address that such a host advertises to the
 //!   source address with which its datagrams arrive.
@@ -19,8 +19,8 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+use super::announcements::Member;
 use super::members::Members;
-use super::records::Member;
 use crate::host::{HostId, is_wireguard_address};
 use crate::networks::Vni;
 use crate::wireguard::TunnelHost;
@@ -44,7 +44,7 @@ impl Members {
     pub(super) fn is_own_address(&self, address: SocketAddr) -> bool {
         let statistics = self.socket.statistics();
         // If this host sends a datagram to its own public address, the NAT router may send it back (hairpin NAT). The
-        // socket then records this host like any other host behind NAT: `translated` maps this host's advertised
+        // socket then lists this host like any other host behind NAT: `translated` maps this host's advertised
         // address to its public address.
         let reaches_itself = statistics.translated.get(&self.this.address) == Some(&address);
         address == self.addresses.underlay || reaches_itself || statistics.public_addresses.contains(&address.ip())
@@ -76,8 +76,8 @@ impl Members {
     /// network with the given VNI.
     pub(super) fn tunnel_hosts(&self, is_local: impl Fn(Vni) -> bool) -> Vec<TunnelHost> {
         let mut hosts: BTreeMap<HostId, TunnelHost> = BTreeMap::new();
-        for host in self.others().filter(|host| host.record.id != Some(self.id)) {
-            let (Some(id), Some(tunnel)) = (host.record.id, host.record.tunnel.clone()) else { continue };
+        for host in self.others().filter(|host| host.announcement.id != Some(self.id)) {
+            let (Some(id), Some(tunnel)) = (host.announcement.id, host.announcement.tunnel.clone()) else { continue };
             // After an address change, a host is briefly listed under both addresses. Prefer the entry whose heartbeats
             // still arrive.
             if hosts.contains_key(&id) && !self.is_alive(host) {

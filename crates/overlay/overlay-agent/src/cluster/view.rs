@@ -8,9 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::IpAddr;
 
+use super::announcements::{ChangedEndpoints, Endpoints, Member, changed_endpoints};
 use super::members::Members;
 use super::merge::merge;
-use super::records::{ChangedEndpoints, Endpoints, Member, changed_endpoints};
 use crate::networks::{EndpointChanges, LocalNetwork, RemoteEndpoint, RemoteNetworks, Vni};
 use crate::problem::Problem;
 
@@ -75,7 +75,7 @@ impl View {
             return false;
         }
 
-        // `changed` maps each MAC address to the endpoint's previous record, which is `None` for a new endpoint.
+        // `changed` maps each MAC address to the endpoint's previous announcement, which is `None` for a new endpoint.
         let is_mac_taken = changed.iter().any(|(mac, previous)| {
             local.endpoints.contains_key(mac) || (previous.is_none() && remote.endpoints.contains_key(mac))
         });
@@ -85,13 +85,13 @@ impl View {
 
         for mac in changed.keys() {
             let previous = match endpoints.get(mac) {
-                Some(record) => {
-                    remote.endpoints.insert(*mac, RemoteEndpoint { vtep, endpoint: record.endpoint.clone() })
+                Some(announcement) => {
+                    remote.endpoints.insert(*mac, RemoteEndpoint { vtep, endpoint: announcement.endpoint.clone() })
                 }
                 None => remote.endpoints.remove(mac),
             };
-            // Record the endpoint's previous state for the main loop. If the endpoint changes again before the main
-            // loop fetches `changes`, keep the first recorded state, because it is the last one that the loop has seen.
+            // Save the endpoint's previous state for the main loop. If the endpoint changes again before the main
+            // loop fetches `changes`, keep the first saved state, because it is the last one that the loop has seen.
             if let Changes::Endpoints(changes) = &mut self.changes {
                 changes.entry((vni, *mac)).or_insert(previous);
             }
@@ -113,9 +113,10 @@ impl View {
 /// Removes the changed endpoints' old IP addresses from `addresses`, and inserts their new ones. Returns `false` if
 /// another endpoint already has one of the new addresses.
 fn replace_addresses(changed: &ChangedEndpoints, new: &Endpoints, addresses: &mut HashSet<IpAddr>) -> bool {
-    for address in changed.values().flatten().flat_map(|record| &record.endpoint.addresses) {
+    for address in changed.values().flatten().flat_map(|announcement| &announcement.endpoint.addresses) {
         addresses.remove(address);
     }
-    let mut added = changed.keys().filter_map(|mac| new.get(mac)).flat_map(|record| &record.endpoint.addresses);
+    let mut added =
+        changed.keys().filter_map(|mac| new.get(mac)).flat_map(|announcement| &announcement.endpoint.addresses);
     added.all(|address| addresses.insert(*address))
 }

@@ -26,7 +26,7 @@ const OUTAGE_TIME: Duration = Duration::from_secs(80);
 pub(crate) struct Outages(BTreeMap<(Vni, IpAddr), (RemoteNetwork, Instant)>);
 
 impl Outages {
-    /// Records that the host with the tunnel address `vtep` has become unreachable. Copies some of that host's
+    /// Notes that the host with the tunnel address `vtep` has become unreachable. Copies some of that host's
     /// endpoints from `remote`: its gateway interface, and its containers with published ports.
     pub(crate) fn begin(&mut self, vni: Vni, vtep: IpAddr, remote: &RemoteNetwork) {
         let mut host = RemoteNetwork::default();

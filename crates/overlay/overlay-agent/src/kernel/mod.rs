@@ -61,14 +61,14 @@ pub struct OverlayTables {
     /// The VXLAN device and the bridge of each network at the last update.
     devices: BTreeMap<Vni, Devices>,
     /// The networks whose FDB and neighbour entries are written by another control plane, such as FRR. cnm's nftables
-    /// table records which networks these are, and `update` reads the list from there.
+    /// table lists which networks these are, and `update` reads the list from there.
     foreign_networks: Vec<Vni>,
     /// The networks that are known to be managed by this agent, because ADD or `cnm network create` has reported them
     /// to it.
     ///
     /// The agent needs this list after another program has flushed the firewall. It then restores the rules that filter
     /// VXLAN packets, but these rules would be wrong for a network that uses EVPN instead of the agent. The firewall's
-    /// own record of the EVPN networks is lost in the flush.
+    /// own list of the EVPN networks is lost in the flush.
     pub(crate) claimed_networks: Vec<Vni>,
     /// The cached FDB and neighbour entries of local containers. `None` if they must be read from the kernel again.
     local_entries: Option<Vec<ListedEntry>>,
@@ -125,7 +125,7 @@ impl OverlayTables {
         self.devices.get(&vni).map(|devices| devices.bridge)
     }
 
-    /// Records that the agent has received the full list of endpoints from each of `hosts`, which are tunnel addresses.
+    /// Notes that the agent has received the full list of endpoints from each of `hosts`, which are tunnel addresses.
     /// [`OverlayTables::update`] may then delete the stale entries that the previous agent process wrote for these
     /// hosts.
     pub fn add_complete_hosts(&mut self, hosts: impl IntoIterator<Item = IpAddr>) {

@@ -67,11 +67,11 @@ impl Plan {
         let Self { targets, .. } = self;
         let running = members.others().filter(|host| !members.is_unreachable(host.address));
         // COMPAT(0.1.0): agents before 0.2.0 do not answer port tests.
-        for host in running.filter(|host| !upgrade::is_before_0_2_0(host.record.version.as_deref())) {
+        for host in running.filter(|host| !upgrade::is_before_0_2_0(host.announcement.version.as_deref())) {
             let count = targets.len();
             for (vni, network) in local {
-                if let Some(record) = host.networks.get(vni) {
-                    let address = SocketAddr::new(record.vtep, network.definition.port);
+                if let Some(announcement) = host.networks.get(vni) {
+                    let address = SocketAddr::new(announcement.vtep, network.definition.port);
                     let target = PortTarget { address, agent: host.address };
                     targets.entry(target).or_default().push((*vni, network.definition.clone()));
                 }

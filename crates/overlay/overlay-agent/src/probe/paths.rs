@@ -114,25 +114,26 @@ impl Paths {
         for (&vni, network) in local {
             let own_gateways: BTreeSet<IpAddr> = network.gateways().collect();
             for host in members.others() {
-                let Some(record) = host.networks.get(&vni) else { continue };
+                let Some(announcement) = host.networks.get(&vni) else { continue };
                 // Choose the address to ping. Prefer the other host's gateway (its own address in the overlay). Set
                 // `gateway` to `None`, and ping the tunnel address instead, in any of these cases:
                 // - This host has no FDB entries for the other host.
                 // - This host has no gateway address of the same IP family.
                 // - Both hosts use the same gateway address.
-                let has_fdb = cluster.remote().get(&vni).is_some_and(|remote| remote.vteps.contains(&record.vtep));
-                let gateway = record.gateways.first().copied().filter(|gateway| {
+                let has_fdb =
+                    cluster.remote().get(&vni).is_some_and(|remote| remote.vteps.contains(&announcement.vtep));
+                let gateway = announcement.gateways.first().copied().filter(|gateway| {
                     let has_family = own_gateways.iter().any(|address| address.is_ipv4() == gateway.is_ipv4());
                     has_fdb && has_family && !own_gateways.contains(gateway)
                 });
                 let gateway = gateway.zip(kernel.bridge(vni));
                 let gateway = gateway.map(|(address, bridge)| Destination { address, bridge: Some(bridge) });
 
-                let needed_mtu = needed_path_mtu(&network.definition, record.vtep);
-                let path = Path { agent: host.address, vni, vtep: record.vtep, needed_mtu, gateway };
+                let needed_mtu = needed_path_mtu(&network.definition, announcement.vtep);
+                let path = Path { agent: host.address, vni, vtep: announcement.vtep, needed_mtu, gateway };
                 let state = previous.remove(&path).unwrap_or_default();
                 let is_alive = members.is_alive(host);
-                self.paths.insert(path, PathState { host: host.record.name.clone(), is_alive, ..state });
+                self.paths.insert(path, PathState { host: host.announcement.name.clone(), is_alive, ..state });
             }
         }
     }

@@ -23,7 +23,7 @@ use crate::host::is_wireguard_address;
 const MAX_LATENESS: Duration = Duration::from_millis(300);
 
 /// A datagram with its sender and its receiver.
-pub(crate) type Recorded = (Vec<u8>, SocketAddr, SocketAddr);
+pub(crate) type Captured = (Vec<u8>, SocketAddr, SocketAddr);
 
 /// The delay, loss, reordering and duplication of packets in the simulated network. The default is a perfect network.
 #[derive(Debug, Clone, Copy, Default)]
@@ -51,8 +51,8 @@ struct LanState {
     /// The hosts on which [`Lan::stall`] simulates a frozen agent, and the time at which each freeze ends. The agent's
     /// packets are held back until then.
     stalled: HashMap<IpAddr, Instant>,
-    /// The datagrams that were sent since `Lan::record` was called. `None` while no recording runs.
-    recorded: Option<Vec<Recorded>>,
+    /// The datagrams that were sent since `Lan::capture` was called. `None` while no capture runs.
+    captured: Option<Vec<Captured>>,
 }
 
 /// A socket's incoming packets, by arrival time. Each packet includes its sender's address.
@@ -82,7 +82,7 @@ impl Lan {
             interfaces: HashMap::new(),
             cut: HashSet::new(),
             stalled: HashMap::new(),
-            recorded: None,
+            captured: None,
         })))
     }
 
@@ -154,18 +154,18 @@ impl Lan {
         }
     }
 
-    /// Starts to record all datagrams that are sent.
-    pub(crate) fn record(&self) {
-        self.state().recorded = Some(Vec::new());
+    /// Starts to capture all datagrams that are sent.
+    pub(crate) fn capture(&self) {
+        self.state().captured = Some(Vec::new());
     }
 
-    /// Ends the recording, and returns its datagrams.
-    pub(crate) fn recorded(&self) -> Vec<Recorded> {
-        self.state().recorded.take().unwrap()
+    /// Ends the capture, and returns its datagrams.
+    pub(crate) fn captured(&self) -> Vec<Captured> {
+        self.state().captured.take().unwrap()
     }
 
     /// Delivers a datagram at once, with `from` as its forged source address.
-    pub(crate) fn inject(&self, (datagram, from, to): Recorded) {
+    pub(crate) fn inject(&self, (datagram, from, to): Captured) {
         self.state().interfaces[&to].add(Instant::now(), (datagram, from));
     }
 }
@@ -217,8 +217,8 @@ impl Datagrams for Interface {
     async fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
         let from = if is_wireguard_address(to.ip()) { self.tunnel } else { Some(self.address) };
         let from = from.ok_or(io::ErrorKind::NetworkUnreachable)?;
-        if let Some(recorded) = &mut self.lan.state().recorded {
-            recorded.push((datagram.to_vec(), from, to));
+        if let Some(captured) = &mut self.lan.state().captured {
+            captured.push((datagram.to_vec(), from, to));
         }
 
         let inbox = self.lan.state().interfaces.get(&to).cloned();

@@ -3,7 +3,7 @@
 //! one task, the `Worker`, which owns the socket. The worker compresses each message, and splits it into datagrams.
 //!
 //! Each agent process chooses a random *session id* at its start. A datagram's header contains the session ids of its
-//! sender and of its receiver, and a process refuses datagrams that are not addressed to its own id. So recorded
+//! sender and of its receiver, and a process refuses datagrams that are not addressed to its own id. So captured
 //! datagrams cannot be replayed to a later process, and no clock is needed.
 //!
 //! Two processes learn each other's ids from *handshakes*, which are datagrams without a gossip message:

@@ -1,5 +1,5 @@
-//! Test support: decodes gossip datagrams that were recorded from an agent of release 0.1.0-beta. Tests use them to
-//! check that the current agent still understands that release.
+//! Test support: decodes gossip datagrams that were captured from an agent of release 0.1.0-beta. Tests use them
+//! to check that the current agent still understands that release.
 //!
 //! `released-0.1.0-beta.txt` has the datagrams that the host 192.0.2.1 sent to another host, while each of the two
 //! hosts connected its first container.
@@ -17,7 +17,7 @@ use super::{Keys, MAX_MESSAGE_BYTES};
 /// Agents run one instance of the gossip protocol for the cluster's membership, and one for each network. Each value is
 /// returned with the id of its instance: 0 for the membership, otherwise the network's VNI.
 pub(crate) fn values() -> Vec<(u32, String)> {
-    // The recorded datagrams were encrypted with a key that consists of the bytes 0, 1, …, 31.
+    // The captured datagrams were encrypted with a key that consists of the bytes 0, 1, …, 31.
     let keys = Keys::new(&[std::array::from_fn(|byte| u8::try_from(byte).unwrap())]);
     let mut sessions: HashMap<u64, Session> = HashMap::new();
     let mut decompressor = Decompressor::new().unwrap();

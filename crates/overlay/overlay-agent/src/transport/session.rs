@@ -1,7 +1,7 @@
 //! Detects replayed gossip datagrams, and reassembles messages that were split into several datagrams (*parts*).
 //!
 //! The agent keeps one [`Session`] for each remote agent process. The sender gives every datagram a sequence number.
-//! The *replay window* records which of the latest 128 numbers have arrived, so that no datagram is accepted twice.
+//! The *replay window* tracks which of the latest 128 numbers have arrived, so that no datagram is accepted twice.
 
 use super::datagram::Header;
 use super::statistics::Rejection;
@@ -27,7 +27,7 @@ struct PartialMessage {
 }
 
 impl Session {
-    /// Records that the datagram with the sequence number `counter` has arrived. Fails if that number has arrived
+    /// Notes that the datagram with the sequence number `counter` has arrived. Fails if that number has arrived
     /// before. Also fails if the number is 128 or more below the highest one, because older numbers are not remembered.
     pub(super) fn accept(&mut self, counter: u64) -> Result<(), Rejection> {
         if counter > self.highest {

@@ -1,7 +1,7 @@
-//! Counts the traffic on the UDP port over which the agents gossip, and records who has sent the datagrams.
+//! Counts the traffic on the UDP port over which the agents gossip, and notes who has sent the datagrams.
 //!
-//! The datagrams are encrypted with the cluster's key. The agent uses these records for its metrics, to report problems
-//! such as a host with the wrong key, and to know which hosts have a valid key.
+//! The datagrams are encrypted with the cluster's key. The agent uses these statistics for its metrics, to report
+//! problems such as a host with the wrong key, and to know which hosts have a valid key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -26,7 +26,7 @@ pub(crate) enum Rejection {
     /// The datagram cannot be decrypted with any of this host's keys.
     WrongKey,
     /// The datagram lacks this agent process's session id, which senders learn in a handshake. That is normal for the
-    /// first datagram after a start. Otherwise it may be a recorded datagram that an attacker has sent again.
+    /// first datagram after a start. Otherwise it may be a captured datagram that an attacker has sent again.
     Unconfirmed,
     /// The datagram has arrived before, or is much older than the newest one.
     Replayed,
@@ -75,7 +75,7 @@ impl Statistics {
         }
     }
 
-    /// Counts an accepted datagram, and records that its sender has a valid cluster key.
+    /// Counts an accepted datagram, and notes that its sender has a valid cluster key.
     pub(super) fn accept(&mut self, sender: SocketAddr, bytes: usize) {
         self.received += bytes as u64;
         self.authenticated.insert(sender);
@@ -86,7 +86,7 @@ impl Statistics {
         self.has_removed_key = true;
     }
 
-    /// Records that a host's datagrams arrive through NAT, if their `source` address differs from the address that the
+    /// Notes that a host's datagrams arrive through NAT, if their `source` address differs from the address that the
     /// host has `advertised`.
     pub(super) fn note_source(&mut self, advertised: SocketAddr, source: SocketAddr) {
         if advertised != source && self.translated.len() < MAX_SENDERS {

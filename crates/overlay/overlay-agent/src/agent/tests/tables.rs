@@ -120,8 +120,8 @@ fn a_host_that_has_left_the_network_before_the_start_of_an_agent_is_forgotten() 
     });
 }
 
-/// The host's containers arrive after its record, so no full update sees them. When it has left, it lists its tunnel
-/// address no more.
+/// The host's containers arrive after its announcement, so no full update sees them. When it has left, it lists its
+/// tunnel address no more.
 #[test]
 fn a_host_that_comes_and_leaves_in_the_first_minute_of_an_agent_is_forgotten() {
     simulate(0, 2, async |simulation| {
@@ -162,8 +162,8 @@ fn the_firewall_refuses_the_last_other_host_when_it_leaves_in_the_first_minute_o
     });
 }
 
-/// Host 1 still passes on the dead host's record, so the new agent takes that host for alive at first. Its containers
-/// never arrive, because host 1 is not in the network.
+/// Host 1 still passes on the dead host's announcement, so the new agent takes that host for alive at first. Its
+/// containers never arrive, because host 1 is not in the network.
 #[test]
 fn a_new_agent_forgets_a_dead_host_of_which_it_learns_by_gossip() {
     with_containers(3, async |simulation| {

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use chitchat::NodeState;
 use model::Mac;
 
-use crate::cluster::records::{EndpointRecord, Endpoints, decode, encode};
+use crate::cluster::announcements::{EndpointAnnouncement, Endpoints, decode, encode};
 use crate::networks::Endpoint;
 
 /// The maximum size of an endpoint's JSON, in bytes. A larger endpoint is split into several gossip entries, because an
@@ -38,20 +38,21 @@ pub(in crate::cluster) fn mac_of_key(key: &str) -> Option<Mac> {
 /// Encodes a host's endpoints in one network as key-value pairs for gossip.
 pub(in crate::cluster) fn encode_endpoints(endpoints: &Endpoints) -> BTreeMap<String, String> {
     let mut entries = BTreeMap::new();
-    // `encode` serializes each record as JSON. Its first argument is a prefix for the keys, and none is needed here.
-    for ((mac, record), (whole_key, whole)) in endpoints.iter().zip(encode("", endpoints)) {
+    // `encode` serializes each announcement as JSON. Its first argument is a prefix for the keys, and none is needed
+    // here.
+    for ((mac, announcement), (whole_key, whole)) in endpoints.iter().zip(encode("", endpoints)) {
         if whole.len() <= MAX_BYTES {
             entries.insert(whole_key, whole);
         } else {
-            entries.extend(encode("", split(record).enumerate().map(|(number, part)| (key(*mac, number), part))));
+            entries.extend(encode("", split(announcement).enumerate().map(|(number, part)| (key(*mac, number), part))));
         }
     }
     entries
 }
 
-/// Splits a large endpoint into records that each have all of its addresses, and some of its names and ports.
-fn split(record: &EndpointRecord) -> impl Iterator<Item = EndpointRecord> {
-    let Endpoint { addresses, names, ports, drained } = &record.endpoint;
+/// Splits a large endpoint into announcements that each have all of its addresses, and some of its names and ports.
+fn split(announcement: &EndpointAnnouncement) -> impl Iterator<Item = EndpointAnnouncement> {
+    let Endpoint { addresses, names, ports, drained } = &announcement.endpoint;
     let mut names = names.iter().cloned();
     let mut ports = ports.iter().copied();
     std::iter::from_fn(move || {
@@ -62,17 +63,17 @@ fn split(record: &EndpointRecord) -> impl Iterator<Item = EndpointRecord> {
             drained: *drained,
         };
         let is_empty = endpoint.names.is_empty() && endpoint.ports.is_empty();
-        (!is_empty).then_some(EndpointRecord { sequence: record.sequence, endpoint })
+        (!is_empty).then_some(EndpointAnnouncement { sequence: announcement.sequence, endpoint })
     })
 }
 
 /// Reassembles an endpoint from its entries. Returns `None` if the host has no endpoint with this MAC address.
-pub(in crate::cluster) fn decode_endpoint(state: &NodeState, mac: Mac) -> Option<EndpointRecord> {
-    let mut parts = (0..).map_while(|number| decode::<EndpointRecord>(state.get(&key(mac, number))?));
-    let mut record = parts.next()?;
-    for EndpointRecord { endpoint, .. } in parts {
-        record.endpoint.names.extend(endpoint.names);
-        record.endpoint.ports.extend(endpoint.ports);
+pub(in crate::cluster) fn decode_endpoint(state: &NodeState, mac: Mac) -> Option<EndpointAnnouncement> {
+    let mut parts = (0..).map_while(|number| decode::<EndpointAnnouncement>(state.get(&key(mac, number))?));
+    let mut announcement = parts.next()?;
+    for EndpointAnnouncement { endpoint, .. } in parts {
+        announcement.endpoint.names.extend(endpoint.names);
+        announcement.endpoint.ports.extend(endpoint.ports);
     }
-    Some(record)
+    Some(announcement)
 }

@@ -24,7 +24,9 @@ use tokio::time::Instant;
 use super::endpoint_entries::{decode_endpoint, mac_of_key};
 use super::instance::{entries, is_complete, is_joining};
 use super::schedule::CHECK_INTERVAL;
-use crate::cluster::records::{ChangedEndpoints, Endpoints, HOST, HostRecord, Member, changed_endpoints, decode};
+use crate::cluster::announcements::{
+    ChangedEndpoints, Endpoints, HOST, HostAnnouncement, Member, changed_endpoints, decode,
+};
 use crate::networks::Vni;
 
 /// A host counts as alive for this long after its last heartbeat has arrived, directly or relayed by other hosts.
@@ -147,9 +149,9 @@ impl Replicas {
     /// [`Self::outlives_relay_delay`] is true.
     pub(in crate::cluster) fn live_hosts(&self, this: &Member) -> impl Iterator<Item = &Member> + use<'_> {
         let address = this.address;
-        let id = this.record.id;
+        let id = this.announcement.id;
         let alive = self.hosts().filter(move |host| host.address != address && self.is_alive(host.address));
-        alive.filter(move |host| host.record.id != id || self.outlives_relay_delay(host.address))
+        alive.filter(move |host| host.announcement.id != id || self.outlives_relay_delay(host.address))
     }
 
     pub(in crate::cluster) fn get(&self, address: SocketAddr) -> Option<&Member> {
@@ -203,7 +205,7 @@ impl Replicas {
         }
     }
 
-    /// Updates the copies of the other hosts from their gossip `states`, and records their heartbeats. Returns whether
+    /// Updates the copies of the other hosts from their gossip `states`, and notes their heartbeats. Returns whether
     /// any copy has changed.
     ///
     /// `states` also contains this process's own state, which is recognised by `own_generation` and skipped.
@@ -229,15 +231,18 @@ impl Replicas {
                 continue;
             }
 
-            // The epoch (the agent's restart counter) is in the state's `HostRecord`. Decode that record only if the
-            // state has changed and has fully arrived. Otherwise, take it from `copy`, the stored copy of the same
-            // agent process's state.
+            // The epoch (the agent's restart counter) is in the state's `HostAnnouncement`. Decode that announcement
+            // only if the state has changed and has fully arrived. Otherwise, take it from `copy`, the stored copy of
+            // the same agent process's state.
             let copy = self.hosts.get(&address).filter(|replica| replica.source.generation == id.generation_id);
             let is_new = copy.is_none_or(|replica| replica.source.version != state.max_version());
-            let new_record =
-                if is_new && is_complete(state) { state.get(HOST).and_then(decode::<HostRecord>) } else { None };
-            let Some(record) = new_record.as_ref().or(copy.map(|replica| &replica.host.record)) else { continue };
-            let rank = (record.epoch, last_heartbeat);
+            let new_announcement =
+                if is_new && is_complete(state) { state.get(HOST).and_then(decode::<HostAnnouncement>) } else { None };
+            let Some(announcement) = new_announcement.as_ref().or(copy.map(|replica| &replica.host.announcement))
+            else {
+                continue;
+            };
+            let rank = (announcement.epoch, last_heartbeat);
             if newest.get(&address).is_none_or(|(highest, ..)| rank > *highest) {
                 newest.insert(address, (rank, id, state));
             }
@@ -280,8 +285,8 @@ impl Replicas {
             return false;
         }
 
-        let Some(record) = decode(state.get(HOST).unwrap_or_default()) else { return false };
-        let mut host = Member::new(address, record);
+        let Some(announcement) = decode(state.get(HOST).unwrap_or_default()) else { return false };
+        let mut host = Member::new(address, announcement);
         entries(state).for_each(|(key, value)| host.decode_entry(key, value));
 
         let mut endpoint_sources = BTreeMap::new();
@@ -362,7 +367,7 @@ fn update_endpoints(endpoints: &mut Endpoints, state: &NodeState, previous: Opti
     let new_entries = state.key_values_including_deleted().filter(|(_, value)| value.version > version);
     for mac in new_entries.filter_map(|(key, _)| mac_of_key(key)).collect::<BTreeSet<Mac>>() {
         let old = match decode_endpoint(state, mac) {
-            Some(record) => endpoints.insert(mac, record),
+            Some(announcement) => endpoints.insert(mac, announcement),
             None => endpoints.remove(&mac),
         };
         if old.as_ref() != endpoints.get(&mac) {

@@ -86,7 +86,7 @@ impl Schedule {
         }
     }
 
-    /// Records that this host has changes to send, and wakes [`Schedule::wait`].
+    /// Notes that this host has changes to send, and wakes [`Schedule::wait`].
     pub(in crate::cluster) fn request_write(&mut self) {
         self.needs_write = true;
         self.wake.notify_one();
@@ -110,7 +110,7 @@ impl Schedule {
         self.needs_write && self.next_write <= Instant::now()
     }
 
-    /// Records that this host is sending its changes, and sets the earliest time at which it may send again.
+    /// Notes that this host is sending its changes, and sets the earliest time at which it may send again.
     pub(in crate::cluster) fn begin_write_interval(&mut self) {
         // If this message announces a new container's address, the container's names and ports will follow in a moment.
         // So shorten the pause before the next message.

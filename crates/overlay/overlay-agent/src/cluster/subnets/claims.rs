@@ -24,8 +24,8 @@ use tokio::time::Instant;
 
 use super::usage::{Usage, capacity};
 use crate::clock::CLAIM_LIFETIME_SECONDS;
+use crate::cluster::announcements::{Claim, KnownHost};
 use crate::cluster::known_hosts::KnownHosts;
-use crate::cluster::records::{Claim, KnownHost};
 use crate::host::HostId;
 use crate::networks::{Vni, overlap};
 use crate::upgrade;
@@ -188,7 +188,7 @@ impl Claims {
         Ok(before.as_ref() != Some(claim))
     }
 
-    /// Records when each newly claimed host subnet was announced, which starts the wait for competing claims
+    /// Notes when each newly claimed host subnet was announced, which starts the wait for competing claims
     /// (`CLAIM_TIME`). Call this after sending the claims to the other hosts.
     pub(in crate::cluster) fn mark_announced(&mut self, now: Instant) {
         for (vni, own_claim) in &self.networks {

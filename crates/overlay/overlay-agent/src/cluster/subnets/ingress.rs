@@ -19,7 +19,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::{IpNet, Ipv4Net};
 use model::{Family, ingress_addresses};
 
-use crate::cluster::records::Claim;
+use crate::cluster::announcements::Claim;
 
 /// The maximum number of bits for a host's number (its *index*) in an ingress address.
 ///

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use model::Mac;
 
-use crate::cluster::records::Endpoints;
+use crate::cluster::announcements::Endpoints;
 use crate::networks::LocalNetwork;
 
 /// The used addresses of one network.
@@ -53,8 +53,8 @@ impl Usage<'_> {
                 index.iter().copied().filter(|address| subnet.contains(address)).collect()
             }
             ClusterAddresses::Hosts(hosts) => {
-                let records = hosts.iter().flat_map(|endpoints| endpoints.values());
-                let addresses = records.flat_map(|record| record.endpoint.addresses.iter().copied());
+                let announcements = hosts.iter().flat_map(|endpoints| endpoints.values());
+                let addresses = announcements.flat_map(|announcement| announcement.endpoint.addresses.iter().copied());
                 return addresses.filter(|address| subnet.contains(address)).collect();
             }
         };

@@ -23,7 +23,7 @@ impl Lab {
     /// Returns the names of the hosts that an agent believes to be unreachable.
     fn silent(&mut self, host: usize) -> Vec<String> {
         let members = &self.agent(host).members;
-        members.others().filter(|host| !members.is_alive(host)).map(|host| host.record.name.clone()).collect()
+        members.others().filter(|host| !members.is_alive(host)).map(|host| host.announcement.name.clone()).collect()
     }
 
     fn cut_between(&self, one: impl Iterator<Item = usize>, other: impl Iterator<Item = usize> + Clone, cut: bool) {

@@ -1,21 +1,21 @@
-//! The records that hosts send each other by gossip, and their encoding as key-value pairs with JSON values.
+//! The announcements that hosts send each other by gossip, and their encoding as key-value pairs with JSON values.
 //!
 //! An agent runs several gossip instances. Each instance is a separate key-value store that the library chitchat
 //! replicates, and in which every host writes its own pairs. All hosts take part in the membership instance:
 //!
 //! | key | value |
 //! |---|---|
-//! | `host` | `HostRecord`: the host's name, id, version and WireGuard settings |
-//! | `VNI` | `NetworkRecord`: a network whose links exist on the host |
+//! | `host` | `HostAnnouncement`: the host's name, id, version and WireGuard settings |
+//! | `VNI` | `NetworkAnnouncement`: a network whose links exist on the host |
 //! | `claim VNI` | `Claim`: the address ranges (*host subnets*) that the host has reserved in a network |
 //! | `network NAME` | an entry of the `Catalog`, the cluster's list of networks |
-//! | `absent ADDRESS ID` | `KnownHost`: a record about another host, which is unreachable or has left the cluster |
+//! | `absent ADDRESS ID` | `KnownHost`: another host, which is unreachable or has left the cluster |
 //!
 //! In addition, each network has its own instance, in which only the hosts of that network take part. There, a host
-//! writes one `EndpointRecord` per endpoint, with the MAC address as the key. An endpoint is a container's interface,
-//! or the host's own interface in the network (its gateway).
+//! writes one `EndpointAnnouncement` per endpoint, with the MAC address as the key. An endpoint is a container's
+//! interface, or the host's own interface in the network (its gateway).
 //!
-//! A `Member` combines one host's records from all instances.
+//! A `Member` combines one host's announcements from all instances.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -33,7 +33,7 @@ use crate::host::HostId;
 use crate::networks::{Endpoint, LinkSettings, Vni};
 use crate::wireguard::Tunnel;
 
-/// The gossip key under which each host writes its [`HostRecord`].
+/// The gossip key under which each host writes its [`HostAnnouncement`].
 pub(super) const HOST: &str = "host";
 /// The prefix of the gossip key `claim VNI`, whose value is a [`Claim`].
 const CLAIM: &str = "claim ";
@@ -42,12 +42,12 @@ const NETWORK: &str = "network ";
 /// The prefix of the gossip key `absent ADDRESS ID`, whose value describes an unreachable or removed host.
 const ABSENT: &str = "absent ";
 
-/// The record that each host advertises about itself.
+/// What each host advertises about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct HostRecord {
+pub(crate) struct HostAnnouncement {
     pub(crate) name: String,
     /// A restart counter. Each new agent process takes a higher number than the previous processes on its host, so
-    /// other hosts can tell which record is the newest without comparing clocks.
+    /// other hosts can tell which announcement is the newest without comparing clocks.
     pub(super) epoch: u64,
     /// The host's id, which stays the same when its address changes.
     // COMPAT(0.1.0-beta): that version omits this field and the following fields.
@@ -87,8 +87,9 @@ impl Claim {
 
 /// What the agent remembers about another host, for up to 30 days after that host's last heartbeat.
 ///
-/// The record keeps the host's address ranges (host subnets) reserved while the host is unreachable. The host cannot
-/// advertise its reservations during that time, so one of the reachable hosts advertises this record on its behalf.
+/// The announcement keeps the host's address ranges (host subnets) reserved while the host is unreachable. The host
+/// cannot advertise its reservations during that time, so one of the reachable hosts advertises this announcement on
+/// its behalf.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownHost {
     pub(super) id: Option<HostId>,
@@ -97,8 +98,8 @@ pub struct KnownHost {
     pub(crate) address: SocketAddr,
     #[serde(default)]
     pub(crate) version: Option<String>,
-    /// When the host's last heartbeat arrived at any host (Unix time). Of two records about a host, the one with the
-    /// later time wins.
+    /// When the host's last heartbeat arrived at any host (Unix time). Of two announcements about a host, the one with
+    /// the later time wins.
     ///
     /// If `is_removed` is set, this is instead a time shortly after the removal, which can be in the future. The
     /// removal then wins even if the hosts' clocks differ.
@@ -111,8 +112,8 @@ pub struct KnownHost {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) idle: BTreeSet<Vni>,
     pub(super) claims: BTreeMap<Vni, Claim>,
-    /// Whether the host has left the cluster, or was removed. The record is then a tombstone: it reserves no host
-    /// subnets, and overrides older records of the host.
+    /// Whether the host has left the cluster, or was removed. The announcement is then a tombstone: it reserves no host
+    /// subnets, and overrides older announcements of the host.
     #[serde(default, rename = "removed", skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_removed: bool,
 }
@@ -133,7 +134,7 @@ impl KnownHost {
 
 /// A network in which a host takes part.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct NetworkRecord {
+pub(crate) struct NetworkAnnouncement {
     #[serde(flatten)]
     pub(super) definition: LinkSettings,
     /// Whether the host's kernel has the routing rules of an internal network.
@@ -147,23 +148,23 @@ pub(crate) struct NetworkRecord {
     /// A random id that identifies the host's current list of endpoints in this network (`generation_id` in the gossip
     /// library chitchat).
     ///
-    /// The list is gossiped separately from this record, and carries the same id. Other hosts ignore a list with a
-    /// different id, such as a list from before the host's agent was restarted.
+    /// The list is gossiped separately from this announcement, and carries the same id. Other hosts ignore a list with
+    /// a different id, such as a list from before the host's agent was restarted.
     pub(super) generation: u64,
     /// The host's range of virtual addresses for the routing mesh, like 240.16.0.0/12. `None` unless the network has
     /// the option `ingress`.
     ///
-    /// Suppose that this record describes host A, and that A forwards a connection to a container on host B. A DNATs
-    /// the connection to an address from its range, say 240.16.0.1. Rules inside the container DNAT it again, to the
-    /// container's real address. The replies leave the container with the source 240.16.0.1, so B knows that they must
-    /// return through A.
+    /// Suppose that this announcement describes host A, and that A forwards a connection to a container on host B. A
+    /// DNATs the connection to an address from its range, say 240.16.0.1. Rules inside the container DNAT it again, to
+    /// the container's real address. The replies leave the container with the source 240.16.0.1, so B knows that they
+    /// must return through A.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ingress: Option<Ipv4Net>,
 }
 
 /// What a host advertises about one of its endpoints: a container's interface, or the host's gateway in a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct EndpointRecord {
+pub(super) struct EndpointAnnouncement {
     /// A sequence number. If two hosts have an endpoint with the same MAC or IP address, the endpoint with the higher
     /// number is newer. It corresponds to the sequence number of EVPN's MAC Mobility (RFC 7432, section 7.7).
     #[serde(rename = "claim")]
@@ -173,16 +174,16 @@ pub(super) struct EndpointRecord {
 }
 
 /// The endpoints of one host in one network.
-pub(super) type Endpoints = BTreeMap<Mac, EndpointRecord>;
+pub(super) type Endpoints = BTreeMap<Mac, EndpointAnnouncement>;
 
-/// The endpoints that have changed, each with its previous record, or with `None` if the endpoint is new.
-pub(super) type ChangedEndpoints = BTreeMap<Mac, Option<EndpointRecord>>;
+/// The endpoints that have changed, each with its previous announcement, or with `None` if the endpoint is new.
+pub(super) type ChangedEndpoints = BTreeMap<Mac, Option<EndpointAnnouncement>>;
 
-/// Returns the endpoints that were added, changed or removed between `old` and `new`, each with its old record.
+/// Returns the endpoints that were added, changed or removed between `old` and `new`, each with its old announcement.
 pub(super) fn changed_endpoints(old: &Endpoints, new: &Endpoints) -> ChangedEndpoints {
-    let changed = old.iter().filter(|(mac, record)| new.get(mac) != Some(record));
+    let changed = old.iter().filter(|(mac, announcement)| new.get(mac) != Some(announcement));
     let added = new.keys().filter(|mac| !old.contains_key(mac));
-    changed.map(|(mac, record)| (*mac, Some(record.clone()))).chain(added.map(|mac| (*mac, None))).collect()
+    changed.map(|(mac, announcement)| (*mac, Some(announcement.clone()))).chain(added.map(|mac| (*mac, None))).collect()
 }
 
 /// A host of the cluster, with everything that it advertises by gossip.
@@ -193,14 +194,14 @@ pub(super) fn changed_endpoints(old: &Endpoints, new: &Endpoints) -> ChangedEndp
 pub(crate) struct Member {
     /// The UDP address of the host's agent.
     pub(crate) address: SocketAddr,
-    pub(crate) record: HostRecord,
-    pub(crate) networks: BTreeMap<Vni, NetworkRecord>,
+    pub(crate) announcement: HostAnnouncement,
+    pub(crate) networks: BTreeMap<Vni, NetworkAnnouncement>,
     /// This member's endpoints, by network. An agent receives endpoints only for the networks that it uses itself, so
     /// other networks are missing here.
     pub(super) endpoints: BTreeMap<Vni, Endpoints>,
     pub(super) claims: BTreeMap<Vni, Claim>,
-    /// Records about other hosts that are unreachable or were removed from the cluster. This member advertises them so
-    /// that new members learn which host subnets are reserved.
+    /// Announcements about other hosts that are unreachable or were removed from the cluster. This member advertises
+    /// them so that new members learn which host subnets are reserved.
     ///
     /// Normally, only the reachable member with the lowest id has this task, and the other members' lists are empty.
     pub(super) absent: Vec<KnownHost>,
@@ -208,20 +209,20 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(super) fn new(address: SocketAddr, record: HostRecord) -> Self {
+    pub(super) fn new(address: SocketAddr, announcement: HostAnnouncement) -> Self {
         let networks = BTreeMap::new();
         let endpoints = BTreeMap::new();
         let claims = BTreeMap::new();
-        Self { address, record, networks, endpoints, claims, absent: Vec::new(), catalog: Catalog::default() }
+        Self { address, announcement, networks, endpoints, claims, absent: Vec::new(), catalog: Catalog::default() }
     }
 
-    /// Encodes this member's records as key-value pairs for the membership gossip. Endpoints are not included, because
-    /// each network gossips them separately.
+    /// Encodes this member's announcements as key-value pairs for the membership gossip. Endpoints are not included,
+    /// because each network gossips them separately.
     pub(super) fn encode(&self) -> BTreeMap<String, String> {
         let absent = self.absent.iter().map(|host| (format!("{} {}", host.address, host.id.unwrap_or_default()), host));
-        let records = encode("", [(HOST, &self.record)]).chain(encode("", &self.networks));
-        let records = records.chain(encode(CLAIM, &self.claims)).chain(encode(NETWORK, &self.catalog.0));
-        records.chain(encode(ABSENT, absent)).collect()
+        let announcements = encode("", [(HOST, &self.announcement)]).chain(encode("", &self.networks));
+        let announcements = announcements.chain(encode(CLAIM, &self.claims)).chain(encode(NETWORK, &self.catalog.0));
+        announcements.chain(encode(ABSENT, absent)).collect()
     }
 
     /// Decodes one entry of [`Member::encode`] into this member. Unknown and invalid entries are ignored.
@@ -247,7 +248,7 @@ impl Member {
     }
 
     pub(crate) fn endpoints_in(&self, vni: Vni) -> impl Iterator<Item = (&Mac, &Endpoint)> {
-        self.endpoints.get(&vni).into_iter().flatten().map(|(mac, record)| (mac, &record.endpoint))
+        self.endpoints.get(&vni).into_iter().flatten().map(|(mac, announcement)| (mac, &announcement.endpoint))
     }
 
     /// Returns the networks in which the host is known to have no container.
@@ -257,7 +258,7 @@ impl Member {
     }
 
     pub(super) fn network_names(&self) -> BTreeSet<&String> {
-        let with_links = self.networks.values().map(|record| &record.definition.name);
+        let with_links = self.networks.values().map(|announcement| &announcement.definition.name);
         with_links.chain(self.claims.values().map(|claim| &claim.network.name)).collect()
     }
 
@@ -265,21 +266,26 @@ impl Member {
     /// network.
     pub(super) fn definition_of(&self, name: &str) -> Option<HostDefinition<'_>> {
         let claimed = self.claims.values().map(|claim| &claim.network).find(|network| network.name == name).cloned();
-        let record = self.networks.iter().find(|(_, record)| record.definition.name == name);
-        let network = match record {
+        let announcement = self.networks.iter().find(|(_, announcement)| announcement.definition.name == name);
+        let network = match announcement {
             None => claimed?,
-            Some((vni, record)) => {
+            Some((vni, announcement)) => {
                 let claimed = claimed.unwrap_or_default();
                 // Take `internal` and the subnets from the configuration (`claimed`) if it has them. The values read
-                // from the kernel (`record`) can be incomplete, because the first ADD creates the links before their
-                // addresses and routing rules.
-                let internal = claimed.is_internal().or(record.internal);
-                let subnets = if claimed.subnets.is_empty() { &record.definition.subnets } else { &claimed.subnets };
-                OverlayDefinition { internal, subnets: subnets.clone(), ..claimed.with_links(*vni, &record.definition) }
+                // from the kernel (`announcement`) can be incomplete, because the first ADD creates the links before
+                // their addresses and routing rules.
+                let internal = claimed.is_internal().or(announcement.internal);
+                let subnets =
+                    if claimed.subnets.is_empty() { &announcement.definition.subnets } else { &claimed.subnets };
+                OverlayDefinition {
+                    internal,
+                    subnets: subnets.clone(),
+                    ..claimed.with_links(*vni, &announcement.definition)
+                }
             }
         };
-        let links = record.map(|(_, record)| &record.definition);
-        Some(HostDefinition { host: &self.record.name, id: self.record.id, is_down: false, network, links })
+        let links = announcement.map(|(_, announcement)| &announcement.definition);
+        Some(HostDefinition { host: &self.announcement.name, id: self.announcement.id, is_down: false, network, links })
     }
 }
 
@@ -306,19 +312,19 @@ impl HostDefinition<'_> {
     }
 }
 
-/// Encodes `records` as gossip key-value pairs: each key gets the `prefix`, and each record becomes JSON.
+/// Encodes `announcements` as gossip key-value pairs: each key gets the `prefix`, and each announcement becomes JSON.
 pub(super) fn encode(
     prefix: &str,
-    records: impl IntoIterator<Item = (impl Display, impl Serialize)>,
+    announcements: impl IntoIterator<Item = (impl Display, impl Serialize)>,
 ) -> impl Iterator<Item = (String, String)> {
-    records.into_iter().map(move |(key, record)| {
-        (format!("{prefix}{key}"), serde_json::to_string(&record).expect("the keys of all maps are strings"))
+    announcements.into_iter().map(move |(key, announcement)| {
+        (format!("{prefix}{key}"), serde_json::to_string(&announcement).expect("the keys of all maps are strings"))
     })
 }
 
 /// Parses the JSON value of a gossip key. Logs an invalid value, and returns `None` for it.
 pub(super) fn decode<T: DeserializeOwned>(value: &str) -> Option<T> {
     serde_json::from_str(value)
-        .inspect_err(|error| debug!("ignoring the invalid record {value:?} in the cluster's state: {error}"))
+        .inspect_err(|error| debug!("ignoring the invalid announcement {value:?} in the cluster's state: {error}"))
         .ok()
 }
