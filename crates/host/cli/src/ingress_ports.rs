@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use agent_protocol::status::Status;
-use agent_protocol::{Endpoint, IngressPort};
+use agent_protocol::{EndpointDetails, IngressPort};
 use model::Protocol;
 
 /// A port that all hosts of an overlay publish.
@@ -110,7 +110,7 @@ fn lower_bound(port: &IngressPort) -> IngressPort {
 /// container's host, followed by the string that the function `remark` returns for the container and port.
 fn containers_by_port(
     status: &Status,
-    remark: impl Fn(&Endpoint, &IngressPort) -> &'static str,
+    remark: impl Fn(&EndpointDetails, &IngressPort) -> &'static str,
 ) -> BTreeMap<PortKey<'_>, Vec<String>> {
     let mut ports: BTreeMap<PortKey<'_>, Vec<String>> = BTreeMap::new();
     for network in &status.networks {

@@ -62,9 +62,9 @@ pub struct LinkSettings {
     pub encrypted: bool,
 }
 
-/// An endpoint: the interface of a container, or the gateway of a host.
+/// The addresses, names and ports of a container's interface, or of a host's gateway.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Endpoint {
+pub struct EndpointDetails {
     /// The endpoint's IP addresses in the network.
     pub addresses: BTreeSet<IpAddr>,
     /// The container's id, then its names. Empty for a gateway.
@@ -77,7 +77,7 @@ pub struct Endpoint {
     pub drained: bool,
 }
 
-impl Endpoint {
+impl EndpointDetails {
     /// Whether the endpoint is a host's gateway rather than a container.
     #[must_use]
     pub const fn is_gateway(&self) -> bool {

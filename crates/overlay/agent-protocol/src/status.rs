@@ -135,17 +135,17 @@ pub struct Network {
     #[serde(flatten)]
     pub definition: LinkSettings,
     /// The containers and gateways of all hosts.
-    pub endpoints: Vec<Endpoint>,
+    pub endpoints: Vec<EndpointStatus>,
 }
 
 /// An interface in an overlay: a container's interface, or the bridge with which a host acts as a gateway.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Endpoint {
+pub struct EndpointStatus {
     /// Name of the endpoint's host.
     pub host: String,
     /// MAC address.
     pub mac: String,
     /// The endpoint's IP addresses, and its container's names and published ports.
     #[serde(flatten)]
-    pub endpoint: crate::Endpoint,
+    pub endpoint: crate::EndpointDetails,
 }

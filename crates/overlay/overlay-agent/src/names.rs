@@ -20,7 +20,7 @@ use resolver_client::{Directory, RemoteEntry};
 use tokio::sync::Notify;
 use tracing::warn;
 
-use crate::networks::{Endpoint, EndpointChanges, LocalNetworks, RemoteEndpoint, RemoteNetworks};
+use crate::networks::{EndpointChanges, EndpointDetails, LocalNetworks, RemoteEndpoint, RemoteNetworks};
 use crate::upgrade;
 
 /// The threshold for changes in a host's round-trip time. The DNS files store each host's time, so that the DNS server
@@ -132,7 +132,7 @@ fn start_watch(changed: Arc<Notify>) -> io::Result<()> {
 pub(crate) fn add_local(files: &dyn NameFiles, networks: &mut LocalNetworks) -> Result<(), KernelError> {
     for network in networks.values_mut() {
         let names_by_address = files.local_names(&network.definition.name)?;
-        for Endpoint { addresses, names, .. } in network.endpoints.values_mut() {
+        for EndpointDetails { addresses, names, .. } in network.endpoints.values_mut() {
             // Append the DNS names that are not yet in `names`. `names[0]` is the container id, which is not served as
             // a DNS name, so leave it out of the comparison. Otherwise a DNS name that equals the id would be dropped
             // as a duplicate.

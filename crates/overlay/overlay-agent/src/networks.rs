@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-pub use agent_protocol::{Endpoint, IngressPort, LinkSettings, Vni};
+pub use agent_protocol::{EndpointDetails, IngressPort, LinkSettings, Vni};
 use ipnet::{IpNet, Ipv4Net};
 use model::Mac;
 
@@ -38,7 +38,7 @@ pub struct LocalNetwork {
     /// This host's tunnel address: the source address of its VXLAN packets.
     pub vtep: IpAddr,
     /// The endpoints on this host: its containers, and the host's own interface in the network (the gateway).
-    pub endpoints: BTreeMap<Mac, Endpoint>,
+    pub endpoints: BTreeMap<Mac, EndpointDetails>,
 }
 
 impl LocalNetwork {
@@ -68,7 +68,7 @@ pub struct RemoteEndpoint {
     /// The tunnel address of the endpoint's host.
     pub vtep: IpAddr,
     /// The endpoint's addresses, names and ports.
-    pub endpoint: Endpoint,
+    pub endpoint: EndpointDetails,
 }
 
 /// Whether two subnets have an address in common.

@@ -2,7 +2,7 @@
 //!
 //! The output also lists the *ingress ports*: the ports that every host publishes for an overlay's containers.
 
-use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
+use agent_protocol::status::{Encryption, EndpointStatus, Host, Network, Status};
 use agent_protocol::{OverlayDefinition, Vni};
 use cni_protocol::Error;
 use cni_runtime::runtime::Runtime;
@@ -110,7 +110,7 @@ fn host_row(host: &Host) -> [String; 7] {
     ]
 }
 
-fn endpoint_row(entry: &Endpoint, network: &Network) -> [String; 5] {
+fn endpoint_row(entry: &EndpointStatus, network: &Network) -> [String; 5] {
     // An endpoint without names is not a container, but a host's gateway in the overlay.
     let container = if entry.endpoint.names.is_empty() { "(gateway)" } else { entry.endpoint.short_name() };
     let addresses: Vec<String> = entry.endpoint.addresses.iter().map(ToString::to_string).collect();

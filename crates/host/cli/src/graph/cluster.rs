@@ -78,7 +78,7 @@ fn describe_other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Sta
 }
 
 /// Describes a container of another host for the graph: its name, addresses and published ports.
-fn describe_container(entry: &status::Endpoint) -> Container {
+fn describe_container(entry: &status::EndpointStatus) -> Container {
     let endpoint = &entry.endpoint;
     let mut ports = Vec::new();
     for port in &endpoint.ports {

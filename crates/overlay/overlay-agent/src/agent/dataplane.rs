@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::ingress::{self, RoutingMesh};
 use crate::kernel::{OverlayTables, Update};
 use crate::names::{self, NameFiles, RoundTrips};
-use crate::networks::{Endpoint, EndpointChanges, LocalNetworks};
+use crate::networks::{EndpointChanges, EndpointDetails, LocalNetworks};
 use crate::notifications::Received;
 
 /// Selects whether [`Dataplane::update`] processes only recent changes, or all containers.
@@ -219,7 +219,11 @@ impl Dataplane {
 
 /// Calls `copy` with the `advertised` and the new endpoint of each container that is still connected. After a failed
 /// read, this keeps the container's names or ports from disappearing on the other hosts.
-fn keep_advertised(advertised: &LocalNetworks, networks: &mut LocalNetworks, copy: impl Fn(&Endpoint, &mut Endpoint)) {
+fn keep_advertised(
+    advertised: &LocalNetworks,
+    networks: &mut LocalNetworks,
+    copy: impl Fn(&EndpointDetails, &mut EndpointDetails),
+) {
     for (vni, network) in networks {
         for (mac, new) in &mut network.endpoints {
             // The first name is the container's id. Another container may have got the same address and MAC.

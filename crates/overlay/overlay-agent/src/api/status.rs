@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
+use agent_protocol::status::{Encryption, EndpointStatus, Host, Network, Status};
 use model::{FIREWALL_LAYOUT, Mac};
 
 use crate::clock::unix_time;
@@ -30,7 +30,7 @@ pub(crate) fn collect(members: &Members, own_name: &str, local: &LocalNetworks, 
 
     let mut networks = Vec::new();
     for (&vni, network) in local {
-        let mut endpoints: Vec<Endpoint> =
+        let mut endpoints: Vec<EndpointStatus> =
             network.endpoints.iter().map(|endpoint| endpoint_status(own_name, endpoint)).collect();
         // `list_hosts` puts `members.others()` first and keeps their order, so `zip` pairs each member with its entry.
         for (member, host) in members.others().zip(&hosts) {
@@ -53,8 +53,8 @@ pub(crate) fn collect(members: &Members, own_name: &str, local: &LocalNetworks, 
     }
 }
 
-fn endpoint_status(host: &str, (mac, endpoint): (&Mac, &networks::Endpoint)) -> Endpoint {
-    Endpoint { host: host.to_owned(), mac: mac.to_string(), endpoint: endpoint.clone() }
+fn endpoint_status(host: &str, (mac, endpoint): (&Mac, &networks::EndpointDetails)) -> EndpointStatus {
+    EndpointStatus { host: host.to_owned(), mac: mac.to_string(), endpoint: endpoint.clone() }
 }
 
 /// Returns the status of the other hosts. Hosts that are down come last.

@@ -30,7 +30,7 @@ use tracing::debug;
 
 use super::catalog::Catalog;
 use crate::host::HostId;
-use crate::networks::{Endpoint, LinkSettings, Vni};
+use crate::networks::{EndpointDetails, LinkSettings, Vni};
 use crate::wireguard::Tunnel;
 
 /// The gossip key under which each host writes its [`HostAnnouncement`].
@@ -170,7 +170,7 @@ pub(super) struct EndpointAnnouncement {
     #[serde(rename = "claim")]
     pub(super) sequence: u64,
     #[serde(flatten)]
-    pub(super) endpoint: Endpoint,
+    pub(super) endpoint: EndpointDetails,
 }
 
 /// The endpoints of one host in one network.
@@ -247,7 +247,7 @@ impl Member {
         self.claims.values().flat_map(Claim::subnets_in_use).collect()
     }
 
-    pub(crate) fn endpoints_in(&self, vni: Vni) -> impl Iterator<Item = (&Mac, &Endpoint)> {
+    pub(crate) fn endpoints_in(&self, vni: Vni) -> impl Iterator<Item = (&Mac, &EndpointDetails)> {
         self.endpoints.get(&vni).into_iter().flatten().map(|(mac, announcement)| (mac, &announcement.endpoint))
     }
 

@@ -14,7 +14,7 @@ use model::Mac;
 use super::announcements::{EndpointAnnouncement, Endpoints, Member, NetworkAnnouncement};
 use super::decision::difference_problem;
 use super::problems::duplicate_vtep_problem;
-use crate::networks::{Endpoint, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
+use crate::networks::{EndpointDetails, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
 use crate::problem::{Problem, network_problem};
 
 /// This host's view of one overlay, combined from the endpoints and settings that each host advertises.
@@ -70,7 +70,7 @@ pub(super) fn merge(vni: Vni, local: &NetworkAnnouncement, this_host: &Member, o
             problems.push(owners.duplicate_address_problem(vni, name, this_host, advertised));
         }
         if has_mac && host.address != this_host.address {
-            let endpoint = Endpoint { addresses, ..announcement.endpoint.clone() };
+            let endpoint = EndpointDetails { addresses, ..announcement.endpoint.clone() };
             remote.endpoints.insert(*mac, RemoteEndpoint { vtep: host.networks[&vni].vtep, endpoint });
         }
     }

@@ -71,12 +71,12 @@ mod tests {
     use model::Mac;
 
     use super::*;
-    use crate::networks::{Endpoint, RemoteEndpoint};
+    use crate::networks::{EndpointDetails, RemoteEndpoint};
 
     #[tokio::test(start_paused = true)]
     async fn a_host_is_remembered_until_it_returns_or_the_outage_is_long() {
         let vtep = IpAddr::from([192, 0, 2, 2]);
-        let gateway = (Mac([2, 0, 0, 0, 0, 2]), RemoteEndpoint { vtep, endpoint: Endpoint::default() });
+        let gateway = (Mac([2, 0, 0, 0, 0, 2]), RemoteEndpoint { vtep, endpoint: EndpointDetails::default() });
         let (with_host, without) =
             (RemoteNetwork { endpoints: [gateway].into(), ..Default::default() }, Default::default());
         let mut outages = Outages::default();

@@ -25,7 +25,7 @@ use system::message::and_more;
 
 use super::addresses::ContainerAddress;
 use super::probes::Gateway;
-use crate::networks::{Endpoint, IngressPort, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni, overlap};
+use crate::networks::{EndpointDetails, IngressPort, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni, overlap};
 use crate::problem::{Problem, network_problem};
 
 /// The maximum number of ports that get health checks (probes), per container and address family. The limit bounds the
@@ -140,7 +140,7 @@ enum Readiness {
 }
 
 impl Readiness {
-    const fn of(endpoint: &Endpoint, port: &IngressPort) -> Self {
+    const fn of(endpoint: &EndpointDetails, port: &IngressPort) -> Self {
         match (port.closed, endpoint.drained) {
             (true, _) => Self::Closed,
             (false, true) => Self::Drained,
@@ -300,7 +300,10 @@ mod tests {
     fn local(name: &str, targets: &[&str]) -> LocalNetwork {
         let endpoint = |(number, target): (usize, &&str)| {
             let ports = BTreeSet::from([port(target)]);
-            (Mac([2, 0, 0, 0, 0, number as u8]), Endpoint { ports, names: vec!["id".into()], ..Endpoint::default() })
+            (
+                Mac([2, 0, 0, 0, 0, number as u8]),
+                EndpointDetails { ports, names: vec!["id".into()], ..EndpointDetails::default() },
+            )
         };
         let definition =
             LinkSettings { name: name.into(), port: 4789, mtu: 1450, subnets: BTreeSet::new(), encrypted: false };
@@ -312,7 +315,7 @@ mod tests {
         let vtep = "192.0.2.2".parse().unwrap();
         let endpoint = |names: Vec<String>, ports| RemoteEndpoint {
             vtep,
-            endpoint: Endpoint { names, ports, ..Endpoint::default() },
+            endpoint: EndpointDetails { names, ports, ..EndpointDetails::default() },
         };
         let containers = targets.iter().enumerate().map(|(number, target)| {
             (Mac([2, 0, 0, 0, 1, number as u8]), endpoint(vec!["id".into()], BTreeSet::from([port(target)])))

@@ -15,7 +15,7 @@ use linux::neighbour::{BROADCAST, Entry, ListedEntry};
 use model::{Flood, Link, LinkKind, Mac, Owner, OwnerTag, RoutingRule, Vxlan, network_group};
 
 use crate::host::is_wireguard_address;
-use crate::networks::{Endpoint, LinkSettings, LocalNetwork};
+use crate::networks::{EndpointDetails, LinkSettings, LocalNetwork};
 
 /// A snapshot of the host's links, addresses, forwarding and neighbour entries, and routing rules.
 #[derive(Debug)]
@@ -162,11 +162,11 @@ impl Overlay<'_> {
     /// A container's IP addresses come from the static neighbour entries that ADD has written for its MAC address.
     /// Entries with the flag `extern_learn` are skipped, because this agent or a BGP daemon has written them for other
     /// hosts' containers.
-    fn endpoints(&self) -> BTreeMap<Mac, Endpoint> {
-        let mut endpoints: BTreeMap<Mac, Endpoint> = self
+    fn endpoints(&self) -> BTreeMap<Mac, EndpointDetails> {
+        let mut endpoints: BTreeMap<Mac, EndpointDetails> = self
             .static_ports()
             .map(|(mac, port)| {
-                (mac, Endpoint { names: parse_container_names(&port.link.alias), ..Endpoint::default() })
+                (mac, EndpointDetails { names: parse_container_names(&port.link.alias), ..EndpointDetails::default() })
             })
             .collect();
         for listed in &self.entries {

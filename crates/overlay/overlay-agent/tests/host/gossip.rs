@@ -8,7 +8,7 @@ use cnm_tests::Host;
 use model::Mac;
 use overlay_agent::cluster::{Cluster, PersistentState};
 use overlay_agent::config::Config;
-use overlay_agent::networks::{Endpoint, LinkSettings, LocalNetwork};
+use overlay_agent::networks::{EndpointDetails, LinkSettings, LocalNetwork};
 
 use crate::block_on;
 
@@ -25,7 +25,10 @@ async fn start(host: u8) -> Cluster {
     let definition = LinkSettings { name: "web".into(), port: 4789, mtu: 1450, subnets, encrypted: false };
     let endpoints = (2..5).map(|number| {
         let addresses = [IpAddr::from([10, 7, host, number])].into();
-        (Mac([2, 0, 0, 0, host, number]), Endpoint { addresses, names: vec!["web".into()], ..Endpoint::default() })
+        (
+            Mac([2, 0, 0, 0, host, number]),
+            EndpointDetails { addresses, names: vec!["web".into()], ..EndpointDetails::default() },
+        )
     });
     let network = LocalNetwork { definition, is_internal: false, vtep: address.ip(), endpoints: endpoints.collect() };
     cluster.publish(&BTreeMap::from([(7, network)])).await.expect("the port is open");

@@ -8,7 +8,7 @@ use cnm_tests::cluster::{Cluster, Family, Plan};
 use cnm_tests::{Conf, Host};
 use model::Owner;
 use overlay_agent::kernel::watch_overlays;
-use overlay_agent::networks::{Endpoint, LinkSettings, RemoteEndpoint, RemoteNetwork};
+use overlay_agent::networks::{EndpointDetails, LinkSettings, RemoteEndpoint, RemoteNetwork};
 use overlay_agent::notifications::Received;
 use serde_json::json;
 
@@ -44,10 +44,10 @@ fn containers_and_the_gateway_are_read() {
         }
     );
     assert_eq!(network.vtep.to_string(), "192.0.2.7");
-    let endpoint = |addresses: [&str; 2], names: &[&str]| Endpoint {
+    let endpoint = |addresses: [&str; 2], names: &[&str]| EndpointDetails {
         addresses: addresses.map(|address| address.parse().unwrap()).into(),
         names: names.iter().map(|name| (*name).to_owned()).collect(),
-        ..Endpoint::default()
+        ..EndpointDetails::default()
     };
     let gateway_mac = mac_of("10.94.7.1".parse().unwrap());
     let gateway = endpoint(["10.94.7.1", "fd00:94::7:1"], &[]);
@@ -183,7 +183,7 @@ fn cost_of_a_new_container_in_the_kernel() {
         let (vtep, addresses) = (IpAddr::from([192, 0, 2, 8]), BTreeSet::from([address(number)]));
         network.endpoints.insert(
             mac_of(address(number)),
-            RemoteEndpoint { vtep, endpoint: Endpoint { addresses, ..Endpoint::default() } },
+            RemoteEndpoint { vtep, endpoint: EndpointDetails { addresses, ..EndpointDetails::default() } },
         );
     };
     let mut network = remote(&[("192.0.2.8", &[])]);

@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use model::{ControlPlane, Firewall as _, Intent, Mac, Owner, VxlanSenders, network_group};
 use netfilter::HostFirewall;
 use overlay_agent::kernel::{OverlayTables, Update};
-use overlay_agent::networks::{Endpoint, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
+use overlay_agent::networks::{EndpointDetails, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
 use overlay_agent::notifications::Received;
 
 pub(crate) const VNI: Vni = 94;
@@ -191,7 +191,7 @@ pub(crate) fn exchange(hosts: &mut [Overlay<'_>]) {
                     *mac,
                     RemoteEndpoint {
                         vtep: network.vtep,
-                        endpoint: Endpoint { addresses, names, ..Endpoint::default() },
+                        endpoint: EndpointDetails { addresses, names, ..EndpointDetails::default() },
                     },
                 )
             }));
@@ -209,7 +209,8 @@ pub(crate) fn remote(endpoints: &[(&str, &[&str])]) -> RemoteNetwork {
         network.vteps.insert(vtep);
         if let Some(first) = addresses.first() {
             let addresses = addresses.iter().copied().collect();
-            let endpoint = RemoteEndpoint { vtep, endpoint: Endpoint { addresses, ..Endpoint::default() } };
+            let endpoint =
+                RemoteEndpoint { vtep, endpoint: EndpointDetails { addresses, ..EndpointDetails::default() } };
             network.endpoints.insert(mac_of(*first), endpoint);
         }
     }

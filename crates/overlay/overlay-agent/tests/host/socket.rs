@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::thread;
 
-use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
+use agent_protocol::status::{Encryption, EndpointStatus, Host, Network, Status};
 use agent_protocol::{Request, Response};
 use model::Problem;
 use overlay_agent::api::metrics;
@@ -86,13 +86,13 @@ fn a_second_agent_ends_and_a_killed_one_is_replaced() {
 
 /// Two hosts with one container each.
 fn status() -> Status {
-    let endpoint = |host: &str, address: [u8; 4]| Endpoint {
+    let endpoint = |host: &str, address: [u8; 4]| EndpointStatus {
         host: host.into(),
         mac: mac_of(address.into()).to_string(),
-        endpoint: networks::Endpoint {
+        endpoint: networks::EndpointDetails {
             addresses: [address.into()].into(),
             names: vec!["web".into()],
-            ..networks::Endpoint::default()
+            ..networks::EndpointDetails::default()
         },
     };
     let definition = LinkSettings {

@@ -12,7 +12,7 @@ use chitchat::NodeState;
 use model::Mac;
 
 use crate::cluster::announcements::{EndpointAnnouncement, Endpoints, decode, encode};
-use crate::networks::Endpoint;
+use crate::networks::EndpointDetails;
 
 /// The maximum size of an endpoint's JSON, in bytes. A larger endpoint is split into several gossip entries, because an
 /// entry must fit into one gossip message of 65,507 bytes.
@@ -52,11 +52,11 @@ pub(in crate::cluster) fn encode_endpoints(endpoints: &Endpoints) -> BTreeMap<St
 
 /// Splits a large endpoint into announcements that each have all of its addresses, and some of its names and ports.
 fn split(announcement: &EndpointAnnouncement) -> impl Iterator<Item = EndpointAnnouncement> {
-    let Endpoint { addresses, names, ports, drained } = &announcement.endpoint;
+    let EndpointDetails { addresses, names, ports, drained } = &announcement.endpoint;
     let mut names = names.iter().cloned();
     let mut ports = ports.iter().copied();
     std::iter::from_fn(move || {
-        let endpoint = Endpoint {
+        let endpoint = EndpointDetails {
             addresses: addresses.clone(),
             names: names.by_ref().take(NAMES_PER_ENTRY).collect(),
             ports: ports.by_ref().take(PORTS_PER_ENTRY).collect(),

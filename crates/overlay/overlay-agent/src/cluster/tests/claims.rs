@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use super::SECOND;
 use super::lab::{KEY, Lab, definition, mac, new_state};
 use crate::cluster::Admission;
-use crate::networks::Endpoint;
+use crate::networks::EndpointDetails;
 
 const DAY: u64 = 24 * 3600;
 
@@ -58,7 +58,7 @@ impl Lab {
         self.add_endpoint(host, 7, mac(7, host_number, number), address);
         let network = self.hosts[host].local.get_mut(&7).unwrap();
         network.definition = question_definition();
-        let gateway = Endpoint { addresses: own.gateways, names: vec![], ..Endpoint::default() };
+        let gateway = EndpointDetails { addresses: own.gateways, names: vec![], ..EndpointDetails::default() };
         network.endpoints.insert(mac(7, host_number, 1000), gateway);
         self.publish(host).await;
         Ok(address.to_string())
@@ -219,7 +219,7 @@ async fn a_restarted_host_keeps_its_subnet_and_a_removed_network_frees_it() {
 #[tokio::test(start_paused = true)]
 async fn containers_that_0_1_0_beta_has_connected_keep_their_subnet() {
     let mut lab = Lab::with_addresses(3, |host| ([10, 0, host.to_be_bytes()[1] + 1, 5], 4794).into()).await;
-    let gateway = Endpoint { addresses: ["10.128.1.65".parse().unwrap()].into(), ..Endpoint::default() };
+    let gateway = EndpointDetails { addresses: ["10.128.1.65".parse().unwrap()].into(), ..EndpointDetails::default() };
     lab.create(1, 7, []).await;
     lab.add_endpoint(1, 7, mac(7, 1, 1), "10.128.1.66".parse().unwrap());
     let network = lab.hosts[1].local.get_mut(&7).unwrap();

@@ -11,13 +11,13 @@ use super::lab::{Lab, address, definition, ip, mac};
 use crate::clock::unix_time;
 use crate::cluster::known_hosts::RECENTLY_DOWN_SECONDS;
 use crate::cluster::{Admission, KnownHost};
-use crate::networks::{Endpoint, LinkSettings};
+use crate::networks::{EndpointDetails, LinkSettings};
 
 async fn three_hosts() -> Lab {
     let mut lab = Lab::new(4).await;
     for host in 0..3 {
         lab.create(host, 7, 0..2).await;
-        let gateway = Endpoint { addresses: [ip(host as u16, 1000)].into(), ..Endpoint::default() };
+        let gateway = EndpointDetails { addresses: [ip(host as u16, 1000)].into(), ..EndpointDetails::default() };
         lab.hosts[host].local.get_mut(&7).unwrap().endpoints.insert(mac(7, host as u16, 1000), gateway);
         lab.publish(host).await;
     }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::cluster::{Changes, Cluster, PersistentState};
 use crate::config::Config;
-use crate::networks::{Endpoint, LinkSettings, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
+use crate::networks::{EndpointDetails, LinkSettings, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
 use crate::transport::lan::Lan;
 
 pub(super) const KEY: &str = "key = 'AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8='";
@@ -97,7 +97,9 @@ impl Lab {
         });
         let id: [u128; 2] = StdRng::from_seed(std::array::from_fn(|byte| mac.0[byte % 6])).random();
         let names = vec![format!("{:032x}{:032x}", id[0], id[1]), "web".to_owned()];
-        network.endpoints.insert(mac, Endpoint { addresses: BTreeSet::from([ip]), names, ..Endpoint::default() });
+        network
+            .endpoints
+            .insert(mac, EndpointDetails { addresses: BTreeSet::from([ip]), names, ..EndpointDetails::default() });
     }
 
     pub(super) async fn publish(&mut self, host: usize) {
