@@ -29,6 +29,7 @@ use super::Cluster;
 use super::announcements::Claim;
 use super::catalog::{Edit, Entry, Removal};
 use super::decision::Decision;
+use super::members::Members;
 use crate::clock::unix_time;
 
 /// How often, in seconds, the hosts that have a network rewrite its entry in the catalog (the cluster's replicated list
@@ -240,5 +241,23 @@ impl Cluster {
         let used = self.members.others().flat_map(|host| host.network_names());
         let names: BTreeSet<&String> = claimed.chain(used).chain(self.members.catalog.0.keys()).collect();
         names.into_iter().filter_map(|name| self.find_network(name)).collect()
+    }
+}
+
+impl Members {
+    /// Merges the live hosts' lists of networks (catalogs) into this host's catalog. Then chooses which entries of the
+    /// catalog this host advertises, and returns whether that choice has changed.
+    ///
+    /// One host is enough to advertise an entry. So this host omits an entry if a live host with a lower id already
+    /// advertises it.
+    pub(super) fn merge_catalogs(&mut self) -> bool {
+        self.catalog.merge(self.replicas.live_hosts(&self.this).map(|host| &host.catalog));
+        let hosts_with_lower_id =
+            self.replicas.live_hosts(&self.this).filter(|host| host.announcement.id < Some(self.id));
+        let advertised = self.catalog.without(hosts_with_lower_id.map(|host| &host.catalog));
+
+        let has_changed = self.this.catalog != advertised;
+        self.this.catalog = advertised;
+        has_changed
     }
 }

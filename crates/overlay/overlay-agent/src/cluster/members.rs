@@ -257,22 +257,6 @@ impl Members {
         }
     }
 
-    /// Merges the live hosts' lists of networks (catalogs) into this host's catalog. Then chooses which entries of the
-    /// catalog this host advertises, and returns whether that choice has changed.
-    ///
-    /// One host is enough to advertise an entry. So this host omits an entry if a live host with a lower id already
-    /// advertises it.
-    pub(super) fn merge_catalogs(&mut self) -> bool {
-        self.catalog.merge(self.replicas.live_hosts(&self.this).map(|host| &host.catalog));
-        let hosts_with_lower_id =
-            self.replicas.live_hosts(&self.this).filter(|host| host.announcement.id < Some(self.id));
-        let advertised = self.catalog.without(hosts_with_lower_id.map(|host| &host.catalog));
-
-        let has_changed = self.this.catalog != advertised;
-        self.this.catalog = advertised;
-        has_changed
-    }
-
     /// Drops the stale gossip state of hosts that were removed from the cluster or have changed their IP address.
     /// Returns whether anything was dropped.
     ///

@@ -44,7 +44,6 @@ use crate::clock::unix_time;
 use crate::config::Config;
 use crate::host::{HostId, OwnAddresses};
 use crate::networks::{EndpointChanges, IngressNetworks, LocalNetworks, RemoteNetworks, Vni};
-use crate::problem::{Problem, network_problem};
 use crate::transport::{Datagrams, Sockets};
 use crate::wireguard::{Tunnel, TunnelHost};
 pub use admission::Admission;
@@ -430,32 +429,5 @@ impl Cluster {
     /// network appears there only after this host has advertised the network.
     fn has_merged_all_networks(&self) -> bool {
         self.subscriptions.local().all(|(vni, _)| self.view.remote.contains_key(vni))
-    }
-
-    /// Collects the problems with the cluster's hosts, seeds and networks.
-    pub fn problems(&self) -> Vec<Problem> {
-        let mut problems = Vec::from_iter(self.view.problems.iter().cloned());
-        problems.extend(problems::host_problems(&self.members));
-        problems.extend(problems::subnet_problems(&self.members));
-        problems.extend(self.members.this.network_names().iter().flat_map(|name| self.members.decide(name).problems()));
-
-        // Every host of a network with `ingress` should publish the network's ports. Report the networks that other
-        // hosts use, but whose links (bridge and VXLAN device) are missing on this host.
-        for (vni, claim) in self.claims.iter().filter(|(_, claim)| claim.network.ingress) {
-            let lacks_links = !self.subscriptions.networks.contains_key(&vni);
-            if lacks_links && self.members.others().any(|host| host.networks.contains_key(&vni)) {
-                let name = &claim.network.name;
-                let host = &self.members.this.announcement.name;
-                let advice = format!("connect a container to the network, or run: cnm repair {name}");
-                problems.push(network_problem(
-                    vni,
-                    name,
-                    host,
-                    "this host does not publish the network's ingress ports",
-                    advice,
-                ));
-            }
-        }
-        problems
     }
 }

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use model::Severity;
 
+use super::Cluster;
 use super::announcements::NetworkAnnouncement;
 use super::members::{ANSWER_TIMEOUT, Members};
 use crate::host::is_wireguard_address;
@@ -15,8 +16,37 @@ use crate::networks::{LinkSettings, Vni};
 use crate::problem::{Problem, host_problem, network_problem};
 use crate::transport::{Rejection, Statistics};
 
+impl Cluster {
+    /// Collects the problems with the cluster's hosts, seeds and networks.
+    pub fn problems(&self) -> Vec<Problem> {
+        let mut problems = Vec::from_iter(self.view.problems.iter().cloned());
+        problems.extend(host_problems(&self.members));
+        problems.extend(subnet_problems(&self.members));
+        problems.extend(self.members.this.network_names().iter().flat_map(|name| self.members.decide(name).problems()));
+
+        // Every host of a network with `ingress` should publish the network's ports. Report the networks that other
+        // hosts use, but whose links (bridge and VXLAN device) are missing on this host.
+        for (vni, claim) in self.claims.iter().filter(|(_, claim)| claim.network.ingress) {
+            let lacks_links = !self.subscriptions.networks.contains_key(&vni);
+            if lacks_links && self.members.others().any(|host| host.networks.contains_key(&vni)) {
+                let name = &claim.network.name;
+                let host = &self.members.this.announcement.name;
+                let advice = format!("connect a container to the network, or run: cnm repair {name}");
+                problems.push(network_problem(
+                    vni,
+                    name,
+                    host,
+                    "this host does not publish the network's ingress ports",
+                    advice,
+                ));
+            }
+        }
+        problems
+    }
+}
+
 /// Returns the problems that concern whole hosts rather than single networks, such as wrong keys and unreachable seeds.
-pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
+fn host_problems(members: &Members) -> Vec<Problem> {
     let statistics = members.statistics();
     let seeds: Vec<_> = members.seeds.resolved().into_iter().collect();
     let has_cluster = has_found_cluster(members, &seeds);
@@ -142,7 +172,7 @@ fn seed_problems(members: &Members, seeds: Vec<(String, Option<SocketAddr>)>) ->
 
 /// Reports two mistakes in local networks: a subnet contains another host's underlay address, or another host uses the
 /// same subnet under a different network name.
-pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
+fn subnet_problems(members: &Members) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (&vni, NetworkAnnouncement { definition, .. }) in &members.this.networks {
         problems.extend(find_host_inside_subnet(vni, definition, members));
