@@ -197,13 +197,13 @@ impl Cluster {
             self.settle_claims();
         }
 
-        if self.schedule.is_write_due() && !self.needs_wireguard_address() {
+        if self.schedule.is_write_due() {
             self.schedule.begin_write_interval();
             // The first write of this process makes the other hosts discard what the previous agent process advertised.
             // So postpone that write until the agent knows this host's networks and the other hosts' states, but at
             // most for `JOIN_TIMEOUT`.
             let is_ready = self.subscriptions.is_published && self.members.replicas.has_all_states;
-            if is_ready || self.members.gossip.age() >= JOIN_TIMEOUT {
+            if (is_ready || self.members.gossip.age() >= JOIN_TIMEOUT) && !self.needs_wireguard_address() {
                 self.write().await;
             }
         }
