@@ -40,10 +40,10 @@ impl Encryption {
         Self { tunnels, addresses: OwnAddresses { underlay, tunnel, is_behind_nat }, error: None }
     }
 
-    /// Creates the state of a host without WireGuard.
+    /// Creates the state of a host without a WireGuard device.
     #[cfg(test)]
-    pub(crate) fn unavailable(underlay: SocketAddr) -> Self {
-        Self { tunnels: Err("the kernel has no WireGuard".into()), addresses: underlay.into(), error: None }
+    pub(crate) fn without_device(addresses: OwnAddresses) -> Self {
+        Self { tunnels: Err("the kernel has no WireGuard".into()), addresses, error: None }
     }
 
     /// Makes the WireGuard peers match the cluster's hosts. Also advertises to the other hosts how they reach this host

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use agent_protocol::VXLAN_PORT;
@@ -18,7 +18,7 @@ use nix::libc::{
 };
 use tokio::sync::mpsc;
 
-use super::address;
+use super::addresses::{address, container_id, gateway, gateway_mac, mac_of, network_name, octets};
 use crate::kernel::{AllowedSenders, Change, HostTables, Key, overlay_notifications};
 use crate::networks::Vni;
 use crate::notifications::{NotificationSocket, Notifications};
@@ -33,12 +33,20 @@ pub(in crate::agent) struct KernelState {
     /// The host's index in the simulation.
     host: usize,
     pub(super) is_on: bool,
+    /// The host's underlay address, if it is not [`address`].
+    pub(in crate::agent) changed_address: Option<IpAddr>,
+    /// The address of the NAT router in front of the host. Only such a host has a WireGuard address.
+    pub(in crate::agent) router: Option<SocketAddr>,
     /// A second address of the host, which its tunnels use. Set it before connecting the first container.
     pub(in crate::agent) second_address: Option<IpAddr>,
     /// Whether a firewall drops the packets to the VXLAN port.
     pub(in crate::agent) drops_vxlan: bool,
     /// The size of the largest packets that a switch passes to and from this host, if that is less than its MTU.
     pub(in crate::agent) path_mtu: Option<usize>,
+    /// Whether the firewall lists all overlays as belonging to another control plane, so that the agent ignores them.
+    pub(in crate::agent) has_foreign_overlays: bool,
+    /// How often the agent has set or deleted an entry.
+    pub(in crate::agent) writes: usize,
     /// The queues of the raw UDP sockets on which the agent receives other hosts' tests of its VXLAN port.
     pub(super) listeners: Vec<Weak<Inbox>>,
     overlays: BTreeMap<Vni, Overlay>,
@@ -53,11 +61,35 @@ pub(in crate::agent) struct KernelState {
 struct Overlay {
     bridge: Link,
     device: Link,
-    /// The host ends of the containers' veth pairs, by the container's IP address.
-    ports: BTreeMap<IpAddr, Link>,
+    gateway: Option<IpNet>,
+    /// The containers, by IP address.
+    ports: BTreeMap<IpAddr, Container>,
     entries: HashMap<Key, ListedEntry>,
     /// The hosts from which the firewall accepts VXLAN packets.
     senders: HashSet<IpAddr>,
+}
+
+#[derive(Debug)]
+struct Container {
+    id: String,
+    mac: Mac,
+    /// The host end of the container's veth pair.
+    link: Link,
+}
+
+/// The settings of an overlay's bridge and VXLAN device.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::agent) struct OverlayLinks {
+    pub(in crate::agent) port: u16,
+    pub(in crate::agent) mtu: u32,
+    /// The bridge's address, with the prefix length of the network's subnet.
+    pub(in crate::agent) gateway: Option<IpNet>,
+}
+
+impl OverlayLinks {
+    pub(in crate::agent) fn new(vni: Vni, host: usize) -> Self {
+        Self { port: VXLAN_PORT, mtu: 1450, gateway: Some(gateway(vni, host)) }
+    }
 }
 
 /// The state that a host stores about the other hosts of a network and their containers.
@@ -69,38 +101,6 @@ pub(in crate::agent) struct RemoteTables {
     pub(in crate::agent) senders: HashSet<IpAddr>,
     /// The containers that the DNS server knows: their hosts, ids and addresses.
     pub(in crate::agent) names: HashSet<(IpAddr, String, IpAddr)>,
-}
-
-pub(in crate::agent) fn network_name(vni: Vni) -> String {
-    format!("network{vni}")
-}
-
-/// The subnet of a network: 10.VNI.0.0/16.
-pub(in crate::agent) fn subnet(vni: Vni) -> IpNet {
-    IpNet::new(gateway(vni, 0), 16).unwrap().trunc()
-}
-
-/// Returns the address of a host's container: 10.VNI.(`host` + 1).(`number` + 2).
-pub(in crate::agent) fn container_address(vni: Vni, host: usize, number: u8) -> IpAddr {
-    IpAddr::from([10, u8::try_from(vni).unwrap(), u8::try_from(host + 1).unwrap(), number + 2])
-}
-
-fn gateway(vni: Vni, host: usize) -> IpAddr {
-    IpAddr::from([10, u8::try_from(vni).unwrap(), u8::try_from(host + 1).unwrap(), 1])
-}
-
-fn octets(ip: IpAddr) -> [u8; 4] {
-    let IpAddr::V4(ip) = ip else { panic!("{ip} is no IPv4 address") };
-    ip.octets()
-}
-
-fn mac_of(ip: IpAddr) -> Mac {
-    let [a, b, c, d] = octets(ip);
-    Mac([2, 0x42, a, b, c, d])
-}
-
-fn container_id(ip: IpAddr) -> String {
-    format!("{:08x}", u32::from_be_bytes(octets(ip)))
 }
 
 impl Kernel {
@@ -133,37 +133,50 @@ impl Kernel {
         self.state().overlays.get(&vni).into_iter().flat_map(|overlay| overlay.ports.keys().copied()).collect()
     }
 
-    /// Connects a container as ADD does, unless the container exists or the host is switched off.
+    /// Creates a network's bridge and VXLAN device, unless they exist.
+    pub(in crate::agent) fn create_overlay(&self, vni: Vni, links: OverlayLinks) {
+        self.state().create_overlay(vni, links);
+    }
+
+    /// Connects a container without asking the agent, unless the container exists or the host is switched off.
     pub(in crate::agent) fn connect(&self, vni: Vni, ip: IpAddr) {
+        self.connect_with_mac(vni, ip, mac_of(ip));
+    }
+
+    pub(in crate::agent) fn connect_with_mac(&self, vni: Vni, ip: IpAddr, mac: Mac) {
         let mut state = self.state();
         if !state.is_on || state.overlays.get(&vni).is_some_and(|overlay| overlay.ports.contains_key(&ip)) {
             return;
         }
-        if !state.overlays.contains_key(&vni) {
-            state.create_overlay(vni);
-        }
+        let links = OverlayLinks::new(vni, state.host);
+        state.create_overlay(vni, links);
 
         let name = network_name(vni);
+        let id = container_id(ip);
         let bridge = state.overlays[&vni].bridge.index;
-        let mac = mac_of(ip);
-        let alias = Owner::new(&name, container_id(ip), "eth0").alias(&[IpNet::new(ip, 16).unwrap()]);
-        let port = Link { master: bridge, group: network_group(&name), ..state.new_link(LinkKind::Veth, alias) };
-        state.apply(Change::SetLocal(port.index, Entry::Port { mac }), Some(vni));
+        let prefix = state.overlays[&vni].gateway.unwrap().prefix_len();
+        let alias = Owner::new(&name, &id, "eth0").alias(&[IpNet::new(ip, prefix).unwrap()]);
+        let link = Link { master: bridge, group: network_group(&name), ..state.new_link(LinkKind::Veth, alias) };
+        state.apply(Change::SetLocal(link.index, Entry::Port { mac }), Some(vni));
         state.apply(Change::SetLocal(bridge, Entry::Neighbour { ip, mac }), Some(vni));
-        state.overlays.get_mut(&vni).unwrap().ports.insert(ip, port);
+        state.overlays.get_mut(&vni).unwrap().ports.insert(ip, Container { id, mac, link });
+    }
+
+    /// Disconnects all containers of a network, which deletes its links.
+    pub(in crate::agent) fn disconnect_all(&self, vni: Vni) {
+        self.containers(vni).into_iter().for_each(|ip| self.disconnect(vni, ip));
     }
 
     /// Disconnects a container as DEL does. If it was the network's last container, also deletes the network's links.
     pub(in crate::agent) fn disconnect(&self, vni: Vni, ip: IpAddr) {
         let mut state = self.state();
         let overlay = state.overlays.get_mut(&vni).unwrap();
-        let port = overlay.ports.remove(&ip).unwrap();
+        let Container { mac, link, .. } = overlay.ports.remove(&ip).unwrap();
         let bridge = overlay.bridge.index;
-        let mac = mac_of(ip);
         let is_last = overlay.ports.is_empty();
 
         state.apply(Change::Delete(bridge, Entry::Neighbour { ip, mac }), Some(vni));
-        state.apply(Change::Delete(port.index, Entry::Port { mac }), Some(vni));
+        state.apply(Change::Delete(link.index, Entry::Port { mac }), Some(vni));
         if is_last {
             state.overlays.remove(&vni);
         }
@@ -197,17 +210,31 @@ impl Kernel {
         let (Some(overlay), vtep) = (state.overlays.get(&vni), state.vtep()) else { return };
         tables.senders.insert(vtep);
         tables.entries.insert(Entry::Tunnel { mac: BROADCAST, vtep });
-        tables.names.extend(overlay.ports.keys().map(|ip| (vtep, container_id(*ip), *ip)));
-        for ip in overlay.ports.keys().copied().chain([gateway(vni, state.host)]) {
-            let mac = mac_of(ip);
+        tables.names.extend(overlay.ports.iter().map(|(ip, container)| (vtep, container.id.clone(), *ip)));
+        let containers = overlay.ports.iter().map(|(ip, container)| (*ip, container.mac));
+        for (ip, mac) in containers.chain(overlay.gateway.map(|gateway| (gateway.addr(), gateway_mac(state.host)))) {
             tables.entries.extend([Entry::Tunnel { mac, vtep }, Entry::Port { mac }, Entry::Neighbour { ip, mac }]);
         }
     }
 }
 
 impl KernelState {
+    pub(super) fn address(&self) -> IpAddr {
+        self.changed_address.unwrap_or_else(|| address(self.host))
+    }
+
     pub(super) fn vtep(&self) -> IpAddr {
-        self.second_address.unwrap_or_else(|| address(self.host))
+        self.second_address.unwrap_or_else(|| self.address())
+    }
+
+    /// Whether the host has an address in the overlay `vni`, or with `None` in the underlay.
+    pub(super) fn has_address(&self, vni: Option<Vni>, ip: IpAddr) -> bool {
+        match vni {
+            Some(vni) => {
+                self.overlays.get(&vni).and_then(|overlay| overlay.gateway).is_some_and(|net| net.addr() == ip)
+            }
+            None => ip == self.address() || ip == self.vtep(),
+        }
     }
 
     /// Returns the network of a bridge, or of one of its ports.
@@ -219,7 +246,7 @@ impl KernelState {
     /// Whether this host has an FDB entry for the gateway of `host`, and accepts VXLAN packets from that host's tunnel
     /// address `vtep`.
     pub(super) fn exchanges_with(&self, vni: Vni, host: usize, vtep: IpAddr) -> bool {
-        let tunnel = Entry::Tunnel { mac: mac_of(gateway(vni, host)), vtep };
+        let tunnel = Entry::Tunnel { mac: gateway_mac(host), vtep };
         if self.drops_vxlan {
             return false;
         }
@@ -228,18 +255,21 @@ impl KernelState {
             && overlay.entries.get(&tunnel.into()).is_some_and(|listed| listed.entry == tunnel)
     }
 
-    fn create_overlay(&mut self, vni: Vni) {
+    fn create_overlay(&mut self, vni: Vni, OverlayLinks { port, mtu, gateway }: OverlayLinks) {
+        if self.overlays.contains_key(&vni) {
+            return;
+        }
         let alias = Owner::network_alias(&network_name(vni));
         let local = self.vtep();
         let bridge = self.new_link(LinkKind::Bridge { vlan_filtering: false }, alias.clone());
-        let bridge = Link { mac: Some(mac_of(gateway(vni, self.host))), ..bridge };
+        let bridge = Link { mac: Some(gateway_mac(self.host)), ..bridge };
 
-        let vxlan = Vxlan { vni, port: VXLAN_PORT, local, group: None, underlay: 0, learning: false };
+        let vxlan = Vxlan { vni, port, local, group: None, underlay: 0, learning: false };
         let port = Some(PortFlags { flood: Flood::Multicast, ..PortFlags::default() });
-        let device = Link { master: bridge.index, port, ..self.new_link(LinkKind::Vxlan(vxlan), alias) };
+        let device = Link { master: bridge.index, port, mtu, ..self.new_link(LinkKind::Vxlan(vxlan), alias) };
 
         let (ports, entries, senders) = Default::default();
-        self.overlays.insert(vni, Overlay { bridge, device, ports, entries, senders });
+        self.overlays.insert(vni, Overlay { bridge, device, gateway, ports, entries, senders });
         self.firewall_generation += 1;
     }
 
@@ -281,7 +311,7 @@ impl KernelState {
 
 impl Overlay {
     fn links(&self) -> impl Iterator<Item = &Link> {
-        [&self.device, &self.bridge].into_iter().chain(self.ports.values())
+        [&self.device, &self.bridge].into_iter().chain(self.ports.values().map(|container| &container.link))
     }
 }
 
@@ -316,11 +346,10 @@ impl HostTables for Kernel {
     }
 
     fn addresses(&mut self) -> Result<Vec<(u32, IpNet)>, KernelError> {
-        let state @ KernelState { host, overlays, .. } = &*self.state();
-        let gateways = overlays.iter().map(|(vni, overlay)| (overlay.bridge.index, gateway(*vni, *host)));
+        let state = self.state();
+        let gateways = state.overlays.values().filter_map(|overlay| Some((overlay.bridge.index, overlay.gateway?)));
         // The simulation has no underlay link, so the tunnel address gets an unused interface index.
-        let all = gateways.chain([(u32::MAX, state.vtep())]);
-        Ok(all.map(|(link, ip)| (link, IpNet::new(ip, 16).unwrap())).collect())
+        Ok(gateways.chain([(u32::MAX, state.vtep().into())]).collect())
     }
 
     fn rules(&mut self) -> Result<Vec<RoutingRule>, KernelError> {
@@ -333,6 +362,7 @@ impl HostTables for Kernel {
 
     fn apply(&mut self, changes: &[Change]) -> Result<Vec<String>, KernelError> {
         let mut state = self.state();
+        state.writes += changes.len();
         for &change in changes {
             let (Change::SetRemote(link, _) | Change::SetLocal(link, _) | Change::Delete(link, _)) = change;
             let vni = state.network_of(link);
@@ -342,11 +372,12 @@ impl HostTables for Kernel {
     }
 
     fn set_tunnel_address(&mut self, _: u32, address: IpAddr) -> Result<(), KernelError> {
-        panic!("a simulated host keeps its address, but a tunnel gets {address}")
+        panic!("a simulated host keeps its tunnel address, but a tunnel gets {address}")
     }
 
     fn foreign_overlays(&mut self) -> Result<Vec<Vni>, KernelError> {
-        Ok(Vec::new())
+        let state = self.state();
+        Ok(if state.has_foreign_overlays { state.overlays.keys().copied().collect() } else { Vec::new() })
     }
 
     fn firewall_generation(&mut self) -> Option<u32> {

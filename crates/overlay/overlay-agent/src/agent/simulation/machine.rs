@@ -1,6 +1,5 @@
 //! Connects an agent to its simulated host.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -10,8 +9,8 @@ use async_trait::async_trait;
 use model::KernelError;
 use tokio::sync::Notify;
 
-use super::address;
 use super::kernel::Kernel;
+use super::mesh::Mesh;
 use super::names::Names;
 use super::sockets::Sockets;
 use crate::agent::dataplane::Dataplane;
@@ -20,13 +19,10 @@ use crate::agent::machine::Machine;
 use crate::clock::RESTART_GRACE_PERIOD;
 use crate::cluster::{Cluster, PersistentState};
 use crate::config::Config;
-use crate::host::{HostId, OwnAddresses};
-use crate::ingress::RoutingMesh;
+use crate::host::{HostId, OwnAddresses, wireguard_address};
 use crate::kernel::OverlayTables;
-use crate::networks::{IngressNetworks, LocalNetworks, RemoteNetwork, RemoteNetworks, Vni};
 use crate::notifications::Notifications;
 use crate::probe::sockets::ProbeSockets;
-use crate::problem::Problem;
 use crate::transport::lan::Lan;
 
 /// A simulated host, as its agent sees it.
@@ -37,24 +33,26 @@ pub(super) struct SimulatedMachine {
     /// The kernels of all hosts, because pings and port tests need the receiver's state.
     pub(super) kernels: Arc<[Kernel]>,
     pub(super) names: Names,
+    pub(super) mesh: Mesh,
 }
 
 #[async_trait(?Send)]
 impl Machine for SimulatedMachine {
     async fn find_address(&self, _: &Config) -> anyhow::Result<IpAddr> {
-        Ok(address(self.host))
+        Ok(self.kernels[self.host].state().address())
     }
 
-    fn find_changed_address(&self, _: &Config, _: IpAddr, _: &[SocketAddr]) -> Option<IpAddr> {
-        None
+    fn find_changed_address(&self, _: &Config, current: IpAddr, _: &[SocketAddr]) -> Option<IpAddr> {
+        Some(self.kernels[self.host].state().address()).filter(|address| *address != current)
     }
 
     fn has_address(&self, ip: IpAddr) -> bool {
-        ip == address(self.host)
+        self.kernels[self.host].state().has_address(None, ip)
     }
 
-    fn open_encryption(&self, _: &Config, _: HostId, underlay: SocketAddr, _: bool) -> Encryption {
-        Encryption::unavailable(underlay)
+    fn open_encryption(&self, _: &Config, id: HostId, underlay: SocketAddr, is_behind_nat: bool) -> Encryption {
+        let tunnel = self.kernels[self.host].state().router.map(|_| wireguard_address(id).into());
+        Encryption::without_device(OwnAddresses { underlay, tunnel, is_behind_nat })
     }
 
     async fn start_cluster(
@@ -63,12 +61,14 @@ impl Machine for SimulatedMachine {
         own: OwnAddresses,
         state: PersistentState,
     ) -> anyhow::Result<Cluster> {
-        Cluster::start_on(self.lan.interface(own.underlay), own, config, state).await
+        let source = self.kernels[self.host].state().router.unwrap_or(own.underlay);
+        let tunnel = own.tunnel.map(|ip| SocketAddr::new(ip, own.underlay.port()));
+        Cluster::start_on(self.lan.interface_with_tunnel(source, tunnel), own, config, state).await
     }
 
     fn open_dataplane(&self, _: PathBuf) -> Result<Dataplane, KernelError> {
         let tables = OverlayTables::new(Box::new(self.kernels[self.host].clone()), RESTART_GRACE_PERIOD);
-        Ok(Dataplane::new(tables, Box::new(self.names.clone()), Box::new(NoPorts)))
+        Ok(Dataplane::new(tables, Box::new(self.names.clone()), Box::new(self.mesh.clone())))
     }
 
     fn watch_overlays(&self) -> io::Result<Notifications> {
@@ -82,52 +82,4 @@ impl Machine for SimulatedMachine {
     fn probe_sockets(&self) -> Arc<dyn ProbeSockets> {
         Arc::new(Sockets { host: self.host, lan: self.lan.clone(), kernels: self.kernels.clone() })
     }
-}
-
-/// The routing mesh of a host whose containers publish no ports.
-struct NoPorts;
-
-#[async_trait(?Send)]
-impl RoutingMesh for NoPorts {
-    fn watch(&mut self) -> Result<(), KernelError> {
-        Ok(())
-    }
-
-    async fn changed(&mut self) -> io::Result<()> {
-        std::future::pending().await
-    }
-
-    fn problems(&self) -> Vec<Problem> {
-        Vec::new()
-    }
-
-    fn probe(&mut self) -> bool {
-        false
-    }
-
-    fn drain(&mut self, _: &[String], _: &LocalNetworks, _: &OverlayTables) -> Result<BTreeSet<String>, KernelError> {
-        Ok(BTreeSet::new())
-    }
-
-    fn add_local(
-        &mut self,
-        _: &IngressNetworks,
-        _: &mut LocalNetworks,
-        _: &RemoteNetworks,
-        _: &OverlayTables,
-    ) -> Result<(), KernelError> {
-        Ok(())
-    }
-
-    fn write(
-        &mut self,
-        _: &IngressNetworks,
-        _: &LocalNetworks,
-        _: &RemoteNetworks,
-        _: &OverlayTables,
-    ) -> Result<(), KernelError> {
-        Ok(())
-    }
-
-    fn begin_outage(&mut self, _: Vni, _: IpAddr, _: &RemoteNetwork) {}
 }

@@ -3,11 +3,14 @@
 //! Only [`Machine`](super::machine::Machine) is replaced: the agents have their real main loops, timers, gossip,
 //! probes and state files. A test changes the kernels as ADD and DEL do, sends the requests of `cnm`, and looks at the
 //! *tables* that each agent writes: FDB and neighbour entries, allowed VXLAN senders and DNS names. The hosts have
-//! IPv4, and neither WireGuard nor ingress rules.
+//! IPv4, and neither WireGuard devices nor ingress rules.
 
+mod addresses;
 mod kernel;
 mod machine;
+mod mesh;
 mod names;
+mod plugin;
 mod sockets;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +22,7 @@ use std::time::Duration;
 
 use agent_protocol::status::Status;
 use agent_protocol::{Request, Response};
+use serde_json::Value;
 use tempfile::TempDir;
 use tokio::runtime::Builder;
 use tokio::sync::mpsc;
@@ -31,14 +35,16 @@ use crate::agent::signals::{Signal, Signals};
 use crate::api::socket::Client;
 use crate::networks::Vni;
 use crate::transport::lan::Lan;
-pub(super) use kernel::{Kernel, RemoteTables, container_address, network_name, subnet};
+pub(super) use addresses::{address, container_address, container_id, gateway, mac_of, network_name, subnet};
+pub(super) use kernel::{Kernel, OverlayLinks, RemoteTables};
 use machine::SimulatedMachine;
+use mesh::Mesh;
 use names::Names;
 
-const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
+pub(super) const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
-/// Runs a test with hosts whose agents have just been started. `random_seed` determines which packets are lost, delayed
-/// or duplicated.
+/// Runs a test with hosts whose agents begin to run at the test's first `await`. `random_seed` determines which packets
+/// are lost, delayed or duplicated.
 pub(super) fn simulate(random_seed: u64, hosts: usize, test: impl AsyncFnOnce(&mut Simulation)) {
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     LocalSet::new().block_on(&runtime, async {
@@ -50,11 +56,6 @@ pub(super) fn simulate(random_seed: u64, hosts: usize, test: impl AsyncFnOnce(&m
     });
 }
 
-/// Returns the underlay address of the host with the index `host`.
-pub(super) fn address(host: usize) -> IpAddr {
-    IpAddr::from([192, 0, 2, u8::try_from(host + 1).unwrap()])
-}
-
 /// All hosts, numbered from 0.
 pub(super) struct Simulation {
     pub(super) lan: Lan,
@@ -62,7 +63,10 @@ pub(super) struct Simulation {
     /// The setting `seeds` (the hosts to contact first) for agents that are started or reloaded from now on. Initially
     /// it lists hosts 0 and 1.
     pub(super) seeds: Vec<IpAddr>,
+    /// The setting `key`, for the same agents.
+    pub(super) keys: Vec<&'static str>,
     pub(super) names: Vec<Names>,
+    pub(super) meshes: Vec<Mesh>,
     agents: BTreeMap<usize, RunningAgent>,
     directory: TempDir,
     /// How many agents were started. The count gives each agent's Unix socket a unique name.
@@ -83,7 +87,9 @@ impl Simulation {
             lan: Lan::new(random_seed),
             kernels: (0..hosts).map(Kernel::new).collect(),
             seeds: (0..hosts.min(2)).map(address).collect(),
+            keys: vec![KEY],
             names: (0..hosts).map(|_| Names::default()).collect(),
+            meshes: (0..hosts).map(|_| Mesh::default()).collect(),
             agents: BTreeMap::new(),
             // The agents sync their files, which takes milliseconds on a disk.
             directory: tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap(),
@@ -95,11 +101,19 @@ impl Simulation {
         self.directory.path().join(format!("host{host}"))
     }
 
-    fn write_config(&self, host: usize) -> PathBuf {
+    pub(super) fn write_config(&self, host: usize) -> PathBuf {
         let path = self.state_directory(host).with_extension("toml");
         let seeds: Vec<String> = self.seeds.iter().map(ToString::to_string).collect();
-        fs::write(&path, format!("key = '{KEY}'\nname = 'host{host}'\nseeds = {seeds:?}")).unwrap();
+        fs::write(&path, format!("key = {:?}\nname = 'host{host}'\nseeds = {seeds:?}", self.keys)).unwrap();
         path
+    }
+
+    /// Changes one of the JSON files in the state directory of a host.
+    pub(super) fn edit_state(&self, host: usize, file: &str, edit: impl FnOnce(&mut Value)) {
+        let path = self.state_directory(host).join(file);
+        let mut content = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+        edit(&mut content);
+        fs::write(path, content.to_string()).unwrap();
     }
 
     /// Starts the agent of a host. A running agent is killed, and a host that is switched off is switched on.
@@ -110,7 +124,8 @@ impl Simulation {
         let lan = self.lan.clone();
         let kernels = self.kernels.clone();
         let names = self.names[host].clone();
-        let machine = Box::new(SimulatedMachine { host, lan, kernels, names });
+        let mesh = self.meshes[host].clone();
+        let machine = Box::new(SimulatedMachine { host, lan, kernels, names, mesh });
         // Use a new socket path for each start, because the previous path's lock file may still be locked. If a
         // parallel test forks, its child inherits the lock and holds it until execve(2).
         self.starts += 1;

@@ -1,13 +1,14 @@
 //! Keeps the container DNS files of a simulated host in memory.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use model::KernelError;
-use resolver_client::RemoteEntry;
+use resolver_client::{Directory, RemoteEntry};
 
 use crate::names::NameFiles;
 
@@ -23,6 +24,10 @@ pub(in crate::agent) struct Names {
     /// What `dnsname` would write for the local containers.
     pub(in crate::agent) local: Rc<RefCell<BTreeMap<IpAddr, Vec<String>>>>,
     pub(in crate::agent) is_unreadable: Rc<Cell<bool>>,
+    /// A real directory that gets the remote containers, too, to measure `write_time`.
+    pub(in crate::agent) directory: Rc<OnceCell<Directory>>,
+    /// The real time spent writing the changes of single containers to `directory`.
+    pub(in crate::agent) write_time: Rc<Cell<Duration>>,
 }
 
 impl Names {
@@ -49,8 +54,11 @@ impl NameFiles for Names {
         entries: &[RemoteEntry],
         keeps: &dyn Fn(IpAddr) -> bool,
     ) -> Result<(), KernelError> {
-        self.remote.borrow_mut().entry(network.to_owned()).or_default().retain(|(host, ..)| keeps(*host));
-        self.change_remote(network, &[], entries)
+        let mut networks = self.remote.borrow_mut();
+        let lines = networks.entry(network.to_owned()).or_default();
+        lines.retain(|(host, ..)| keeps(*host));
+        lines.extend(lines_of(entries));
+        self.directory.get().map_or(Ok(()), |directory| directory.set_remote(network, entries, keeps))
     }
 
     fn change_remote(&self, network: &str, old: &[RemoteEntry], new: &[RemoteEntry]) -> Result<(), KernelError> {
@@ -60,6 +68,12 @@ impl NameFiles for Names {
             lines.remove(&line);
         }
         lines.extend(lines_of(new));
+
+        if let Some(directory) = self.directory.get() {
+            let start = Instant::now();
+            directory.change_remote(network, old, new)?;
+            self.write_time.set(self.write_time.get() + start.elapsed());
+        }
         Ok(())
     }
 

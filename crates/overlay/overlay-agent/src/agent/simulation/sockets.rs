@@ -12,7 +12,7 @@ use model::Vxlan;
 use socket2::{Domain, SockFilter};
 use tokio::time::Instant;
 
-use super::address;
+use super::addresses::address;
 use super::kernel::Kernel;
 use crate::probe::sockets::{Destination, ProbeSocket, ProbeSockets};
 use crate::transport::lan::{Inbox, Lan};
@@ -51,13 +51,13 @@ impl Sockets {
     /// packet is dropped. With a `bridge`, `to` is a gateway address in that bridge's overlay; otherwise it is an
     /// underlay address.
     fn route(&self, to: IpAddr, bridge: Option<u32>, mut size: usize) -> Option<usize> {
-        let IpAddr::V4(ip) = to else { return None };
-        // The host with index N has the gateway 10.VNI.(N + 1).1 and the underlay address 192.0.2.(N + 1).
-        let host = usize::from(ip.octets()[if bridge.is_some() { 2 } else { 3 }]).checked_sub(1)?;
         let own = &self.kernels[self.host];
-        let other = self.kernels.get(host)?;
-        if let Some(bridge) = bridge {
-            let vni = own.state().network_of(bridge)?;
+        let vni = match bridge {
+            Some(bridge) => Some(own.state().network_of(bridge)?),
+            None => None,
+        };
+        let (host, other) = self.kernels.iter().enumerate().find(|(_, other)| other.state().has_address(vni, to))?;
+        if let Some(vni) = vni {
             size += Vxlan::overhead(to) as usize;
             let [own_vtep, vtep] = [own, other].map(|kernel| kernel.state().vtep());
             let is_sent = own.state().exchanges_with(vni, host, vtep);

@@ -1,11 +1,13 @@
 //! What a host may conclude from the silence of other hosts.
 
 use agent_protocol::{AdmitRequest, LinkSettings, Request, Response};
+use serde_json::json;
 use tokio::time::sleep;
 
 use super::definitions::{create, find, name, remove, vni};
 use super::{SECOND, with_containers};
 use crate::agent::simulation::{Simulation, address, simulate};
+use crate::clock::unix_time;
 
 const OLD_PORT: u16 = 4000;
 const NEW_PORT: u16 = 4001;
@@ -13,10 +15,7 @@ const NEW_PORT: u16 = 4001;
 /// Asks whether a host may use the first network with `port`, as `network create` and ADD do.
 async fn admit(simulation: &Simulation, host: usize, port: u16) -> Result<(), String> {
     let settings = LinkSettings { name: name(0), port, mtu: 1450, subnets: [].into(), encrypted: false };
-    match simulation.ask(host, Request::Admit(AdmitRequest::new(vni(0), settings, address(host)))).await {
-        Response::Refused { error } => Err(error.msg),
-        _ => Ok(()),
-    }
+    simulation.admit(host, AdmitRequest::new(vni(0), settings, address(host))).await.map(drop)
 }
 
 async fn remove_host(simulation: &Simulation, host: usize) -> Result<(), String> {
@@ -27,7 +26,7 @@ async fn remove_host(simulation: &Simulation, host: usize) -> Result<(), String>
 }
 
 /// Separates the hosts from `first` on from the others, and waits until both sides have noticed.
-async fn cut_off(simulation: &Simulation, first: usize) {
+pub(super) async fn cut_off(simulation: &Simulation, first: usize) {
     sleep(SECOND * 2).await;
     simulation.partition(|host| host >= first);
     sleep(SECOND * 6).await;
@@ -95,6 +94,18 @@ fn a_new_name_of_a_host_that_is_cut_off_yields_to_the_same_name_of_the_others() 
 }
 
 #[test]
+fn hosts_that_are_cut_off_together_share_a_new_network() {
+    with_containers(4, async |simulation| {
+        cut_off(simulation, 2).await;
+        create(simulation, 2, 0, NEW_PORT).await;
+        sleep(SECOND).await;
+        assert_eq!(find(simulation, 3, 0).await.0.unwrap().port, NEW_PORT);
+        assert_eq!(admit(simulation, 3, NEW_PORT).await, Ok(()));
+        assert!(admit(simulation, 3, OLD_PORT).await.is_err());
+    });
+}
+
+#[test]
 fn the_change_of_a_host_that_is_cut_off_stays_if_no_other_host_has_the_network() {
     with_containers(2, async |simulation| {
         create(simulation, 1, 0, OLD_PORT).await;
@@ -122,6 +133,33 @@ fn most_hosts_can_change_a_network_while_one_is_cut_off() {
         reunite(simulation).await;
         assert_eq!(find(simulation, 1, 0).await.0.unwrap().port, NEW_PORT);
     });
+}
+
+#[test]
+fn hosts_that_are_not_listed_any_more_do_not_cut_off_the_running_ones() {
+    for (seconds_down, is_cut_off) in [(2 * 24 * 3600, false), (100, true)] {
+        with_containers(2, async |simulation| {
+            for host in 0..2 {
+                create(simulation, host, 0, OLD_PORT).await;
+                sleep(SECOND).await;
+            }
+            simulation.stop(0).await;
+            simulation.edit_state(0, "hosts.json", |hosts| {
+                for id in [10, 11] {
+                    let address = format!("192.0.2.{id}:4794");
+                    let heard = unix_time() - seconds_down;
+                    let host =
+                        json!({"id": id, "name": "old", "address": address, "heard": heard, "tunnels": {}, "claims": {}});
+                    hosts.as_array_mut().unwrap().push(host);
+                }
+            });
+            simulation.start(0).await;
+            sleep(SECOND * 4).await;
+
+            remove(simulation, 0, 0).await;
+            assert_eq!(admit(simulation, 0, NEW_PORT).await.is_err(), is_cut_off, "down for {seconds_down} s");
+        });
+    }
 }
 
 #[test]

@@ -1,9 +1,18 @@
 //! Tests of whole agents in the simulation. All times are virtual.
 
+mod attacks;
+mod claims;
+mod cost;
 mod cut_off;
 mod definitions;
+mod differences;
+mod gossip;
+mod ingress;
+mod moves;
+mod nat;
 mod paths;
 mod random;
+mod scale;
 mod state;
 mod status;
 mod tables;
@@ -32,12 +41,19 @@ fn with_containers(hosts: usize, test: impl AsyncFnOnce(&mut Simulation)) {
     });
 }
 
-fn connect(simulation: &Simulation, host: usize, number: u8) {
+fn connect(simulation: &Simulation, host: usize, number: u16) {
     simulation.kernels[host].connect(VNI, container_address(VNI, host, number));
 }
 
-fn disconnect(simulation: &Simulation, host: usize, number: u8) {
+fn disconnect(simulation: &Simulation, host: usize, number: u16) {
     simulation.kernels[host].disconnect(VNI, container_address(VNI, host, number));
+}
+
+/// Checks that a host has just got a heartbeat of each other host.
+async fn assert_all_alive(simulation: &Simulation, host: usize) {
+    let hosts = simulation.status(host).await.hosts;
+    assert_eq!(hosts.len(), simulation.kernels.len() - 1);
+    assert!(hosts.iter().all(|other| other.silence_seconds < 1.3), "host{host}: {hosts:?}");
 }
 
 /// Returns the problems that `cnm status` shows: the agent's problems, and the hosts that are not alive.

@@ -143,7 +143,7 @@ impl Step {
         let kernel = simulation.kernels[host].clone();
         match self {
             Self::Connect(vni, numbers) => {
-                numbers.for_each(|number| kernel.connect(vni, container_address(vni, host, number)));
+                numbers.for_each(|number| kernel.connect(vni, container_address(vni, host, number.into())));
             }
             Self::Disconnect(vni, bits) => {
                 let selected = kernel.containers(vni).into_iter().enumerate().filter(|(bit, _)| bits >> bit & 1 == 1);

@@ -1,25 +1,17 @@
 //! What an agent saves for its next process.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 
-use agent_protocol::{AdmitRequest, LinkSettings, Request, Response, VXLAN_PORT};
 use ipnet::IpNet;
 use tokio::time::{Instant, sleep};
 
 use super::{NONE, SECOND, VNI, connect, problems, with_containers};
-use crate::agent::simulation::{Simulation, address, network_name, simulate, subnet};
+use crate::agent::simulation::{Simulation, simulate, subnet};
 
 /// Asks for the host subnets of a host, as ADD does.
 async fn claim(simulation: &Simulation, host: usize) -> BTreeSet<IpNet> {
-    let (name, subnets) = (network_name(VNI), BTreeSet::from([subnet(VNI)]));
-    let settings = LinkSettings { name, port: VXLAN_PORT, mtu: 1450, subnets, encrypted: false };
-    let host_prefixes = BTreeMap::from([(subnet(VNI), 24)]);
-    let check = AdmitRequest { host_prefixes, claim: true, ..AdmitRequest::new(VNI, settings, address(host)) };
-    match simulation.ask(host, Request::Admit(check)).await {
-        Response::Accepted { host_subnets: Some(own), .. } => own.subnets.into_iter().collect(),
-        response => panic!("{response:?}"),
-    }
+    simulation.admit(host, simulation.add_request(host, VNI, subnet(VNI))).await.unwrap().subnets
 }
 
 #[test]

@@ -1,0 +1,78 @@
+//! The routing mesh of a simulated host. It has published ports, but no firewall rules.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use async_trait::async_trait;
+use model::KernelError;
+
+use crate::ingress::RoutingMesh;
+use crate::kernel::OverlayTables;
+use crate::networks::{IngressNetworks, IngressPort, LocalNetworks, RemoteNetwork, RemoteNetworks, Vni};
+use crate::problem::Problem;
+
+/// The routing mesh of one host. Clones share its state.
+#[derive(Clone, Default)]
+pub(in crate::agent) struct Mesh {
+    /// What `portmap` would publish for the local containers, by container address.
+    pub(in crate::agent) ports: Rc<RefCell<BTreeMap<IpAddr, BTreeSet<IngressPort>>>>,
+    /// The ingress ranges and the remote networks from which the agent would have written the rules.
+    pub(in crate::agent) written: Rc<RefCell<(IngressNetworks, RemoteNetworks)>>,
+}
+
+#[async_trait(?Send)]
+impl RoutingMesh for Mesh {
+    fn watch(&mut self) -> Result<(), KernelError> {
+        Ok(())
+    }
+
+    async fn changed(&mut self) -> io::Result<()> {
+        std::future::pending().await
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        Vec::new()
+    }
+
+    fn probe(&mut self) -> bool {
+        false
+    }
+
+    fn drain(&mut self, _: &[String], _: &LocalNetworks, _: &OverlayTables) -> Result<BTreeSet<String>, KernelError> {
+        Ok(BTreeSet::new())
+    }
+
+    fn add_local(
+        &mut self,
+        _: &IngressNetworks,
+        local: &mut LocalNetworks,
+        _: &RemoteNetworks,
+        _: &OverlayTables,
+    ) -> Result<(), KernelError> {
+        for (address, ports) in self.ports.borrow().iter() {
+            let endpoints = local.values_mut().flat_map(|network| network.endpoints.values_mut());
+            for endpoint in endpoints.filter(|endpoint| endpoint.addresses.contains(address)) {
+                endpoint.ports.clone_from(ports);
+            }
+        }
+        Ok(())
+    }
+
+    fn write(
+        &mut self,
+        ingress: &IngressNetworks,
+        _: &LocalNetworks,
+        remote: &RemoteNetworks,
+        _: &OverlayTables,
+    ) -> Result<(), KernelError> {
+        if !ingress.is_empty() {
+            self.written.replace((ingress.clone(), remote.clone()));
+        }
+        Ok(())
+    }
+
+    fn begin_outage(&mut self, _: Vni, _: IpAddr, _: &RemoteNetwork) {}
+}
