@@ -1,13 +1,15 @@
-//! Compatibility with the agents of 0.1.0-beta and 0.1.0. Such an agent may still run on another host, or may have left
-//! its state on this host before an upgrade.
+//! Compatibility with the agents of earlier releases. Such an agent may still run on another host, or may have left its
+//! state on this host before an upgrade.
 //!
 //! An agent of 0.1.0-beta advertises neither a host id nor its version. It also does not announce its host subnet (the
 //! range from which the host assigns addresses), but derives that range from the host's IP address. In the agents'
 //! messages, the fields that 0.1.0-beta omits have `#[serde(default)]`.
 
+use std::cmp::Reverse;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use agent_protocol::OverlayDefinition;
 use model::KernelError;
 use netfilter::HostFirewall;
 
@@ -24,6 +26,56 @@ pub(crate) fn agent_version(advertised: Option<&str>) -> String {
 /// route, and do not answer the probes with which an agent tests another host's VXLAN port.
 pub(crate) fn is_before_0_2_0(advertised: Option<&str>) -> bool {
     agent_version(advertised) == "0.1.0"
+}
+
+/// Whether another host's agent is 0.4.0 or older. Before 0.3.0, there is no catalog, and the later two releases write
+/// no entry for a network that they know only from the kernel.
+pub(crate) fn is_before_0_5_0(advertised: Option<&str>) -> bool {
+    matches!(advertised, None | Some("0.1.0" | "0.2.0" | "0.3.0" | "0.4.0"))
+}
+
+/// One host's settings for an overlay, in a [`vote`].
+pub(crate) struct Ballot<'a> {
+    pub(crate) network: &'a OverlayDefinition,
+    /// Whether the host is known to still have the overlay. Only such a host votes.
+    pub(crate) is_valid: bool,
+}
+
+/// Chooses an overlay's definition by a vote among the hosts, as 0.4.0 does.
+///
+/// Settings that do not conflict with each other count as one candidate. These criteria choose the winner, in this
+/// order:
+///
+/// 1. The candidate does not conflict with `preferred`, the catalog's last settings. This keeps a new host from
+///    changing the overlay.
+/// 2. The candidate has the most votes.
+/// 3. The candidate ranks highest by its own settings, such as `internal` and `encrypted`.
+///
+/// If no host votes, the function returns `fallback`, or else the highest-ranking settings.
+pub(crate) fn vote<'a>(
+    mut ballots: Vec<Ballot<'a>>,
+    preferred: Option<&OverlayDefinition>,
+    fallback: Option<&'a OverlayDefinition>,
+) -> Option<&'a OverlayDefinition> {
+    // Rank the settings, the best ones first. This order breaks a tie in the vote, because `min_by_key` below returns
+    // the first of several equal candidates.
+    ballots.sort_by_key(|&Ballot { network, .. }| {
+        let completeness = [network.created.is_some(), network.creator.is_some(), network.options.is_some()];
+        let safety = (network.is_internal() == Some(true), network.encrypted);
+        (Reverse((safety, network.version, completeness)), network.subnets.is_empty(), network)
+    });
+    let mut candidates: Vec<(&OverlayDefinition, usize)> = Vec::new();
+    for ballot in ballots.iter().filter(|ballot| ballot.is_valid) {
+        match candidates.iter_mut().find(|(network, _)| network.conflict(ballot.network).is_none()) {
+            Some((_, votes)) => *votes += 1,
+            None => candidates.push((ballot.network, 1)),
+        }
+    }
+
+    let winner = candidates.into_iter().min_by_key(|(network, votes)| {
+        Reverse((preferred.is_some_and(|preferred| preferred.conflict(network).is_none()), *votes))
+    });
+    winner.map(|(network, _)| network).or(fallback).or(ballots.first().map(|ballot| ballot.network))
 }
 
 /// Returns the IP address that determines another host's address range (host subnet) in an overlay. Call this function

@@ -1,14 +1,8 @@
 //! Decides which subnets and options of an overlay are valid for the whole cluster. These settings are the overlay's
 //! *definition*. ADD, `network create` and `cnm status` compare this host's settings with the definition.
 //!
-//! The cluster stores an overlay's settings in two places:
-//!
-//! - The *catalog* is the list of networks that all hosts replicate. It has one *entry* for the overlay.
-//! - Each host that has the overlay advertises its own settings, called its *copy* (`HostDefinition`).
-//!
-//! If `network create` has written the entry, the entry is the definition. Otherwise the entry may be outdated: it
-//! stems from a hand-written configuration file or from an older version of cnm, or it says that the overlay was
-//! removed. A vote among the copies then chooses the definition.
+//! The definition is the overlay's entry in the [catalog](super::catalog). A hand-written configuration file can change
+//! without the agent's knowledge, so the entry from such a file binds other hosts only while a host uses it.
 //!
 //! Two sets of settings *conflict* if hosts with these settings cannot exchange packets (for example, the VNIs differ,
 //! or the subnets do not overlap), or would restrict access to the containers differently (for example, only one sets
@@ -25,18 +19,17 @@
 //! works only on a host whose old copy did not conflict with the definition (`may_replace`). In the example, it works
 //! on A, but not on B.
 
-use std::cmp::Reverse;
-
 use agent_protocol::{AdmitRequest, Creator, Difference, OverlayDefinition};
 
 use super::announcements::HostDefinition;
 use super::catalog::Entry;
 use super::members::Members;
 use crate::problem::{Problem, network_problem};
+use crate::upgrade::{self, Ballot};
 
 /// The cluster's definition of one overlay, and the hosts that have the overlay.
 pub(super) struct Decision<'a> {
-    /// The settings that are valid for the whole cluster. `None` if the cluster has no overlay with this name.
+    /// The settings that are valid for the whole cluster. `None` if the catalog has no overlay with this name.
     pub(super) definition: Option<OverlayDefinition>,
     /// This host's settings for the overlay. `None` if this host does not have the overlay.
     pub(super) own: Option<HostDefinition<'a>>,
@@ -51,7 +44,7 @@ pub(super) struct Decision<'a> {
     pub(super) may_replace: bool,
     /// See [`Members::is_cut_off`].
     is_cut_off: bool,
-    /// The overlay's entry in the catalog (the list of networks that all hosts replicate). Empty if there is no entry.
+    /// The overlay's entry in the catalog. Empty if there is no entry.
     pub(super) entry: Entry,
 }
 
@@ -72,72 +65,107 @@ impl Members {
         let others: Vec<HostDefinition<'_>> = copies.flatten().filter(is_valid).collect();
         let own = self.this.definition_of(name);
 
-        let voters = others.iter().chain(own.iter().filter(|copy| is_valid(copy)));
-        let definition = entry.authoritative().or_else(|| vote(voters.collect(), &entry)).cloned();
+        let copies = others.iter().chain(own.iter().filter(|copy| is_valid(copy)));
+        let definition = self.read_entry(&entry, copies).cloned();
         // `removed_here` holds the settings of the overlays that the user has removed on this host.
         let previous = self.removed_here.get(name).or(own.as_ref().map(|copy| &copy.network));
         let may_replace =
             previous.zip(definition.as_ref()).is_some_and(|(old, current)| old.conflict(current).is_none());
         Decision { definition, own, others, may_replace, is_cut_off: self.is_cut_off(), entry }
     }
-}
 
-/// Chooses an overlay's definition by a vote among the hosts. This is needed if `entry`, the overlay's entry in the
-/// catalog (the replicated list of networks), may be outdated.
-///
-/// `copies` are the settings that the individual hosts advertise. Each host votes for its own copy, but only if there
-/// is [evidence](HostDefinition::exists) that the host still has the overlay. Copies that do not conflict with each
-/// other count as one candidate. These criteria choose the winner, in this order:
-///
-/// 1. The candidate does not conflict with the settings in `entry`. This keeps a new host from changing the overlay.
-/// 2. The candidate has the most votes.
-/// 3. The candidate ranks highest by its own settings, such as `internal` and `encrypted`.
-///
-/// If no host votes, the function returns the settings in `entry`. If there are none, it returns the highest-ranking
-/// copy.
-fn vote<'a>(mut copies: Vec<&'a HostDefinition<'_>>, entry: &'a Entry) -> Option<&'a OverlayDefinition> {
-    // Rank the copies, the best one first. Prefer an internal overlay, then an encrypted one, then a higher `version`,
-    // then a copy whose optional fields are set. This order breaks a tie in the vote, because `min_by_key` below
-    // returns the first of several equal candidates.
-    copies.sort_by_key(|HostDefinition { network, .. }| {
-        let completeness = [network.created.is_some(), network.creator.is_some(), network.options.is_some()];
-        let safety = (network.is_internal() == Some(true), network.encrypted);
-        (Reverse((safety, network.version, completeness)), network.subnets.is_empty(), network)
-    });
-    let mut candidates: Vec<(&OverlayDefinition, usize)> = Vec::new();
-    for copy in copies.iter().filter(|copy| copy.exists()) {
-        match candidates.iter_mut().find(|(network, _)| network.conflict(&copy.network).is_none()) {
-            Some((_, votes)) => *votes += 1,
-            None => candidates.push((&copy.network, 1)),
+    /// Returns the definition in `entry`. `copies` are the hosts' settings that no removal applies to.
+    fn read_entry<'a>(
+        &self,
+        entry: &'a Entry,
+        mut copies: impl Iterator<Item = &'a HostDefinition<'a>>,
+    ) -> Option<&'a OverlayDefinition> {
+        // COMPAT(0.4.0): agree with the hosts of earlier releases, which vote unless `network create` has written the
+        // entry. They give no weight to an entry of 0.3.0, which lacks `written`.
+        let is_from_0_3_0 = entry.network.is_some() && entry.written.is_none();
+        let has_voting_host = || self.known.iter().any(|host| upgrade::is_before_0_5_0(host.version.as_deref()));
+        if entry.authoritative().is_none() && (is_from_0_3_0 || has_voting_host()) {
+            let ballots = copies.map(|copy| Ballot { network: &copy.network, is_valid: copy.exists() });
+            let preferred = entry.written.and(entry.last_definition());
+            return upgrade::vote(ballots.collect(), preferred, entry.network.as_ref());
         }
-    }
 
-    // If the entry says that the overlay was removed, compare the candidates with the settings from before the removal.
-    let in_catalog = entry.last_definition();
-    let winner = candidates.into_iter().min_by_key(|(network, votes)| {
-        // COMPAT(0.3.0): if that version has written the catalog entry, the timestamp `written` is missing. Ignore such
-        // an entry when comparing the candidates.
-        let matches_catalog =
-            entry.written.is_some() && in_catalog.is_some_and(|in_catalog| in_catalog.conflict(network).is_none());
-        Reverse((matches_catalog, *votes))
-    });
-    winner.map(|(network, _)| network).or(entry.network.as_ref()).or(copies.first().map(|copy| &copy.network))
+        // A removed definition stays valid while a host may still write it back.
+        let network = entry.last_definition()?;
+        (entry.network.is_some() || copies.any(|copy| copy.network.conflict(network).is_none())).then_some(network)
+    }
 }
 
 impl Decision<'_> {
+    /// Returns the settings of the hosts that are known to have the overlay, including this host.
+    fn existing_copies(&self) -> impl Iterator<Item = &HostDefinition<'_>> {
+        let own = self.own.iter().filter(|own| !self.entry.removes(&own.network, own.id));
+        self.others.iter().chain(own).filter(|copy| copy.exists())
+    }
+
+    /// Returns the existing copies that do not conflict with `network`.
+    fn copies_like(&self, network: &OverlayDefinition) -> impl Iterator<Item = &HostDefinition<'_>> {
+        self.existing_copies().filter(move |copy| copy.network.conflict(network).is_none())
+    }
+
+    /// Returns the definition, unless it may be outdated and no host uses it. The entry is then *vacant*: any host may
+    /// write its settings there.
+    fn definition_in_force(&self) -> Option<&OverlayDefinition> {
+        let definition = self.definition.as_ref()?;
+        (self.entry.authoritative().is_some() || self.copies_like(definition).next().is_some()).then_some(definition)
+    }
+
+    /// Finds a running host that comes before a host with `network` in filling a vacant entry, because more hosts share
+    /// its settings. This keeps one wrong file from becoming the definition only because its host is the fastest.
+    fn find_rival(&self, network: &OverlayDefinition) -> Option<(&str, Difference)> {
+        let count_running = |network| self.copies_like(network).filter(|copy| !copy.is_down).count();
+        let own_count = count_running(network);
+        self.existing_copies().find_map(|copy| {
+            let difference = network.conflict(&copy.network)?;
+            (count_running(&copy.network) > own_count).then_some((copy.host, difference))
+        })
+    }
+
+    /// Returns the settings that this host wants the catalog to have. `None` if this host must leave the entry alone,
+    /// because it lacks the overlay, must give it up, or has conflicting settings.
+    pub(super) fn wanted_entry(&self) -> Option<&OverlayDefinition> {
+        let own = self.own.as_ref().filter(|own| own.exists() && !self.entry.removes(&own.network, own.id))?;
+        let current = self.definition_in_force();
+        let is_wrong = match current {
+            Some(current) => own.network.conflict(current).is_some(),
+            None => self.find_rival(&own.network).is_some(),
+        };
+        if is_wrong {
+            return None;
+        }
+        if let Some(definition) = self.entry.authoritative() {
+            return Some(definition);
+        }
+
+        // Any other entry follows the hosts' copies. Keep it as long as a host has the same settings, and no host knows
+        // them in more detail.
+        let copies = || self.copies_like(current.unwrap_or(&own.network)).map(|copy| &copy.network);
+        let best = copies().max_by_key(|network| rank_details(network))?;
+        let is_current = |stored: &&OverlayDefinition| {
+            rank_details(stored) >= rank_details(best) && copies().any(|network| network.difference(stored).is_none())
+        };
+        Some(self.entry.network.as_ref().filter(is_current).unwrap_or(best))
+    }
+
     /// Checks whether this host may use the overlay settings in `request`.
     ///
     /// The request is refused if this host still has an overlay that the cluster has removed. It is also refused if its
-    /// settings conflict with the cluster's definition, with two exceptions:
-    ///
-    /// - This host may change the definition (`may_replace`), and no other host blocks the change.
-    /// - The definition stems from a vote instead of the catalog, and no other host uses it.
+    /// settings conflict with the cluster's definition, unless this host may change the definition (`may_replace`) and
+    /// no other host blocks the change.
     pub(super) fn check(&self, request: &AdmitRequest) -> Result<(), Problem> {
         if let Some(problem) = self.removal_problem() {
             return Err(problem);
         }
-        let Some(current) = &self.definition else { return Ok(()) };
         let new = self.own.as_ref().map(|copy| copy.network.clone()).unwrap_or_default().with_request(request);
+        let Some(current) = self.definition_in_force() else {
+            let Some((rival, difference)) = self.find_rival(&new) else { return Ok(()) };
+            return Err(difference_problem(&new, &difference, rival, "this host"));
+        };
         let Some(difference) = new.conflict(current) else { return Ok(()) };
 
         // The requested settings conflict with the definition. Look for a host that uses the definition and therefore
@@ -165,9 +193,6 @@ impl Decision<'_> {
             // This host may not change the definition, so any host that uses the definition blocks the request.
             agreeing_hosts.next()
         };
-        // Even if no other host stands in the way, conflicting settings are accepted in only two cases:
-        // - This host may change the definition.
-        // - The definition stems merely from a vote, because the overlay's catalog entry is missing or may be outdated.
         if blocking_host.is_none() && (self.may_replace || self.entry.authoritative().is_none()) {
             return Ok(());
         }
@@ -196,17 +221,17 @@ impl Decision<'_> {
         let certainly_exists = |copy: &&HostDefinition<'_>| {
             copy.links.is_some() || (copy.exists() && !copy.is_down && copy.network.creator != Some(Creator::Podman))
         };
-        let own = self.own.as_ref().filter(certainly_exists);
-        let Some((own, current)) = own.zip(self.definition.as_ref()) else {
+        let Some(own) = self.own.as_ref().filter(certainly_exists) else {
             return Vec::from_iter(self.removal_problem());
         };
+        let current = self.definition_in_force();
         let others = self.others.iter().filter(certainly_exists);
         let mut problems: Vec<Problem> = others.filter_map(|other| compare(own, other, current)).collect();
-        // New hosts create the overlay from the catalog, the replicated list of networks. So report every difference
-        // from the catalog's settings, even a difference that does not disturb the traffic.
+        // New hosts create the overlay from the catalog. So report every difference from the catalog's settings, even a
+        // difference that does not disturb the traffic.
         let from_catalog = self.entry.authoritative().and_then(|in_catalog| own.network.difference(in_catalog));
         if problems.is_empty()
-            && let Some(difference) = own.network.conflict(current).or(from_catalog)
+            && let Some(difference) = current.and_then(|current| own.network.conflict(current)).or(from_catalog)
         {
             problems.push(difference_problem(&own.network, &difference, CLUSTER, "this host"));
         }
@@ -215,13 +240,29 @@ impl Decision<'_> {
     }
 }
 
+/// Ranks copies that do not conflict with each other. The newest and most complete copy has the highest rank.
+pub(super) fn rank_details(network: &OverlayDefinition) -> (Option<u64>, [bool; 5]) {
+    let is_known = [
+        network.is_from_command(),
+        network.creator.is_some(),
+        !network.subnets.is_empty(),
+        !network.host_prefixes.is_empty(),
+        network.is_internal().is_some(),
+    ];
+    (network.version, is_known)
+}
+
 /// The words that a message uses in place of a host name when this host's settings differ from the cluster's
 /// definition, as in "the VNI is 5 on this host and 6 on the cluster".
 const CLUSTER: &str = "the cluster";
 
 /// Returns a problem if this host's settings for an overlay (`own`) differ from another host's. The cluster's
 /// definition, `current`, determines which of the two hosts is advised to correct its settings.
-fn compare(own: &HostDefinition<'_>, other: &HostDefinition<'_>, current: &OverlayDefinition) -> Option<Problem> {
+fn compare(
+    own: &HostDefinition<'_>,
+    other: &HostDefinition<'_>,
+    current: Option<&OverlayDefinition>,
+) -> Option<Problem> {
     let here = &own.network;
     let there = &other.network;
     let conflict = here.conflict(there);
@@ -229,16 +270,20 @@ fn compare(own: &HostDefinition<'_>, other: &HostDefinition<'_>, current: &Overl
     let difference = conflict.clone().or(mtu).or_else(|| here.difference(there))?;
 
     // Choose the host on which the user should correct the setting. Normally, this is the host that differs from the
-    // cluster's definition. In two cases, the definition cannot tell which host is right, so the user must choose:
+    // cluster's definition. In three cases, the definition cannot tell which host is right, so the user must choose:
+    // - No definition is in force.
     // - Only the MTUs differ.
     // - The hosts' settings are compatible (`conflict` is `None`), and the definition may be outdated, for example
     //   because it stems from a hand-written configuration file.
-    let wrong_host = if conflict.is_none() && (!current.is_from_command() || here.difference(there).is_none()) {
-        "the host whose value you want to change"
-    } else if here.difference(current).is_some() {
-        "this host"
-    } else {
-        other.host
+    let wrong_host = match current {
+        Some(current) if conflict.is_some() || (current.is_from_command() && here.difference(there).is_some()) => {
+            if here.difference(current).is_some() {
+                "this host"
+            } else {
+                other.host
+            }
+        }
+        _ => "the host whose value you want to change",
     };
     Some(difference_problem(here, &difference, other.host, wrong_host))
 }

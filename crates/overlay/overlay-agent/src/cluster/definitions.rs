@@ -1,20 +1,7 @@
 //! Advertises which overlays this host has created or removed, and looks up the cluster's overlays.
 //!
-//! The cluster stores an overlay's settings in two places:
-//!
-//! - The *catalog* is the list of overlays that all hosts replicate. It has one *entry* for each overlay.
-//! - Each host that has the overlay advertises its own settings, called its *copy*. The copy is part of the host's
-//!   *claim*: the announcement by which the host reserves its address ranges in the overlay.
-//!
-//! From these two sources, `Members::decide` determines the overlay's *definition*: the subnets and options that must
-//! be the same on all hosts.
-//!
-//! Any host may edit an entry. An edit raises the entry's *revision*. If hosts disagree about an entry, the highest
-//! revision wins (module `catalog`). There are three edits:
-//!
-//! - `Join`: a host confirms that it has the overlay, or adds an overlay whose name is new to the cluster.
-//! - `Replace`: a host has recreated the overlay, with other settings or after its removal.
-//! - `Remove`: a host has removed the overlay. Hosts that still have the overlay undo the removal with a `Join`.
+//! A host's own settings for an overlay, its *copy*, are part of its claim. The cluster's definition is in the
+//! [catalog](super::catalog), which this module edits.
 //!
 //! A host may change a definition only if it has been using that definition (`may_replace`). For example, a host that
 //! has used the cluster's overlay `shop` can remove it and recreate it with other options. A host that joins the
@@ -28,8 +15,8 @@ use agent_protocol::{OverlayDefinition, Vni};
 use super::Cluster;
 use super::announcements::Claim;
 use super::catalog::{Edit, Entry, Removal};
-use super::decision::Decision;
-use super::members::Members;
+use super::decision::{Decision, rank_details};
+use super::members::{ANSWER_TIMEOUT, Members};
 use crate::clock::unix_time;
 
 /// How often, in seconds, the hosts that have a network rewrite its entry in the catalog (the cluster's replicated list
@@ -113,9 +100,11 @@ impl Cluster {
         // This host's settings for the network are normally in its claim (its reservation of address ranges). But an
         // earlier step of `cnm network rm` may have deleted the claim, and saved the settings in `being_removed`.
         let released = self.members.being_removed.remove(name);
-        if let Decision { definition: Some(network), own, .. } = self.members.decide(name) {
-            let removed = released.or(own.map(|copy| copy.network)).unwrap_or_else(|| network.clone());
+        let Decision { definition, own, .. } = self.members.decide(name);
+        if let Some(removed) = released.or(own.map(|copy| copy.network)).or(definition.clone()) {
             self.members.removed_here.insert(name.to_owned(), removed);
+        }
+        if let Some(network) = definition {
             self.edit_catalog(Edit::Remove(self.plan_removal(network)));
         }
         self.claims.networks.retain(|_, own| own.claim.network.name != name);
@@ -134,13 +123,14 @@ impl Cluster {
         Removal { exempt: with_copy.chain(unreachable).flatten().collect(), former_members: BTreeSet::new(), network }
     }
 
-    /// Writes this host's networks to the catalog if their entries are missing or due for renewal. Skips a network
-    /// whose settings on this host conflict with the cluster's definition.
+    /// Writes this host's networks to the catalog if their entries are missing, outdated or due for renewal. Skips a
+    /// network whose settings on this host conflict with the cluster's definition.
     ///
-    /// A network can be missing from the catalog for two reasons:
+    /// A network can be missing from the catalog for three reasons:
     ///
     /// - Another host has run `network rm`, which removes the entry even though this host still has the network.
     /// - This host created the network before it joined the cluster.
+    /// - The network comes from a hand-written configuration file.
     pub(super) fn complete_catalog(&mut self) {
         let is_alone = self.members.others().next().is_none();
         // Wait until the other hosts' announcements have arrived, because this host's catalog may be outdated until
@@ -149,22 +139,10 @@ impl Cluster {
             return;
         }
 
-        let names: Vec<String> = self.claims.iter().map(|(_, claim)| claim.network.name.clone()).collect();
-        for name in names {
-            let Decision { definition: Some(current), own: Some(own), entry, .. } = self.members.decide(&name) else {
-                continue;
-            };
-            // This host may write the entry only if it still has the network, its settings do not conflict with the
-            // cluster's definition, and no removal forces it to give up the network.
-            let has_valid_copy =
-                own.exists() && own.network.conflict(&current).is_none() && !entry.removes(&own.network, own.id);
-            // Check whether the catalog already has the cluster's definition (`current`). Two kinds of entries do not
-            // count, and are overwritten:
-            // - An entry that conflicts with `current`.
-            // - An entry from a hand-written configuration file, if `current` comes from `network create`.
-            let is_in_catalog = entry.network.is_some_and(|in_catalog| {
-                in_catalog.conflict(&current).is_none() && (in_catalog.is_from_command() || !current.is_from_command())
-            });
+        for name in self.own_networks() {
+            let decision = self.members.decide(&name);
+            let Some(wanted) = decision.wanted_entry().cloned() else { continue };
+            let entry = decision.entry;
             // `is_fresh` is false if the entry is due for renewal. If there are other hosts, it is due in two cases:
             // - It is older than `RENEWAL_INTERVAL`.
             // - It has revision 0, which means that it was written by a host that knew no other host.
@@ -173,15 +151,33 @@ impl Cluster {
             let is_fresh = entry.written.is_some_and(|Reverse(written)| {
                 is_alone || (entry.revision > 0 && unix_time() < written + RENEWAL_INTERVAL)
             });
-            if has_valid_copy && !(is_in_catalog && is_fresh) {
-                self.edit_catalog(Edit::Join(current));
+            match entry.network {
+                Some(stored) if stored.conflict(&wanted).is_some() => self.edit_catalog(Edit::Replace(wanted)),
+                Some(stored) if stored == wanted && is_fresh => {}
+                _ => self.edit_catalog(Edit::Join(wanted)),
             }
         }
     }
 
+    /// Returns the names of the networks for which this host may write an entry.
+    fn own_networks(&self) -> BTreeSet<String> {
+        let mut names: BTreeSet<String> = self.claims.iter().map(|(_, claim)| claim.network.name.clone()).collect();
+        // A network has links but no claim if its containers were connected while no agent ran. New links are skipped,
+        // because ADD may be about to mark them as another control plane's.
+        for (_, network) in self.subscriptions.local().filter(|(_, network)| network.gossip.age() >= ANSWER_TIMEOUT) {
+            // Links do not show whether they are older than a removal, so they never undo one.
+            let name = &network.local.definition.name;
+            let is_removed = self.members.removed_here.contains_key(name)
+                || self.members.catalog.0.get(name).is_some_and(|entry| entry.removal.is_some());
+            if !is_removed {
+                names.insert(name.clone());
+            }
+        }
+        names
+    }
+
     /// Returns what a host that is cut off may write in place of `edit`. Such a host never writes settings that
     /// conflict with the catalog's last ones, or a new name, because the unreachable hosts may use other settings.
-    /// Until it is back, the vote among the copies decides.
     fn restrict_edit(&self, edit: Edit) -> Option<Edit> {
         let entry = self.members.catalog.0.get(&edit.network().name)?;
         if entry.last_definition()?.conflict(edit.network()).is_some() {
@@ -226,7 +222,12 @@ impl Cluster {
     /// settings.
     pub(crate) fn find_network(&self, name: &str) -> Option<OverlayDefinition> {
         let Decision { definition, own, others, may_replace, .. } = self.members.decide(name);
-        if own.is_some() && others.is_empty() && may_replace { None } else { definition }
+        if own.is_some() && others.is_empty() && may_replace {
+            return None;
+        }
+        // A host that is cut off cannot write a new network to the catalog. The hosts that it reaches can still copy
+        // it.
+        definition.or_else(|| others.into_iter().map(|copy| copy.network).max_by_key(rank_details))
     }
 
     /// Whether this host must use the cluster's definition when it creates the network `name`.

@@ -29,7 +29,7 @@ mod removal;
 mod subnets;
 mod subscriptions;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod tunnels;
 mod view;
 

@@ -6,6 +6,7 @@ mod cost;
 mod cut_off;
 mod definitions;
 mod differences;
+mod files;
 mod gossip;
 mod ingress;
 mod moves;

@@ -3,17 +3,32 @@
 mod catalog;
 mod released;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use model::Mac;
 use tokio::time::{sleep, timeout};
 
 use super::gossip::schedule::CHAINED_PLUGINS_DELAY;
-use super::{Cluster, PersistentState};
+use super::{Cluster, Members, PersistentState};
 use crate::config::Config;
 use crate::networks::{EndpointDetails, LinkSettings, LocalNetwork};
 use crate::transport::lan::Lan;
+
+/// Gossips `pairs` and heartbeats until the result is dropped, like an earlier release's agent that has no catalog.
+pub(crate) async fn start_released_agent(
+    lan: &Lan,
+    address: SocketAddr,
+    config: &Config,
+    pairs: &BTreeMap<String, String>,
+) -> Members {
+    let members = Members::start(lan.interface(address), address.into(), config, 0, Default::default(), Arc::default());
+    let members = members.await.unwrap();
+    members.gossip.write(pairs).await;
+    members
+}
 
 async fn start(lan: &Lan, host: u8) -> Cluster {
     let config = Config::parse(&format!("insecure = true\nname = 'host{host}'\nseeds = ['192.0.2.1']")).unwrap();
