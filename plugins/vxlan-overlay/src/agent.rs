@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use agent_protocol::{CONFIG_FILE, LinkSettings, LocalSource, Request as AgentRequest};
+use agent_protocol::{CONFIG_FILE, EMPTY_SANDBOX_PREFIX, LinkSettings, LocalSource, Request as AgentRequest};
 use cni_protocol::json::{Json, Node};
 use cni_protocol::{Code, Command, Error, Request};
 use ipnet::IpNet;
@@ -23,8 +23,8 @@ use crate::errors::kernel_error;
 use crate::subnet::{HostSubnets, Subnets};
 use crate::upgrade;
 
-/// The advice for a host that belongs to a cluster, but whose agent does not run.
-const START_AGENT: &str = "start the agent: systemctl start overlay-agent; `cnm status` says why it does not run";
+/// The advice for a host that belongs to a cluster, but whose agent has stopped or hangs.
+const RESTART_AGENT: &str = "run: systemctl restart overlay-agent";
 
 /// This host's settings of an overlay, which `overlay-agent` is asked to compare with the other hosts' settings.
 pub(crate) struct LocalSettings<'a> {
@@ -186,7 +186,7 @@ impl LocalSettings<'_> {
             "overlay-agent does not run, so this host cannot give containers addresses: no range in {subnets} is \
              reserved for this host"
         );
-        Err(advise_cluster_setup(request, context, Error::new(code, msg).with_details(START_AGENT)))
+        Err(Error::new(code, msg).with_details(RESTART_AGENT))
     }
 }
 
@@ -255,42 +255,34 @@ fn parse_host_subnets(response: &Node<'_>) -> Result<Option<HostSubnets>, Error>
 /// Reports that the agent does not answer, in a way that depends on the CNI command:
 ///
 /// - STATUS returns an error, but only if the caller asks for all problems, as `cnm status` does.
-/// - ADD succeeds, and prints a warning to stderr for the runtime's log.
+/// - ADD succeeds. For a container, it prints a warning to stderr for the runtime's log.
 /// - All other commands ignore the problem.
 fn report_missing_agent(request: &Request, context: &Context<'_>, reason: &str) -> Result<(), Error> {
     match request.command {
         Command::Status if request.asks_for_all_problems() => {
             let msg = format!("overlay-agent does not answer: {reason}");
-            let error = Error::new(Code::LimitedConnectivity, msg).with_details(START_AGENT);
-            Err(advise_cluster_setup(request, context, error))
+            Err(add_agent_advice(request, context, Error::new(Code::LimitedConnectivity, msg)))
         }
-        Command::Add => {
+        Command::Add if !request.container_id.as_str().starts_with(EMPTY_SANDBOX_PREFIX) => {
             let msg = format!("overlay-agent does not answer ({reason}): other hosts do not see this container yet");
-            let warning = Error::new(Code::LimitedConnectivity, msg).with_details(START_AGENT);
-            eprintln!("{}", advise_cluster_setup(request, context, warning));
+            eprintln!("{}", add_agent_advice(request, context, Error::new(Code::LimitedConnectivity, msg)));
             Ok(())
         }
-        Command::Check | Command::Del | Command::Gc | Command::Status | Command::Version => Ok(()),
+        Command::Add | Command::Check | Command::Del | Command::Gc | Command::Status | Command::Version => Ok(()),
     }
 }
 
-/// Extends `error` with the advice to run `cnm cluster init` or `cnm cluster join`, if `overlay-agent` has no
-/// configuration file.
+/// Adds the remedy to an `error` whose cause is the missing agent: to set up a cluster if the agent has neither a
+/// configuration file nor state files, and otherwise to restart the agent.
 ///
-/// The commands go into `msg`, because container engines do not show `details`. A Kubernetes pod network gets no such
-/// advice: `cnm-kubernetes` configures its agent.
-pub(crate) fn advise_cluster_setup(request: &Request, context: &Context<'_>, mut error: Error) -> Error {
-    if request.conf().flag("podNetwork").unwrap_or_default() {
-        return error;
+/// The cluster's commands go into `msg`, because container engines do not show `details`. A Kubernetes pod network gets
+/// no such advice: `cnm-kubernetes` configures its agent.
+pub(crate) fn add_agent_advice(request: &Request, context: &Context<'_>, error: Error) -> Error {
+    let is_pod_network = request.conf().flag("podNetwork").unwrap_or_default();
+    let lacks_config =
+        (context.read_file)(Path::new(CONFIG_FILE)).is_err_and(|cause| cause.kind() == io::ErrorKind::NotFound);
+    if !is_pod_network && lacks_config && matches!(read_state_file(request, context, "id"), Ok(None)) {
+        return Error::new(error.code, format!("{}; {}", error.msg, agent_protocol::NO_CLUSTER_ADVICE));
     }
-
-    let agent_config = (context.read_file)(Path::new(CONFIG_FILE));
-    if agent_config.is_err_and(|cause| cause.kind() == io::ErrorKind::NotFound) {
-        error.msg = format!("{}; {}", error.msg, agent_protocol::NO_CLUSTER_ADVICE);
-        error.details = format!(
-            "{CONFIG_FILE} does not exist; if you have configured the agent in another file, just start it: \
-             systemctl start overlay-agent"
-        );
-    }
-    error
+    error.with_details(RESTART_AGENT)
 }

@@ -19,7 +19,7 @@ use cni_protocol::{Command, Error, Request};
 use ipnet::IpNet;
 use model::{Context, ENCRYPTED_UNDERLAY, Family, Host, KernelFeature, Link, LinkKind, LinkName, Netns};
 
-use crate::agent::advise_cluster_setup;
+use crate::agent::add_agent_advice;
 use crate::errors::{kernel_error, not_found, not_found_code};
 use crate::peer_routes::{is_local, look_up_routes, path_mtu};
 use crate::peers::{Peers, is_set};
@@ -279,9 +279,7 @@ fn find_encrypted_underlay(request: &Request, context: &Context<'_>) -> Result<L
         "encrypted: this host has no device {ENCRYPTED_UNDERLAY}; overlay-agent creates it if the kernel has {}",
         KernelFeature::Wireguard
     );
-    let error = Error::new(not_found_code(request.command), msg)
-        .with_details("run: systemctl restart overlay-agent; if that does not help: journalctl -u overlay-agent");
-    Err(advise_cluster_setup(request, context, error))
+    Err(add_agent_advice(request, context, Error::new(not_found_code(request.command), msg)))
 }
 
 /// Chooses the tunnel address if the configuration sets neither `underlay` nor `local`. Also returns the interface that

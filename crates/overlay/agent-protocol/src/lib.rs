@@ -37,6 +37,8 @@ use crate::status::Status;
 pub const CONFIG_FILE: &str = "/etc/overlay-agent.toml";
 /// The advice for a host that has no [`CONFIG_FILE`] and no running agent.
 pub const NO_CLUSTER_ADVICE: &str = "this host is not in a cluster: run `cnm cluster init` on the first host, or `cnm cluster join TOKEN` on the others";
+/// The beginning of the container id with which cnm calls ADD to set up an overlay that has no container on this host.
+pub const EMPTY_SANDBOX_PREFIX: &str = "cnm-ingress-";
 /// The default UDP port of the agents. It is not 7946, because Docker Swarm's gossip uses that port.
 pub const AGENT_PORT: u16 = 4794;
 /// The UDP port that IANA has assigned to VXLAN.

@@ -49,12 +49,7 @@ fn assert_names_the_cluster_commands(error: &Error, code: Code) {
     assert_eq!(error.code, code, "{error}");
     assert!(error.msg.contains("`cnm cluster init`"), "{error}");
     assert!(error.msg.contains("`cnm cluster join TOKEN`"), "{error}");
-}
-
-#[test]
-fn add_outside_of_a_cluster_names_the_cluster_commands() {
-    let error = error_without_agent(host_with_uplink(), Command::Add, r#""underlay": "up0""#, &[AGENT_ID]);
-    assert_names_the_cluster_commands(&error, Code::TryAgain);
+    assert_eq!(error.details, "");
 }
 
 #[test]
@@ -70,11 +65,15 @@ fn status_outside_of_a_cluster_names_the_cluster_commands() {
     assert_names_the_cluster_commands(&error, Code::LimitedConnectivity);
 }
 
+/// An agent that has run without the usual configuration file uses another one.
 #[test]
-fn a_member_of_a_cluster_is_told_to_start_the_agent() {
-    let error = error_without_agent(host_with_uplink(), Command::Add, r#""underlay": "up0""#, &[AGENT_ID, CONFIG_FILE]);
-    assert!(!error.msg.contains("cnm cluster"), "{error}");
-    assert!(error.details.contains("systemctl start overlay-agent"), "{error}");
+fn a_member_of_a_cluster_is_told_to_restart_the_agent() {
+    let keys = r#""underlay": "up0", "cnm.dev/all-problems": true"#;
+    for (command, files) in [(Command::Add, [AGENT_ID]), (Command::Status, [CONFIG_FILE])] {
+        let error = error_without_agent(host_with_uplink(), command, keys, &files);
+        assert!(!error.msg.contains("cnm cluster"), "{error}");
+        assert_eq!(error.details, "run: systemctl restart overlay-agent");
+    }
 }
 
 #[test]

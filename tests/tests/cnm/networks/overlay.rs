@@ -9,6 +9,9 @@ use serde_json::{Value, json};
 
 use crate::test_host::TestHost;
 
+/// The file that shows that an agent has run on this host before.
+const AGENT_ID: &str = "/var/lib/cni/overlay-agent/id";
+
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the agent is slow")]
 fn overlay_prints_what_the_agent_answers() {
@@ -61,5 +64,53 @@ fn overlay_fails_without_the_agent() {
     let error: Value = serde_json::from_str(&output.error_text()).unwrap();
     assert_eq!((output.status.code(), &error["code"]), (Some(1), &json!(50)));
     let details = error["details"].as_str().unwrap();
-    assert!(details.ends_with("start it with: systemctl start overlay-agent"), "{details}");
+    assert!(details.contains("cnm cluster init") && !details.contains("systemctl"), "{details}");
+
+    host.write_file(AGENT_ID, "7");
+    assert_one_remedy(&host.run_cnm("overlay").error_text(), "systemctl start overlay-agent");
+}
+
+#[track_caller]
+fn assert_one_remedy(text: &str, remedy: &str) {
+    let remedies = ["cnm cluster init", "systemctl", "cnm repair", "cnm status", "cnm network rm", "remove it there"];
+    let count: usize = remedies.iter().map(|words| text.matches(words).count()).sum();
+    assert!(count == 1 && text.contains(remedy), "{text}");
+}
+
+#[test]
+fn an_ingress_overlay_outside_of_a_cluster_is_created_with_one_warning() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    let created = host.run_cnm("network create -d overlay --disable-dns -o ingress -o vni=96 shop");
+    assert!(created.status.success());
+    assert_one_remedy(&created.error_text(), "cnm cluster init");
+    assert!(host.links().iter().any(|link| link.name == "vx96"));
+
+    let _web = host.sandbox("web");
+    assert_one_remedy(&host.run_cnm("connect shop web").error_text(), "cnm cluster init");
+    host.cnm("network rm --force shop");
+}
+
+#[test]
+fn each_command_names_one_remedy_for_a_stopped_agent() {
+    let host = TestHost::new();
+    let _outside = host.outside();
+    host.write_file(AGENT_ID, "7");
+    for name in ["shop", "blog"] {
+        let created = host.run_cnm(&format!("network create -d overlay --disable-dns -o ingress {name}"));
+        assert!(created.status.success());
+        assert_one_remedy(&created.error_text(), "systemctl restart overlay-agent");
+    }
+
+    let _web = host.sandbox("web");
+    for line in ["connect shop web", "status shop", "repair", "repair --ingress"] {
+        assert_one_remedy(&host.run_cnm(line).error_text(), "systemctl restart overlay-agent");
+    }
+
+    // The agent has a claim in an overlay whose file is gone.
+    host.write_file("/var/lib/cni/overlay-agent/hosts.json", "[{}]");
+    host.write_file("/var/lib/cni/overlay-agent/9.json", r#"{"own": {"claim": {"network": {"name": "gone"}}}}"#);
+    for name in ["shop", "gone"] {
+        assert_one_remedy(&host.run_cnm(&format!("network rm {name}")).error_text(), "repeat: cnm network rm");
+    }
 }

@@ -89,10 +89,11 @@ fn remove_unlisted(
     // `cnm ls` also lists overlays that exist only on other hosts, so a script may pass such an overlay to `rm`. Do not
     // fail with "not found". Release whatever this host still has of the overlay.
     if let Some(name) = overlay_without_file(runtime, argument) {
-        if remove_without_file(runtime, &name)? == OverlayRemoval::Complete {
-            return Ok(Removal::Removed);
+        match remove_without_file(runtime, &name)? {
+            OverlayRemoval::Complete => return Ok(Removal::Removed),
+            OverlayRemoval::OnlyThisHost => eprintln!("note: {argument} exists only on other hosts; remove it there"),
+            OverlayRemoval::Unreported => {}
         }
-        eprintln!("note: {argument} exists only on other hosts; remove it there");
         return Ok(Removal::Skipped);
     }
 

@@ -5,10 +5,10 @@ use std::env;
 use std::path::{Path, PathBuf};
 
 use agent_protocol::status::Status;
-use agent_protocol::{CONFIG_FILE, ProblemJson, Request};
+use agent_protocol::{CONFIG_FILE, NO_CLUSTER_ADVICE, ProblemJson, Request};
 use cni_protocol::{Code, Error};
 use model::Problem;
-use model::{FIREWALL_LAYOUT, OVERLAY_AGENT_SOCKET};
+use model::{FIREWALL_LAYOUT, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_SOCKET};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use system::daemon::has_systemd;
@@ -98,10 +98,10 @@ pub(crate) fn diagnose() -> String {
 
     let start_advice = "start it with: systemctl start overlay-agent";
     if !Path::new(CONFIG_FILE).exists() {
-        return format!(
-            "this host has no {CONFIG_FILE}: run `cnm cluster init`, or `cnm cluster join TOKEN`. If the agent uses \
-             another configuration file, {start_advice}"
-        );
+        // An agent that has run without this file uses another one.
+        let has_run =
+            [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY].iter().any(|path| Path::new(path).join("id").exists());
+        return if has_run { start_advice } else { NO_CLUSTER_ADVICE }.to_owned();
     }
     if let Err(error) = run_binary(&["--check"]) {
         return format!("{error}; correct that error. When `overlay-agent --check` passes, {start_advice}");

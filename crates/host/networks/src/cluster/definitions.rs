@@ -146,18 +146,32 @@ fn with_default_host_prefixes(mut network: OverlayDefinition) -> OverlayDefiniti
     network
 }
 
+/// Whether an overlay was removed from the whole cluster, or only from this host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OverlayRemoval {
+    /// No host has the overlay any more.
+    Complete,
+    /// Other hosts may still have the overlay.
+    OnlyThisHost,
+    /// `overlay-agent` did not answer, and the user has got the advice to repeat the command.
+    Unreported,
+}
+
 /// Reports to the cluster that this host has removed an overlay, and releases the address ranges that this host had
-/// reserved in it. Returns whether other hosts may still have the overlay.
-pub(crate) fn forget(runtime: &Runtime, name: &str) -> bool {
+/// reserved in it.
+pub(crate) fn forget(runtime: &Runtime, name: &str) -> OverlayRemoval {
     agent_files::delete_claim(name);
-    let response = agent::ask::<NetworkResponse>(&Request::Forget { name: name.to_owned() });
-    if response.is_err() && agent_files::may_remember_hosts() {
-        runtime.note(format!(
-            "the other hosts still list the overlay, because overlay-agent did not answer; once it is running, \
-             repeat: cnm network rm {name}"
-        ));
+    match agent::ask(&Request::Forget { name: name.to_owned() }) {
+        Ok(NetworkResponse { network: None, .. }) => OverlayRemoval::Complete,
+        Err(_) if agent_files::may_remember_hosts() => {
+            runtime.note(format!(
+                "the other hosts still list the overlay, because overlay-agent did not answer; once it is running, \
+                 repeat: cnm network rm {name}"
+            ));
+            OverlayRemoval::Unreported
+        }
+        _ => OverlayRemoval::OnlyThisHost,
     }
-    response.map_or(true, |response| response.network.is_some())
 }
 
 /// Whether this host has reserved (claimed) address ranges for its containers in the overlay `name`. The reservation

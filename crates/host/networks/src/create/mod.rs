@@ -140,11 +140,18 @@ fn create_with_defaults(
     // Refuse a bridge that another network already uses.
     check_bridge(&network, &networks)?;
     definitions::check_against_cluster(runtime, &network)?;
-    check_host(runtime, flags, driver, &network, defaults)?;
+    let is_ready = check_host(runtime, flags, driver, &network, defaults)?;
 
     store::conflist::write(&file, &conflist)?;
     let network = NetworkConfig { file, ..network };
     announce_to_cluster(runtime, &network);
+    // Joining the routing mesh is an ADD. On a host that is not ready, it would only repeat the warning.
+    if is_ready
+        && ingress::has_ingress(&network)
+        && let Err(error) = ingress::join(runtime, &network)
+    {
+        runtime.warn(format!("this host does not publish the ingress ports of {name} yet: {error}"));
+    }
     Ok(network)
 }
 
@@ -176,7 +183,7 @@ fn check_name_has_no_containers(runtime: &Runtime, name: &str) -> Result<(), Err
     Ok(())
 }
 
-/// Advertises a new overlay to the cluster. With the option `ingress`, this host also joins the routing mesh.
+/// Advertises a new overlay to the cluster.
 ///
 /// Warns if the new network is not an overlay, but has the name of an overlay on other hosts.
 fn announce_to_cluster(runtime: &Runtime, network: &NetworkConfig) {
@@ -184,14 +191,6 @@ fn announce_to_cluster(runtime: &Runtime, network: &NetworkConfig) {
     definitions::define(network);
     if let Some(network) = remote_overlays::networks_hiding_overlays(std::slice::from_ref(network)).next() {
         runtime.warn(format!("network {name}: {}", remote_overlays::hidden_overlay_error(network)));
-    }
-    if ingress::has_ingress(network)
-        && let Err(error) = ingress::join(runtime, network)
-    {
-        runtime.warn(format!(
-            "this host does not publish the ingress ports of {name} yet: {error}; to try again, run \
-             `cnm repair {name}`, or connect a container to the network on this host"
-        ));
     }
 }
 
@@ -231,7 +230,7 @@ fn build_conflist(
     Ok(conflist)
 }
 
-/// Asks the plugins whether the new network works on this host.
+/// Asks the plugins whether the new network works on this host. Returns whether containers can be connected.
 ///
 /// An invalid configuration is an error. A missing binary or daemon only causes a warning, because the user can install
 /// or start it later.
@@ -241,27 +240,30 @@ fn check_host(
     driver: Driver,
     network: &NetworkConfig,
     defaults: &Defaults,
-) -> Result<(), NetworkError> {
+) -> Result<bool, NetworkError> {
     let name = &network.name;
     // A plugin's errors name its configuration keys. Rewrite them to name the option or flag that the user has typed.
     let interface_option = flags.interface_name.as_ref().map(|_| driver.interface_option());
     let checked = check_plugins(runtime, network);
-    match checked.map_err(|error| replace_key_with_option(error, &network.metadata.options, interface_option)) {
-        Err(error) if is_invalid_configuration(&error.error) => return Err(error),
-        Err(NetworkError { error, .. }) if error.code == Code::LimitedConnectivity => {
-            runtime.warn(format!("containers of {name} have limited connectivity: {error}"));
-        }
-        Err(error) => {
-            runtime.warn(format!("containers cannot be connected to {name} yet: {}", defaults.explain(error)))
-        }
-        Ok(_) => {}
-    }
+    let is_ready =
+        match checked.map_err(|error| replace_key_with_option(error, &network.metadata.options, interface_option)) {
+            Err(error) if is_invalid_configuration(&error.error) => return Err(error),
+            Err(NetworkError { error, .. }) if error.code == Code::LimitedConnectivity => {
+                runtime.warn(format!("containers of {name} have limited connectivity: {error}"));
+                true
+            }
+            Err(error) => {
+                runtime.warn(format!("containers cannot be connected to {name} yet: {}", defaults.explain(error)));
+                false
+            }
+            Ok(_) => true,
+        };
 
     safety_keys::warn(runtime, network);
     if let Err(error) = check_host_addresses(network) {
         runtime.warn(defaults.explain(error));
     }
-    Ok(())
+    Ok(is_ready)
 }
 
 /// Collects the flags, such as `--internal`, that decide which defaults from `/etc/cni/cnm.toml` suit the new network.

@@ -15,6 +15,7 @@ mod forwarding;
 use std::io;
 use std::path::Path;
 
+use agent_protocol::EMPTY_SANDBOX_PREFIX;
 use cni_protocol::{Code, Command, Error, Version};
 use cni_runtime::cache::Attachment;
 use cni_runtime::configuration::NetworkConfig;
@@ -48,9 +49,14 @@ pub fn exists_without_containers(network: &NetworkConfig) -> bool {
 pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool) -> Result<(), Error> {
     let mut networks = networks(runtime)?;
     networks.retain(is_selected);
-    let mut errors = Vec::new();
+    let mut errors: Vec<Error> = Vec::new();
     for network in &networks {
         if let Err(error) = join(runtime, network) {
+            // If one cause, such as a stopped agent, affects several networks, only the last error has the remedy.
+            errors
+                .iter_mut()
+                .filter(|earlier| earlier.details == error.details)
+                .for_each(|earlier| earlier.details.clear());
             errors.push(error.context(format!("network {}", network.name)));
         }
     }
@@ -158,7 +164,7 @@ pub(crate) fn is_empty_sandbox(attachment: &Attachment) -> bool {
 
 fn empty_sandbox_name(network: &str) -> String {
     // `network_group` serves here only as a short hash of the network's name.
-    format!("cnm-ingress-{:08x}", network_group(network))
+    format!("{EMPTY_SANDBOX_PREFIX}{:08x}", network_group(network))
 }
 
 /// Returns the attachment of the temporary, empty network namespace that [`join`] connects to an overlay in place of a

@@ -27,6 +27,7 @@ use model::{LockMode, Owner};
 use system::progress;
 
 use crate::cluster::definitions;
+pub use crate::cluster::definitions::OverlayRemoval;
 use crate::cni_status::is_invalid_configuration;
 use crate::engines::multi_engine;
 use crate::properties::has_pod_routes;
@@ -97,15 +98,6 @@ pub fn check_has_no_file(runtime: &Runtime, listed: &[NetworkConfig], argument: 
     Err(error.with_details(format!("cnm does not use its file {}; remove it with its own runtime", file.display())))
 }
 
-/// Whether [`remove_without_file`] has removed an overlay from the whole cluster, or only from this host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OverlayRemoval {
-    /// No host has the overlay any more.
-    Complete,
-    /// Other hosts still have the overlay, or `overlay-agent` did not answer.
-    OnlyThisHost,
-}
-
 /// Removes an overlay for which cnm finds no configuration file on this host. Releases the address ranges that this
 /// host has reserved in the overlay, and reports the removal to the cluster.
 ///
@@ -119,8 +111,7 @@ pub fn remove_without_file(runtime: &Runtime, name: &str) -> Result<OverlayRemov
             Error::config(format!("network {name} is used by {container}")).with_details("stop that container first")
         );
     }
-    let is_on_other_hosts = definitions::forget(runtime, name);
-    Ok(if is_on_other_hosts { OverlayRemoval::OnlyThisHost } else { OverlayRemoval::Complete })
+    Ok(definitions::forget(runtime, name))
 }
 
 /// Removes a network: its configuration file, links, firewall rules and address reservations. The returned report lists

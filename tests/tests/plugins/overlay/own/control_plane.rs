@@ -107,7 +107,7 @@ fn without_the_agent_add_succeeds_and_only_cnm_status_fails() {
     assert!(added.stderr.contains("overlay-agent does not answer"), "{}", added.stderr);
     added.succeeds();
     site.status(&with_agent()).succeeds_silently();
-    let words = ["overlay-agent does not answer", "systemctl start overlay-agent"];
+    let words = ["overlay-agent does not answer", "cnm cluster init"];
     site.status_of_containers(&with_agent()).fails_with(51, &words);
 }
 
@@ -170,7 +170,7 @@ fn an_agent_that_has_claimed_nothing_yet_is_not_needed_on_a_host_with_containers
 fn without_the_agent_a_cluster_host_needs_a_valid_claim_of_its_host_subnet() {
     let site = Site::new();
     site.write_file("/var/lib/cni/overlay-agent/id", "7");
-    let words = ["overlay-agent does not run", "no range in 10.94.0.0/16", "systemctl start overlay-agent"];
+    let words = ["overlay-agent does not run", "no range in 10.94.0.0/16", "systemctl restart overlay-agent"];
     site.assert_add_fails(&with_agent(), 11, &words);
     site.write_file("/var/lib/cni/overlay-agent/42.json", saved_parts("1000"));
     site.assert_add_fails(&with_agent(), 11, &words);
