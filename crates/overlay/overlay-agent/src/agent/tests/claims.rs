@@ -273,19 +273,24 @@ fn copies_of_a_virtual_machine_get_different_subnets() {
 }
 
 #[test]
-fn the_subnet_that_a_removed_host_claims_right_after_its_return_is_reserved() {
-    for delay in (0..8).map(|step| SECOND / 4 * step) {
+fn the_subnet_that_a_removed_host_claims_around_its_return_is_reserved() {
+    for delay in (0..8).map(|step| SECOND / 2 * step) {
         with_hosts(3, async |simulation| {
             simulation.partition(|host| host == 2);
             sleep(SECOND * 4).await;
             let response = simulation.ask(0, Request::Remove { host: "host2".into() }).await;
             assert!(matches!(response, Response::Removed { .. }), "{response:?}");
-            sleep(SECOND).await;
 
-            simulation.partition(|_| false);
-            sleep(delay).await;
-            let subnets = claim(simulation, 2).await.subnets;
-            sleep(SECOND * 4).await;
+            let reunite = async {
+                sleep(delay).await;
+                simulation.partition(|_| false);
+            };
+            let claim_later = async {
+                sleep(SECOND * 2).await;
+                claim(simulation, 2).await.subnets
+            };
+            let ((), subnets) = tokio::join!(reunite, claim_later);
+            sleep(SECOND * 6).await;
 
             simulation.stop(0).await;
             let saved = fs::read_to_string(simulation.state_directory(0).join("hosts.json")).unwrap();

@@ -148,8 +148,9 @@ fn hosts_that_are_not_listed_any_more_do_not_cut_off_the_running_ones() {
                 for id in [10, 11] {
                     let address = format!("192.0.2.{id}:4794");
                     let heard = unix_time() - seconds_down;
-                    let host =
-                        json!({"id": id, "name": "old", "address": address, "heard": heard, "tunnels": {}, "claims": {}});
+                    let host = json!({
+                        "id": id, "name": "old", "address": address, "heard": heard, "tunnels": {}, "claims": {},
+                    });
                     hosts.as_array_mut().unwrap().push(host);
                 }
             });
