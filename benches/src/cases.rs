@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
 
-use crate::candidate::{Candidate, Endpoint, Verb};
+use crate::candidate::{Candidate, NumberedSandbox, Verb};
 use crate::host::Host;
 use crate::network::{Chain, Implementation, Network};
 use crate::operation::Operation;
@@ -153,7 +153,7 @@ impl Case {
             setups.push(setup);
         }
         let begin = Instant::now();
-        // The first round is not recorded.
+        // The first round is not measured.
         for round in 0..=self.rounds {
             // Rotate the order, so that each round begins with a different candidate.
             for turn in 0..setups.len() {
@@ -178,20 +178,23 @@ impl Case {
 
 impl Setup {
     /// Returns the numbers the next `count` endpoints. They use the last sandboxes of the host.
-    fn endpoints(&mut self, count: usize) -> Vec<Endpoint> {
+    fn endpoints(&mut self, count: usize) -> Vec<NumberedSandbox> {
         let sandboxes = self.host.sandboxes();
         let first = self.next;
         self.next += count;
         let free = &sandboxes[sandboxes.len() - count..];
-        free.iter().enumerate().map(|(at, sandbox)| Endpoint { number: first + at, sandbox: sandbox.clone() }).collect()
+        free.iter()
+            .enumerate()
+            .map(|(at, sandbox)| NumberedSandbox { number: first + at, sandbox: sandbox.clone() })
+            .collect()
     }
 
     /// Attaches endpoints that are not measured.
     fn fill(&mut self, count: usize) -> Result<()> {
-        let endpoints: Vec<Endpoint> = self.host.sandboxes()[..count]
+        let endpoints: Vec<NumberedSandbox> = self.host.sandboxes()[..count]
             .iter()
             .enumerate()
-            .map(|(number, sandbox)| Endpoint { number, sandbox: sandbox.clone() })
+            .map(|(number, sandbox)| NumberedSandbox { number, sandbox: sandbox.clone() })
             .collect();
         self.next = count;
         let additions: Vec<_> =
@@ -213,7 +216,7 @@ impl Setup {
     }
 
     /// Runs all verbs for one block of endpoints.
-    fn turn(&mut self, case: &Case, record: bool) -> Result<()> {
+    fn turn(&mut self, case: &Case, is_measured: bool) -> Result<()> {
         let endpoints = self.endpoints(case.block);
         let mut previous: Vec<Option<String>> = vec![None; endpoints.len()];
         for verb in case.verbs.iter().copied() {
@@ -228,7 +231,7 @@ impl Setup {
                 .collect();
             let concurrency = case.concurrency;
             let (outcomes, wall) = self.host.run(move || run_in_parallel(&operations, concurrency))??;
-            if record {
+            if is_measured {
                 let times: Vec<Duration> = outcomes.iter().map(|outcome| outcome.elapsed).collect();
                 self.record(verb, &times, wall);
             }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use crate::candidate::{Candidate, Endpoint, Verb};
+use crate::candidate::{Candidate, NumberedSandbox, Verb};
 use crate::cases::{Paths, Row};
 use crate::host::Host;
 use crate::network::{Implementation, Network};
@@ -137,7 +137,7 @@ impl Setup {
     fn new(candidate: Candidate, ports: usize) -> Result<Self> {
         let host = Host::new(2)?;
         candidate.prepare(&host)?;
-        let endpoint = Endpoint { number: 0, sandbox: host.sandboxes()[SERVER].clone() };
+        let endpoint = NumberedSandbox { number: 0, sandbox: host.sandboxes()[SERVER].clone() };
         let attach = candidate.operation(Verb::Add, &endpoint, None);
         let result = host.run(move || attach.run())??.output;
         let previous = serde_json::from_str(&result).context("the bridge's result")?;
@@ -152,14 +152,14 @@ impl Setup {
         }
         let server = host.run_in_sandbox(SERVER, || TcpListener::bind((Ipv4Addr::UNSPECIFIED, 80)))??;
         let mut setup = Self { candidate, host, previous, server, ports, times: Default::default() };
-        // An unrecorded round creates the rules that all containers share.
+        // An unmeasured round creates the rules that all containers share.
         setup.round(false)?;
         Ok(setup)
     }
 
     /// Returns the call of portmap for a container. `address` is given for other containers than the measured one.
     fn operation(&self, verb: Verb, number: usize, address: Option<Ipv4Addr>) -> Operation {
-        let endpoint = Endpoint { number, sandbox: self.host.sandboxes()[SERVER].clone() };
+        let endpoint = NumberedSandbox { number, sandbox: self.host.sandboxes()[SERVER].clone() };
         let mut previous = self.previous.clone();
         if let Some(address) = address {
             previous["ips"][0]["address"] = json!(format!("{address}/16"));
@@ -195,11 +195,11 @@ impl Setup {
     }
 
     /// Runs ADD and DEL.
-    fn round(&mut self, record: bool) -> Result<()> {
+    fn round(&mut self, is_measured: bool) -> Result<()> {
         for (verb, times) in [Verb::Add, Verb::Del].into_iter().zip(0..) {
             let operation = self.operation(verb, 0, None);
             let elapsed = self.host.run(move || operation.run())??.elapsed;
-            if record {
+            if is_measured {
                 self.times[times].push(elapsed);
             }
         }

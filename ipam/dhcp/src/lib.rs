@@ -35,16 +35,15 @@ mod socket;
 mod store;
 
 use cni_protocol::json::{Json, Node};
-use cni_protocol::{AddResult, Attachment, Code, Error, Ip, Plugin, Request, Version};
+use cni_protocol::{AddResult, AttachmentId, Code, Error, Ip, Plugin, Request, Version};
 use ipnet::IpNet;
-use model::Owner;
 use model::interface::addresses_of;
 
 use crate::conf::{DhcpConf, socket};
 use crate::daemon_client::DaemonClient;
 pub use crate::daemon_client::start_daemon;
 use crate::leases::DRIFT;
-use crate::protocol::{DaemonRequest, LeaseRequest, RepairRequest, ValidAttachment};
+use crate::protocol::{DaemonRequest, LeaseRequest, RepairRequest};
 
 pub use command::run as run_daemon;
 pub use conf::default_socket;
@@ -62,15 +61,6 @@ pub fn has_leases() -> bool {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Dhcp;
 
-/// Returns the attachment that a request is about.
-fn attachment(request: &Request) -> lease::LeaseOwner {
-    lease::LeaseOwner {
-        network: request.network.clone(),
-        container: request.container_id.clone(),
-        ifname: request.ifname.clone(),
-    }
-}
-
 /// Builds the data that the daemon needs to request a lease for the attachment.
 fn lease_request(request: &Request, conf: &DhcpConf) -> Result<LeaseRequest, Error> {
     let path = request.netns.as_deref().unwrap_or_default();
@@ -78,7 +68,7 @@ fn lease_request(request: &Request, conf: &DhcpConf) -> Result<LeaseRequest, Err
     let netns = std::path::absolute(path).map_err(|error| Error::internal(format!("CNI_NETNS {path:?}: {error}")))?;
 
     Ok(LeaseRequest {
-        attachment: attachment(request),
+        attachment: request.attachment(),
         netns: netns.to_string_lossy().into_owned(),
         options: conf.options.clone(),
         priority: conf.priority,
@@ -86,20 +76,20 @@ fn lease_request(request: &Request, conf: &DhcpConf) -> Result<LeaseRequest, Err
 }
 
 /// Returns the IPv4 addresses that the request's `prevResult` lists for the container's interface.
-fn recorded_addresses(request: &Request) -> Result<Vec<Ip>, Error> {
+fn previous_addresses(request: &Request) -> Result<Vec<Ip>, Error> {
     let mut ips = addresses_of(&request.prev_result()?.unwrap_or_default(), &request.ifname);
     ips.retain(|ip| ip.address.addr().is_ipv4());
     Ok(ips)
 }
 
-/// Fails if the leased address in the daemon's response is not among the addresses `recorded` in prevResult.
-fn compare_address(response: &Json, recorded: &[Ip], ifname: &str) -> Result<(), Error> {
+/// Fails if the leased address in the daemon's response is not among the addresses in prevResult.
+fn compare_address(response: &Json, previous_ips: &[Ip], ifname: &str) -> Result<(), Error> {
     let Some(address) = Node::root(response).ip("address")? else {
         // COMPAT(0.1.0): the daemon of 0.1.0 responds without the address, so there is nothing to compare.
         return Ok(());
     };
-    let Some(first) = recorded.first() else { return Ok(()) };
-    if recorded.iter().any(|ip| ip.address.addr() == address) {
+    let Some(first) = previous_ips.first() else { return Ok(()) };
+    if previous_ips.iter().any(|ip| ip.address.addr() == address) {
         return Ok(());
     }
     let msg =
@@ -115,10 +105,9 @@ fn compare_address(response: &Json, recorded: &[Ip], ifname: &str) -> Result<(),
 ///
 /// # Errors
 /// If reading the lease's file fails. A damaged file is no error, because REPAIR replaces it.
-pub fn read_changed_lease(socket: Option<&str>, owner: Owner) -> Result<Option<AddResult>, Error> {
-    let attachment = lease::LeaseOwner { network: owner.network, container: owner.container, ifname: owner.ifname };
+pub fn read_changed_lease(socket: Option<&str>, attachment: &AttachmentId) -> Result<Option<AddResult>, Error> {
     let socket = socket.map_or_else(default_socket, Into::into);
-    match store::read(&store::path(&socket, &attachment)) {
+    match store::read(&store::path(&socket, attachment)) {
         Ok(Some(lease)) if lease.has_changed => Ok(Some(lease.binding.result(lease.priority))),
         Err(error) if error.code == Code::TryAgain => Err(error),
         Ok(_) | Err(_) => Ok(None),
@@ -166,16 +155,16 @@ impl Plugin for Dhcp {
         if daemon.connect().is_err() {
             // The daemon cannot start, for example on a full disk. Delete the lease's file without releasing the lease,
             // which then expires on the DHCP server.
-            return store::remove(&socket, &attachment(request));
+            return store::remove(&socket, &request.attachment());
         }
-        daemon.ask(&DaemonRequest::Del(attachment(request))).map(drop)
+        daemon.ask(&DaemonRequest::Del(request.attachment())).map(drop)
     }
 
     fn check(&self, request: &Request) -> Result<(), Error> {
         let socket = socket(request)?;
         let daemon = DaemonClient { socket: &socket, cni_path: &request.path };
-        let response = daemon.ask(&DaemonRequest::Check(attachment(request)))?;
-        compare_address(&response, &recorded_addresses(request)?, &request.ifname)
+        let response = daemon.ask(&DaemonRequest::Check(request.attachment()))?;
+        compare_address(&response, &previous_addresses(request)?, &request.ifname)
     }
 
     /// Restores a lost lease: the daemon asks the DHCP server for the address that `prevResult` lists. No request is
@@ -186,8 +175,8 @@ impl Plugin for Dhcp {
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let conf = DhcpConf::parse(request)?;
         let socket = socket(request)?;
-        let recorded = recorded_addresses(request)?;
-        let Some(&Ip { address: IpNet::V4(address), gateway, .. }) = recorded.first() else {
+        let previous_ips = previous_addresses(request)?;
+        let Some(&Ip { address: IpNet::V4(address), gateway, .. }) = previous_ips.first() else {
             return Err(Error::config("prevResult has no IPv4 address").with_details(
                 "dhcp cannot tell which address to request again; restart the container to get a new lease",
             ));
@@ -196,20 +185,16 @@ impl Plugin for Dhcp {
         let repair =
             RepairRequest { lease: lease_request(request, &conf)?, address, gateway, wait: !request.is_host_only() };
         let response = DaemonClient { socket: &socket, cni_path: &request.path }.ask(&DaemonRequest::Repair(repair))?;
-        compare_address(&response, &recorded, &request.ifname)
+        compare_address(&response, &previous_ips, &request.ifname)
     }
 
-    fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {
+    fn gc(&self, request: &Request, valid: &[AttachmentId]) -> Result<(), Error> {
         let socket = socket(request)?;
         let daemon = DaemonClient { socket: &socket, cni_path: &request.path };
         if !daemon.may_have_leases() {
             return Ok(());
         }
-        let valid = valid.iter().map(|attachment| ValidAttachment {
-            container: attachment.container_id.clone(),
-            ifname: attachment.ifname.clone(),
-        });
-        daemon.ask(&DaemonRequest::Gc { network: request.network.clone(), valid: valid.collect() }).map(drop)
+        daemon.ask(&DaemonRequest::Gc { network: request.network.clone(), valid: valid.to_vec() }).map(drop)
     }
 
     fn status(&self, request: &Request) -> Result<(), Error> {

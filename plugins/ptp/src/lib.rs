@@ -2,9 +2,8 @@
 //! each container, and is the containers' gateway.
 //!
 //! This crate only describes kernel objects; the crate `lifecycle` creates, checks and deletes them. The method
-//! [`Driver::endpoint`] describes the veth pair. Once the IPAM plugin has returned its result (`lease`),
-//! [`Driver::join`] describes the addresses, routes and masquerading. The *sandbox* is the container's network
-//! namespace.
+//! [`Driver::endpoint`] describes the veth pair. Once the IPAM plugin has returned its result, [`Driver::join`]
+//! describes the addresses, routes and masquerading. The *sandbox* is the container's network namespace.
 
 #![forbid(unsafe_code)]
 
@@ -15,11 +14,11 @@ use ipnet::IpNet;
 use model::configuration::{ignore_error_on_delete, is_deleting, masquerade_backend, mtu};
 use model::interface::{Dad, assign_interface, first_address, has_family, link_resources};
 use model::{
-    Address, Backend, Context, Driver, Endpoint, EndpointLinks, Family, Intent, Join, LinkSpec, Mac, Need, Netns,
-    Network, Owner, Peer, Resource, Route, SharedResource, Sysctl, network_group,
+    Address, AttachmentId, Backend, Context, Driver, Endpoint, EndpointLinks, Family, Intent, Join, KernelNames,
+    LinkSpec, Mac, Need, Netns, Network, Peer, Resource, Route, SharedResource, Sysctl, network_group,
 };
 
-/// The wildcard with which firewall rules match all host-side veths. [`Owner::host_link`] generates their names.
+/// The wildcard with which firewall rules match all host-side veths. [`KernelNames::host_link`] generates their names.
 const HOST_LINK_PATTERN: &str = "veth*";
 /// `RT_SCOPE_LINK`: the destination is on-link.
 const SCOPE_LINK: u8 = 253;
@@ -82,23 +81,24 @@ Other keys: ipam (required), mtu, dns";
         Network { endpoint_links: EndpointLinks::OnHost { bridge: None }, ..Network::default() }
     }
 
-    fn endpoint(&self, owner: &Owner, mac: Mac) -> Endpoint {
-        let host_end = owner.host_link();
-        let peer = Peer { name: owner.ifname.clone(), netns: Netns::Sandbox, mac: Some(mac) };
+    fn endpoint(&self, attachment: &AttachmentId, mac: Mac) -> Endpoint {
+        let host_end = attachment.host_link();
+        let peer = Peer { name: attachment.ifname.clone(), netns: Netns::Sandbox, mac: Some(mac) };
         // Set `accept_ra` to 0 before the link is up, so that a container's router advertisements cannot configure the
         // host.
         let initial_sysctls = vec![(format!("net/ipv6/conf/{host_end}/accept_ra"), "0".to_owned())];
         // The link group (`ip link show group`) marks the veth as an endpoint of this network.
-        let group = network_group(&owner.network);
+        let group = network_group(&attachment.network);
         let link = LinkSpec { mtu: self.mtu, group, initial_sysctls, ..LinkSpec::veth(&host_end, peer) };
         Endpoint { link: Some(link), resources: vec![Resource::Up { netns: Netns::Host, link: host_end }] }
     }
 
-    fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
-        let host_end = owner.host_link();
+    fn join(&self, attachment: &AttachmentId, sandbox: &str, ipam_result: AddResult) -> Result<Join, Error> {
+        let host_end = attachment.host_link();
         let host = Interface { name: host_end.clone(), ..Interface::default() };
-        let in_sandbox = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let mut result = AddResult { interfaces: vec![host, in_sandbox], ..lease };
+        let in_sandbox =
+            Interface { name: attachment.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
+        let mut result = AddResult { interfaces: vec![host, in_sandbox], ..ipam_result };
         // In the result, assign all addresses to the container's end of the veth pair, which is `interfaces[1]`.
         assign_interface(&mut result, self.ipam.as_deref(), 1)?;
         if let Some(dns) = &self.dns {
@@ -112,7 +112,7 @@ Other keys: ipam (required), mtu, dns";
         let families = Family::BOTH.into_iter().filter(|family| has_family(&result.ips, *family));
         let mut network = Vec::from_iter(families.map(|family| SharedResource::IpForwarding { family }));
         for subnet in &self.unreachable_subnets {
-            network.push(SharedResource::Unreachable(Route::unreachable(&owner.network, *subnet)));
+            network.push(SharedResource::Unreachable(Route::unreachable(&attachment.network, *subnet)));
         }
 
         let mut endpoint = Vec::new();
@@ -122,7 +122,7 @@ Other keys: ipam (required), mtu, dns";
             let key = format!("net/ipv6/conf/{host_end}/accept_dad");
             endpoint.push(Resource::Sysctl(Sysctl::optional(Netns::Host, &key, "0")));
         }
-        endpoint.extend(sandbox_resources(&owner.ifname, &result));
+        endpoint.extend(sandbox_resources(&attachment.ifname, &result));
         endpoint.extend(result.ips.iter().flat_map(|ip| host_resources(&host_end, ip)));
         if let Some(backend) = self.masquerade {
             endpoint.extend(result.ips.iter().map(|ip| {
@@ -155,13 +155,15 @@ fn parse_unreachable_subnets(request: &Request) -> Result<Vec<IpNet>, Error> {
 
 /// Returns the resources of the container's end of the veth pair. Only the gateway is on-link; the rest of the subnet
 /// is routed through the gateway.
-fn sandbox_resources(link: &str, lease: &AddResult) -> Vec<Resource> {
+fn sandbox_resources(link: &str, ipam_result: &AddResult) -> Vec<Resource> {
     let mut resources = Vec::new();
-    for mut resource in link_resources(link, lease, Dad::Disabled) {
+    for mut resource in link_resources(link, ipam_result, Dad::Disabled) {
         match &mut resource {
             // Keep the kernel from adding an on-link route to the whole subnet.
             Resource::Address { address, .. } => address.noprefixroute = true,
-            Resource::Route { route, .. } => route.onlink = route.gateway.is_some_and(|hop| needs_onlink(hop, lease)),
+            Resource::Route { route, .. } => {
+                route.onlink = route.gateway.is_some_and(|hop| needs_onlink(hop, ipam_result))
+            }
             _ => {}
         }
         let is_up = matches!(resource, Resource::Up { .. });
@@ -170,7 +172,7 @@ fn sandbox_resources(link: &str, lease: &AddResult) -> Vec<Resource> {
         // ADD creates the resources in the order of this list. So insert the routes to the gateway and the subnet
         // directly after `Resource::Up`: the IPAM plugin's routes, which come later, depend on them.
         if is_up {
-            let routes = lease.ips.iter().filter_map(routes_of_address).flatten();
+            let routes = ipam_result.ips.iter().filter_map(routes_of_address).flatten();
             resources.extend(routes.map(|route| Resource::Route { netns: Netns::Sandbox, link: link.into(), route }));
         }
     }
@@ -190,8 +192,9 @@ fn routes_of_address(ip: &Ip) -> Option<[Route; 2]> {
 /// Returns whether a next hop is in one of the container's subnets, but is not a gateway. With `ptp`, only the gateway
 /// is on-link, and the rest of the subnet is routed through it. So the kernel accepts a route via such a hop only with
 /// the flag `onlink`.
-fn needs_onlink(hop: IpAddr, lease: &AddResult) -> bool {
-    lease.ips.iter().any(|ip| ip.address.contains(&hop)) && lease.ips.iter().all(|ip| ip.gateway != Some(hop))
+fn needs_onlink(hop: IpAddr, ipam_result: &AddResult) -> bool {
+    ipam_result.ips.iter().any(|ip| ip.address.contains(&hop))
+        && ipam_result.ips.iter().all(|ip| ip.gateway != Some(hop))
 }
 
 /// Returns the resources of the host's end of the veth pair: the gateway address, and a route to the container.

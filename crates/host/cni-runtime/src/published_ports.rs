@@ -10,7 +10,7 @@
 //! value*. That is the newer of these two:
 //!
 //! - The value in the configuration that was saved at the network's most recent ADD.
-//! - The value that a repair has applied and recorded in `APPLIED_VALUES_DIRECTORY`.
+//! - The value that a repair has applied and saved in `APPLIED_VALUES_DIRECTORY`.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -137,7 +137,7 @@ impl CurrentNetworks {
 ///
 /// `saved_value` is the value that the key had at the repaired container's ADD. The file is created only when the
 /// applied value differs from `saved_value`. Once the file exists, every call rewrites it.
-pub(crate) fn record_applied_value(network: &NetworkConfig, saved_value: Option<&Json>) {
+pub(crate) fn save_applied_value(network: &NetworkConfig, saved_value: Option<&Json>) {
     let value = accept_published_ports_of(network);
     let applied_file = applied_value_path(network);
     if value.as_ref() == saved_value && matches!(applied_file.try_exists(), Ok(false)) {
@@ -162,17 +162,17 @@ fn applied_value_path(network: &NetworkConfig) -> PathBuf {
 fn read_saved(network: &str, directory: &Path, cache: &Cache) -> Result<Vec<SavedConfig>, Error> {
     let content = cache.read_network(network)?;
     content.check_complete()?;
-    let mut attachments = Vec::new();
-    for attachment in content.attachments {
-        attachments.push((cache.try_saved_at(&attachment)?, attachment));
+    let mut saved_results = Vec::new();
+    for saved in content.saved_results {
+        saved_results.push((cache.try_saved_at(&saved)?, saved));
     }
-    attachments.sort_by_key(|(saved_at, _)| *saved_at);
-    attachments.reverse();
-    attachments.dedup_by(|(_, one), (_, other)| one.config == other.config);
+    saved_results.sort_by_key(|(saved_at, _)| *saved_at);
+    saved_results.reverse();
+    saved_results.dedup_by(|(_, one), (_, other)| one.config == other.config);
 
     let mut configs = Vec::new();
-    for (saved_at, attachment) in attachments {
-        match NetworkConfig::from_saved(&attachment.config, directory) {
+    for (saved_at, saved) in saved_results {
+        match NetworkConfig::from_saved(&saved.config, directory) {
             Ok(network) => configs.push(SavedConfig { network, saved_at }),
             Err(error) if error.code == Code::Io => return Err(error),
             Err(_) => {}

@@ -15,7 +15,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use model::{KernelError, LockMode, Owner, network_group};
+use model::{AttachmentId, KernelError, KernelNames, LockMode, network_group};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use nix::sys::signal::{SaFlags, SigAction, SigEvent, SigHandler, SigSet, SigevNotify, Signal, sigaction};
@@ -184,9 +184,12 @@ pub fn lock_zone_member(name: &str) -> Result<File, KernelError> {
 ///
 /// # Errors
 /// If another process holds the lock for more than 30 seconds.
-pub fn lock_endpoint(owner: &Owner) -> Result<File, KernelError> {
+pub fn lock_endpoint(attachment: &AttachmentId) -> Result<File, KernelError> {
     // The name of the host-side veth identifies the endpoint. Its hash selects the byte to lock.
-    open_and_lock(HOST_LOCK, Lock::Byte(byte_offset(network_group(&owner.host_link()).into()), LockMode::Exclusive))
+    open_and_lock(
+        HOST_LOCK,
+        Lock::Byte(byte_offset(network_group(&attachment.host_link()).into()), LockMode::Exclusive),
+    )
 }
 
 /// Takes an exclusive flock(2) on a file. It is released when the file is closed.
@@ -249,13 +252,13 @@ fn acquire(file: &File, lock: Lock, limit: Duration) -> io::Result<()> {
         }
     }
     // For `F_OFD_SETLK`, the kernel does not show which process holds the lock.
-    let holder = match lock {
-        Lock::File(_) => describe_lock_holder(file),
+    let locker = match lock {
+        Lock::File(_) => describe_locking_process(file),
         Lock::Byte(..) => None,
     };
     let text = format!(
         "{} has had the lock for {} seconds; try again, and end that process if it hangs",
-        holder.as_deref().unwrap_or("another process"),
+        locker.as_deref().unwrap_or("another process"),
         limit.as_secs()
     );
     Err(io::Error::new(io::ErrorKind::TimedOut, text))
@@ -287,7 +290,7 @@ impl Alarm {
 }
 
 /// Describes the process that holds an flock(2) on the file, for example `process 1234 (bridge)`.
-fn describe_lock_holder(file: &File) -> Option<String> {
+fn describe_locking_process(file: &File) -> Option<String> {
     let data = file.metadata().ok()?;
     let id = format!("{:02x}:{:02x}:{}", libc::major(data.dev()), libc::minor(data.dev()), data.ino());
     // The kernel skips a line if any process releases a lock between two reads. With a large buffer, one read returns
@@ -325,12 +328,12 @@ mod tests {
     #[test]
     fn a_waiting_process_gets_the_lock_when_it_is_released() {
         let path = std::env::temp_dir().join(format!("cnm-lock-released-{}", std::process::id()));
-        let (holder, waiter, other) = (create(&path), create(&path), create(&path));
-        acquire(&holder, Lock::Byte(1, LockMode::Exclusive), TIMEOUT).unwrap();
+        let (locker, waiter, other) = (create(&path), create(&path), create(&path));
+        acquire(&locker, Lock::Byte(1, LockMode::Exclusive), TIMEOUT).unwrap();
         acquire(&other, Lock::Byte(2, LockMode::Exclusive), TIMEOUT).unwrap();
         std::thread::scope(|scope| {
             let waiting = scope.spawn(|| acquire(&waiter, Lock::Byte(1, LockMode::Exclusive), TIMEOUT));
-            drop(holder);
+            drop(locker);
             waiting.join().unwrap().unwrap();
         });
         fs::remove_file(path).unwrap();

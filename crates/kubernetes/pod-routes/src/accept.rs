@@ -3,17 +3,17 @@
 //! For example, Docker and ufw set the policy of the `FORWARD` chain to `DROP`. An accept rule in cnm's own table would
 //! not help, because a packet must pass the chains of all tables.
 //!
-//! The subnets that have such rules are recorded in the link alias of the node's tunnel device (`vxpods` or `wgpods`),
+//! The subnets that have such rules are stored in the link alias of the node's tunnel device (`vxpods` or `wgpods`),
 //! like `pods in 10.244.0.0/22`.
 
 use ipnet::IpNet;
 use linux::Linux;
-use model::{Change, HostLock, Intent, Kernel, Link, LinkName, LockMode, Owner};
+use model::{AttachmentId, Change, HostLock, Intent, Kernel, Link, LinkName, LockMode};
 
 use crate::device::{self, OWNER, VXLAN_DEVICE, WIREGUARD_DEVICE};
 use crate::pod_subnets::common_supernet;
 
-/// The prefix of the tunnel device's link alias, as in `pods in 10.244.0.0/22`. The alias records the pod subnets for
+/// The prefix of the tunnel device's link alias, as in `pods in 10.244.0.0/22`. The alias stores the pod subnets for
 /// which cnm has added accept rules to other programs' firewalls.
 const ALIAS_PREFIX: &str = "pods in ";
 /// The longest alias of a link: `IFALIASZ` without the final NUL.
@@ -49,18 +49,17 @@ pub(crate) fn aggregate(pod_cidrs: impl Iterator<Item = IpNet>) -> Vec<IpNet> {
 /// Adds accept rules for the pod `subnets` to other programs' firewalls, and deletes the rules for previous pod
 /// subnets.
 ///
-/// The link alias (`ip link set … alias`) of the device `tunnel` records the subnets of the installed rules. If the
+/// The link alias (`ip link set … alias`) of the device `tunnel` stores the subnets of the installed rules. If the
 /// alias differs from `subnets`, the installed rules are deleted first.
 ///
 /// Returns the number of changes for the metrics: 1 if the rules had to be written, and 0 otherwise.
 pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) -> anyhow::Result<usize> {
-    // An `Owner` labels rules with a network, a container and an interface. These rules belong to no container, so only
-    // the network is set, to the pseudo name `OWNER`.
-    let owner = Owner::new(OWNER, "", "");
+    // These rules belong to no container, so only the network is set, to the pseudo name `OWNER`.
+    let attachment = AttachmentId::new(OWNER, "", "");
     let intents = Vec::from_iter(subnets.iter().copied().map(Intent::AcceptRouted));
     let mut alias = format!("{ALIAS_PREFIX}{}", Vec::from_iter(subnets.iter().map(IpNet::to_string)).join(" "));
     alias.truncate(MAX_ALIAS_BYTES);
-    if tunnel.alias == alias && kernel.firewall().compare(&owner, &intents)?.is_empty() {
+    if tunnel.alias == alias && kernel.firewall().compare(&attachment, &intents)?.is_empty() {
         return Ok(0);
     }
 
@@ -68,9 +67,9 @@ pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) 
     if tunnel.alias != alias {
         lock.kernel().firewall().remove_shared(OWNER)?;
     }
-    let installed = lock.kernel().firewall().install(&owner, &intents);
+    let installed = lock.kernel().firewall().install(&attachment, &intents);
     drop(lock);
-    // Record the subnets even if `install` has failed, because some of their rules may exist.
+    // Store the subnets even if `install` has failed, because some of their rules may exist.
     device::apply(kernel, &[Change::Alias(LinkName::Index(tunnel.index), alias)])?;
     // If the host runs firewalld, the subnets may also have to be added to a firewalld zone. Do that after releasing
     // the host-wide lock, because firewalld can be slow.

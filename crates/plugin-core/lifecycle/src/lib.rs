@@ -8,7 +8,6 @@
 //! - A *driver* is a plugin that creates the container's interface, such as `bridge`.
 //! - A *sandbox* is a container's network namespace.
 //! - An *endpoint* is the container's interface in one network.
-//! - An *owner* identifies an endpoint by network name, container id and interface name.
 //! - A *resource* is a kernel object or setting that a plugin asks for, such as an address, a route or a sysctl.
 //! - A firewall *intent* is a goal such as "masquerade this subnet", from which the firewall derives rules.
 //!
@@ -17,7 +16,7 @@
 //! | `verbs` | one module for each verb of a driver, and one for chained plugins |
 //! | `endpoint` | the interface that connects a sandbox to its network, such as a veth pair |
 //! | `network` | deletes a network's shared objects, such as the bridge, after its last endpoint |
-//! | `recorded` | the result of ADD that the runtime passes to later verbs |
+//! | `prev_result` | the result of ADD that the runtime passes to later verbs |
 //! | `resources` | creates and compares resources, with one module for each kind |
 //! | `scope` | whether CHECK and REPAIR look into the sandbox |
 //! | `session` | caches links and batches changes during one call |
@@ -33,7 +32,7 @@ mod endpoint;
 mod errors;
 mod ipam;
 mod network;
-mod recorded;
+mod prev_result;
 mod resources;
 mod scope;
 mod session;

@@ -5,7 +5,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `conf.json` | the configuration; for a chained plugin with `prevResult` |
-//! | `lease.json` | optional: the result of the IPAM plugin |
+//! | `ipam-result.json` | optional: the result of the IPAM plugin |
 //! | `args` | optional: `CNI_ARGS` |
 //! | `overlay-agent.json` | optional: what `overlay-agent` answers, by default `{}` |
 //! | `device` | optional, for chained plugins: the host's interface to the container, `cni0` by default |
@@ -26,7 +26,7 @@ use model::{
     Address, Chained, Change, Context, Driver, Host, Join, Kernel, LinkKind, LinkName, LinkSpec, Mac, Netns, Route,
 };
 
-use crate::request::{answer_of_agent, context, owner};
+use crate::request::{answer_of_agent, attachment, context};
 
 /// `CNI_CONTAINERID` of all cases.
 const CONTAINER_ID: &str = "c0ffee";
@@ -133,20 +133,20 @@ fn describe_driver<D: Driver>(case: &Path, host: &dyn Host) -> Result<String, cn
     let overlay_agent = |_: &str| fs::read_to_string(case.join("overlay-agent.json")).or_else(|_| answer_of_agent());
     let context = Context { overlay_agent: &overlay_agent, ..context(host) };
     let driver = D::parse(&request(case, Command::Add), &context)?;
-    let endpoint = driver.endpoint(&owner(CONTAINER_ID), Mac([2, 0, 0, 0, 0, 1]));
-    let lease = fs::read(case.join("lease.json"))
+    let endpoint = driver.endpoint(&attachment(CONTAINER_ID), Mac([2, 0, 0, 0, 0, 1]));
+    let ipam_result = fs::read(case.join("ipam-result.json"))
         .map(|bytes| {
             let json = Json::parse(&bytes).unwrap();
             AddResult::parse(&Node::root(&json), Version::NEWEST).unwrap()
         })
         .unwrap_or_default();
-    let join = driver.join(&owner(CONTAINER_ID), NETNS, lease)?;
+    let join = driver.join(&attachment(CONTAINER_ID), NETNS, ipam_result)?;
     let mut text = String::new();
     write_section(&mut text, "network", &driver.network().resources);
     write_section(&mut text, "endpoint's link", &[&endpoint.link]);
     write_section(&mut text, "endpoint", &endpoint.resources);
-    write_section(&mut text, "network, with the lease", &join.network);
-    write_section(&mut text, "endpoint, with the lease", &join.endpoint);
+    write_section(&mut text, "network, with the IPAM result", &join.network);
+    write_section(&mut text, "endpoint, with the IPAM result", &join.endpoint);
     let Join { port, mac, announce, .. } = &join;
     writeln!(text, "port {port:?}, MAC {mac:?}, announce {announce:?}, ipam {:?}", driver.ipam()).unwrap();
     if let Some(ipam) = driver.ipam_conf() {
@@ -164,11 +164,11 @@ fn describe_chained_plugin<C: Chained>(case: &Path) -> Result<String, cni_protoc
     let mut kernel = host_after_previous_plugins(case, &prev_result);
     let host = &RefCell::new(&mut kernel);
     let plugin = C::parse(&request, &context(host))?;
-    let adjustment = plugin.adjust(&owner(CONTAINER_ID), prev_result.clone(), host)?;
+    let adjustment = plugin.adjust(&attachment(CONTAINER_ID), prev_result.clone(), host)?;
     let mut text = String::new();
     write_section(&mut text, "network", &adjustment.network);
     write_section(&mut text, "endpoint", &adjustment.endpoint);
-    writeln!(text, "cleanups {:?}", plugin.cleanups(&owner(CONTAINER_ID))).unwrap();
+    writeln!(text, "cleanups {:?}", plugin.cleanups(&attachment(CONTAINER_ID))).unwrap();
     writeln!(text, "needs {:?}", plugin.needs()).unwrap();
     if adjustment.result == prev_result {
         writeln!(text, "the result is the previous one").unwrap();

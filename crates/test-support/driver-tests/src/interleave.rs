@@ -8,16 +8,16 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 
-use cni_protocol::{AddResult, Attachment, Command, Error};
+use cni_protocol::{AddResult, AttachmentId, Command, Error};
 use fake_kernel::{FakeKernel, Fault, Faults, FaultyKernel, SandboxId};
 use lifecycle::Ipam;
 use model::{LockMode, LockableKernel};
 
 use crate::case::Case;
 use crate::failures::Failures;
-use crate::ipam::lease;
+use crate::ipam::ipam_result;
 use crate::plugin::{Call, TestedPlugin};
-use crate::request::owner;
+use crate::request::attachment;
 use crate::setup::TestSetup;
 use crate::test_host::TestHost;
 
@@ -150,7 +150,7 @@ struct FixedIpam {
 
 impl Ipam for FixedIpam {
     fn add(&self) -> Result<AddResult, Error> {
-        if self.fails { Err(Error::internal(NO_ADDRESS)) } else { Ok(lease(self.case, self.number)) }
+        if self.fails { Err(Error::internal(NO_ADDRESS)) } else { Ok(ipam_result(self.case, self.number)) }
     }
 
     fn del(&self) -> Result<(), Error> {
@@ -161,7 +161,7 @@ impl Ipam for FixedIpam {
         Ok(())
     }
 
-    fn gc(&self, _: &[Attachment]) -> Result<(), Error> {
+    fn gc(&self, _: &[AttachmentId]) -> Result<(), Error> {
         Ok(())
     }
 
@@ -198,7 +198,7 @@ impl<P: TestedPlugin> Process<P> {
         let kernel = FaultyKernel::new(empty, faults.clone());
         let mut kernel = kernel.with_hook(Box::new(move |what, kernel| access.before_call(what, kernel)));
         let ipam = self.ipam.as_ref().map(|ipam| ipam as &dyn Ipam);
-        let call = Call { kernel: &mut kernel, ipam, owner: &owner(self.container) };
+        let call = Call { kernel: &mut kernel, ipam, attachment: &attachment(self.container) };
         let result = match self.operation {
             Operation::Add | Operation::AddWithIpamError => self.plugin.add(call, self.prev_result.clone()).map(Some),
             Operation::Del => self.plugin.del(call, None).map(|()| None),
@@ -226,7 +226,7 @@ impl<S: TestSetup> Scenario<S> {
         let detached_state = host.removable_state();
         for ((container, number), operation) in CONTAINERS.into_iter().zip(operations) {
             if operation.needs_attachment() {
-                host.reserve_lease(container, number);
+                host.reserve_address(container, number);
                 host.add(container, Fault::Never).result.unwrap();
             }
         }
@@ -289,9 +289,9 @@ impl<S: TestSetup> Scenario<S> {
         let (results, kernel) = self.run(schedule);
         let mut host = self.host.clone();
         host.kernel = kernel;
-        // `FixedIpam` does not change the host's leases.
+        // `FixedIpam` does not change the host's reservations.
         for (container, _) in CONTAINERS {
-            host.release_lease(container);
+            host.release_address(container);
         }
         let mut any_attached = false;
         for (id, (result, _)) in results.into_iter().enumerate() {
@@ -310,7 +310,7 @@ impl<S: TestSetup> Scenario<S> {
                 Ok(Some(result)) => {
                     any_attached = true;
                     if operation != Operation::AddWithIpamError {
-                        host.reserve_lease(container, number);
+                        host.reserve_address(container, number);
                         failures.expect_ok(&format!("{what}: CHECK of {container}"), host.check(container, &result));
                     }
                 }

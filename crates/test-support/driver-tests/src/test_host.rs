@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::net::IpAddr;
 
-use cni_protocol::{AddResult, Attachment, Command, Error};
+use cni_protocol::{AddResult, AttachmentId, Command, Error};
 use fake_kernel::{FakeKernel, Fault, Faults, FaultyKernel, SandboxId};
 use lifecycle::Ipam;
 use model::{Change, Kernel, LinkName, LockableKernel, Netns};
 
 use crate::case::Case;
-use crate::ipam::{FakeIpam, Leases};
+use crate::ipam::{FakeIpam, Reservations};
 use crate::plugin::{Call, TestedPlugin};
-use crate::request::{CONTAINER, IFNAME, NETWORK, context, owner, request};
+use crate::request::{CONTAINER, NETWORK, attachment, context, request};
 use crate::setup::TestSetup;
 
 /// The error that the tests inject: `EBUSY`, because no plugin treats it in a special way.
@@ -29,7 +29,7 @@ pub struct TestHost<S: TestSetup> {
     /// The kernel.
     pub kernel: FakeKernel,
     containers: BTreeMap<String, Container>,
-    leases: Leases,
+    reservations: Reservations,
     setup: PhantomData<S>,
 }
 
@@ -85,7 +85,7 @@ impl<S: TestSetup> TestHost<S> {
     pub fn new(case: &'static Case) -> Self {
         let mut kernel = FakeKernel::without_sandbox().with_vlan_filtering();
         S::prepare_host(&mut kernel);
-        Self { case, kernel, containers: BTreeMap::new(), leases: Leases::default(), setup: PhantomData }
+        Self { case, kernel, containers: BTreeMap::new(), reservations: Reservations::default(), setup: PhantomData }
     }
 
     /// Returns a host without containers, for the case with this name.
@@ -126,7 +126,7 @@ impl<S: TestSetup> TestHost<S> {
     pub fn add_sandbox(&mut self, container: &str) -> SandboxId {
         let sandbox = self.kernel.add_sandbox();
         let number = u8::try_from(self.containers.len()).unwrap() + 2;
-        let prev_result = S::Plugin::run_previous_plugins(self.case, &mut self.kernel, &owner(container), number);
+        let prev_result = S::Plugin::run_previous_plugins(self.case, &mut self.kernel, &attachment(container), number);
         S::prepare_sandbox(&mut self.kernel, &prev_result);
         self.containers
             .insert(container.to_owned(), Container { number, sandbox: Some(sandbox), prev_result, result: None });
@@ -144,13 +144,13 @@ impl<S: TestSetup> TestHost<S> {
     }
 
     /// Reserves the addresses that end with `number` for a container.
-    pub(crate) fn reserve_lease(&mut self, container: &str, number: u8) {
-        self.leases.borrow_mut().insert(container.to_owned(), number);
+    pub(crate) fn reserve_address(&mut self, container: &str, number: u8) {
+        self.reservations.borrow_mut().insert(container.to_owned(), number);
     }
 
     /// Releases the addresses of a container. Returns whether it had any.
-    pub fn release_lease(&mut self, container: &str) -> bool {
-        self.leases.borrow_mut().remove(container).is_some()
+    pub fn release_address(&mut self, container: &str) -> bool {
+        self.reservations.borrow_mut().remove(container).is_some()
     }
 
     /// Selects a container's sandbox for the next calls of [`TestHost::kernel`].
@@ -227,13 +227,19 @@ impl<S: TestSetup> TestHost<S> {
         let faults = Faults::new(fault);
         let mut kernel = FaultyKernel::new(std::mem::take(&mut self.kernel), faults.clone());
         let result = self.containers.get(container).and_then(|container| container.result.as_ref());
-        let recorded = result.and_then(|result| result.ips.first()).map(|ip| match ip.address.addr() {
+        let previous_number = result.and_then(|result| result.ips.first()).map(|ip| match ip.address.addr() {
             IpAddr::V4(address) => address.octets()[3],
             IpAddr::V6(address) => format!("{:x}", address.segments()[7]).parse().unwrap(),
         });
-        let ipam = FakeIpam { case: self.case, leases: &self.leases, container, recorded, faults: faults.clone() };
+        let ipam = FakeIpam {
+            case: self.case,
+            reservations: &self.reservations,
+            container,
+            previous_number,
+            faults: faults.clone(),
+        };
         let ipam = plugin.uses_ipam().then_some(&ipam as &dyn Ipam);
-        let result = run(plugin, Call { kernel: &mut kernel, ipam, owner: &owner(container) });
+        let result = run(plugin, Call { kernel: &mut kernel, ipam, attachment: &attachment(container) });
         self.kernel = kernel.into_inner();
         // The kernel releases the lock when the process ends.
         self.kernel.release_host_lock();
@@ -279,17 +285,17 @@ impl<S: TestSetup> TestHost<S> {
 
     /// Runs GC. `valid` are the containers that are still attached.
     pub fn gc(&mut self, valid: &[&str], fault: Fault) -> Outcome<()> {
-        let attachment = |id: &&str| Attachment { container_id: (*id).to_owned(), ifname: IFNAME.into() };
-        let valid: Vec<Attachment> = valid.iter().map(attachment).collect();
+        let valid: Vec<AttachmentId> = valid.iter().copied().map(attachment).collect();
         let plugin = self.parse_plugin(Command::Gc, "", "");
         self.call(&plugin, "", None, fault, |plugin, call| plugin.gc(call, &valid))
     }
 
     /// Returns the state of the kernel and the IPAM plugin, with one line for each object.
     pub fn state(&self) -> Vec<String> {
-        let leases = self.leases.borrow();
-        let leases = leases.iter().map(|(container, number)| format!("lease {number} of {container}"));
-        self.kernel.snapshot().lines().map(str::to_owned).chain(leases).collect()
+        let reservations = self.reservations.borrow();
+        let reservations =
+            reservations.iter().map(|(container, number)| format!("reservation {number} of {container}"));
+        self.kernel.snapshot().lines().map(str::to_owned).chain(reservations).collect()
     }
 
     /// Returns the state without the lines that may remain after DEL ([`TestSetup::may_remain`]).

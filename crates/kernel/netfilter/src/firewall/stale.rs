@@ -6,12 +6,12 @@
 //!
 //! cnm also adds *accept rules* to other programs' firewalls, to let a subnet's packets through. To remember these
 //! rules, cnm creates an empty *marker chain* in its own table `inet cnm`. The chain's name describes the rules, as in
-//! `accept-cni0-10.1.2.0/24`. Accept rules whose marker chain is missing are called *unrecorded*, and can be found only
+//! `accept-cni0-10.1.2.0/24`. Accept rules whose marker chain is missing are called *unmarked*, and can be found only
 //! by their comments.
 
 use std::collections::HashSet;
 
-use model::{Firewall, Intent, KernelError, Owner, OwnerTag, RuleOwner, RuleOwnerId};
+use model::{AttachmentId, Firewall, Intent, KernelError, OwnerTag, RuleOwner, RuleOwnerId};
 
 use crate::conntrack;
 use crate::errors::Errors;
@@ -51,7 +51,7 @@ impl HostFirewall {
                 let owners = cni_forward::list_owners(tables)?;
                 rule_owners.extend(
                     // `list_owners` returns no interface names, so pass `""` (no interface) as the device.
-                    owners.iter().filter_map(|(owner, net)| RuleOwner::of_comment(owner, "", Some(net.addr()))),
+                    owners.iter().filter_map(|(comment, net)| RuleOwner::of_comment(comment, "", Some(net.addr()))),
                 );
                 comments.extend(iptables_accept::list_comments(tables)?);
                 Ok(())
@@ -60,7 +60,7 @@ impl HostFirewall {
 
         if let Some(nft) = self.nft()? {
             rule_owners.extend([ports::list_rule_owners(nft)?, owners::list(nft)?].concat());
-            rule_owners.extend(list_unrecorded_subnets(nft, comments)?);
+            rule_owners.extend(list_unmarked_subnets(nft, comments)?);
         }
         Ok(rule_owners)
     }
@@ -78,13 +78,13 @@ impl HostFirewall {
             match rule_owner {
                 RuleOwnerId::Network(network) => errors.add(self.remove_shared(network)),
                 RuleOwnerId::Endpoint { tag, network } => errors.add(self.delete_endpoint(tag, network)),
-                RuleOwnerId::Container(owner) => {
-                    errors.add(host_ports::remove(self.nft()?, owner, &mut redirections));
+                RuleOwnerId::Container(attachment) => {
+                    errors.add(host_ports::remove(self.nft()?, attachment, &mut redirections));
                     // An empty address list selects all of the container's interfaces in the network.
-                    errors.add(masquerade::remove(self.nft()?, owner, &[]));
+                    errors.add(masquerade::remove(self.nft()?, attachment, &[]));
                 }
                 RuleOwnerId::Subnet { comment, .. } => {
-                    errors.add(delete_unrecorded(self.required_nft()?, parse_comment(comment).as_slice()));
+                    errors.add(delete_unmarked(self.required_nft()?, parse_comment(comment).as_slice()));
                 }
             }
         }
@@ -97,26 +97,30 @@ impl HostFirewall {
     /// Returns a message for each chain. `intents` describes the rules that the current configuration needs.
     pub(super) fn find_contradictions(
         &mut self,
-        owner: &Owner,
+        attachment: &AttachmentId,
         intents: &[Intent],
     ) -> Result<Vec<String>, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(Vec::new()) };
-        let stale = owners::find_contradicting(&nft.shared_elements(&CHAIN_OWNERS)?, owner, intents);
+        let stale = owners::find_contradicting(&nft.shared_elements(&CHAIN_OWNERS)?, attachment, intents);
         let chains = stale.iter().filter_map(|chain_owner| chain_owner.target());
         Ok(chains.map(|chain| format!("chain {chain} is from an earlier configuration of the network")).collect())
     }
 
     /// Deletes the chains that were created for an earlier configuration of the network and contradict the current one,
     /// which `intents` describes. Returns whether there were such chains.
-    pub(super) fn delete_contradicting(&mut self, owner: &Owner, intents: &[Intent]) -> Result<bool, KernelError> {
+    pub(super) fn delete_contradicting(
+        &mut self,
+        attachment: &AttachmentId,
+        intents: &[Intent],
+    ) -> Result<bool, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(false) };
         let chain_owners = nft.elements(&[&CHAIN_OWNERS])?;
-        let stale = owners::find_contradicting(&chain_owners, owner, intents);
+        let stale = owners::find_contradicting(&chain_owners, attachment, intents);
         if !stale.is_empty() {
             ruleset::delete_owner_elements(
                 nft,
                 &|chain_owner| stale.contains(chain_owner),
-                &delete_accepts(&owner.network),
+                &delete_accepts(&attachment.network),
             )?;
         }
 
@@ -156,25 +160,25 @@ impl HostFirewall {
     }
 }
 
-/// Finds cnm's unrecorded accept rules in other programs' firewalls, and returns the subnets that they accept.
+/// Finds cnm's unmarked accept rules in other programs' firewalls, and returns the subnets that they accept.
 ///
-/// cnm records a subnet's accept rules by creating an empty marker chain in the table `inet cnm`. If that chain is
-/// gone, the rules are unrecorded, and only their comments identify them.
+/// cnm marks a subnet's accept rules by creating an empty marker chain in the table `inet cnm`. If that chain is
+/// gone, the rules are unmarked, and only their comments identify them.
 ///
 /// The caller passes the comments of the accept rules in iptables as `comments`. The function adds the comments that it
 /// finds in other programs' nftables chains.
-fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec<RuleOwner>, KernelError> {
+fn list_unmarked_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec<RuleOwner>, KernelError> {
     for chain in ForwardChain::list(nft)?.into_iter().filter(ForwardChain::can_hold_native_rules) {
         comments.extend(nft.rules(chain.table, &chain.name)?.into_iter().map(|rule| rule.comment));
     }
-    let recorded = existing_accepts(nft)?;
-    let recorded_comments: HashSet<&str> = recorded.iter().map(|accept| accept.comment.as_str()).collect();
+    let marked = existing_accepts(nft)?;
+    let marked_comments: HashSet<&str> = marked.iter().map(|accept| accept.comment.as_str()).collect();
 
     let mut subnets = Vec::new();
-    for comment in comments.iter().filter(|comment| !recorded_comments.contains(comment.as_str())) {
+    for comment in comments.iter().filter(|comment| !marked_comments.contains(comment.as_str())) {
         let Some(ForwardAccept { device, subnet, comment, .. }) = parse_comment(comment) else { continue };
-        // The unrecorded rules are redundant if cnm also has recorded accept rules for the same subnet and device.
-        let is_replaced = recorded.iter().any(|other| other.device == device && other.subnet == subnet);
+        // The unmarked rules are redundant if cnm also has marked accept rules for the same subnet and device.
+        let is_replaced = marked.iter().any(|other| other.device == device && other.subnet == subnet);
         // Only a /32 or /128 subnet identifies a single address.
         let address = if subnet.prefix_len() == subnet.max_prefix_len() { Some(subnet.addr()) } else { None };
         let id = RuleOwnerId::Subnet { subnet, comment, is_replaced };
@@ -187,9 +191,9 @@ fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<V
 
 /// Deletes accept rules that cnm has added to iptables or to other programs' nftables tables.
 ///
-/// This function is for unrecorded rules. cnm normally records accept rules by creating an empty chain, such as
-/// `accept-cni0-10.1.2.0/24`, in the table `inet cnm`. For unrecorded rules, that chain is missing.
-fn delete_unrecorded(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
+/// This function is for unmarked rules. cnm normally marks accept rules by creating an empty chain, such as
+/// `accept-cni0-10.1.2.0/24`, in the table `inet cnm`. For unmarked rules, that chain is missing.
+fn delete_unmarked(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let generation = nft.generation()?;
         Ok((

@@ -5,9 +5,9 @@
 //! - With the key `ingressPolicy`, rules in two more chains isolate bridges from each other.
 //!
 //! These rules do not say which attachment they belong to. So cnm adds the chain `CNM-FORWARD` for bookkeeping; no
-//! packet passes it. For each address, that chain has one rule, which the code calls a *record*. The record's comment
-//! identifies the attachment that owns the address. DEL and GC read the addresses from the records, and then find the
-//! other rules by address.
+//! packet passes it. For each address, that chain has one rule, which the code calls an *owner rule*. The owner rule's
+//! comment identifies the attachment that owns the address. DEL and GC read the addresses from the owner rules, and
+//! then find the other rules by address.
 //!
 //! cnm can also accept *inbound* connections, which go to published ports. The module `iptables_inbound` plans the
 //! rules for them.
@@ -16,7 +16,7 @@ use std::collections::HashSet;
 
 use crate::settings::FirewallSettings;
 use ipnet::IpNet;
-use model::{Family, Forwarding, Ingress, KernelError, Owner, OwnerTag};
+use model::{AttachmentId, Family, Forwarding, Ingress, KernelError, KernelNames, OwnerTag};
 
 use crate::foreign::forward_accept::{ADMIN_COMMENT, CNI_FORWARD, CNI_FORWARD_COMMENT, FORWARD, ForwardAccept};
 use crate::foreign::iptables_inbound::{self, Correction, IptablesForward};
@@ -28,7 +28,7 @@ use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables, cha
 use crate::upgrade::outdated_rules::{outdated_address_rule, outdated_address_rules};
 use crate::wire::{Nft, Reply, Request, Verdict};
 
-/// The chain that records which attachment has which address: one rule per address, with the attachment in its comment.
+/// The chain that lists which attachment has which address: one rule per address, with the attachment in its comment.
 /// No packet passes the chain.
 const CNM_FORWARD: &str = "CNM-FORWARD";
 /// The first of the two chains that isolate bridges from each other (`ingressPolicy`). It sends the packets that leave
@@ -63,10 +63,14 @@ fn accept_rules(address: IpNet) -> [RequiredRule; 2] {
     ]
 }
 
-/// Returns the addresses in `CNM-FORWARD`, each with the [comment](Owner::comment) that identifies its attachment.
+/// Returns the addresses in `CNM-FORWARD`, each with the [comment](KernelNames::comment) that identifies its
+/// attachment.
 pub(crate) fn list_owners(tables: &mut Tables<'_>) -> Result<Vec<(String, IpNet)>, KernelError> {
-    let records = tables.rules(FILTER, CNM_FORWARD, &|_| true)?;
-    Ok(records.iter().filter_map(|record| Some((record.rule.comment()?.to_owned(), source(&record.rule)?))).collect())
+    let owner_rules = tables.rules(FILTER, CNM_FORWARD, &|_| true)?;
+    Ok(owner_rules
+        .iter()
+        .filter_map(|owner_rule| Some((owner_rule.rule.comment()?.to_owned(), source(&owner_rule.rule)?)))
+        .collect())
 }
 
 /// COMPAT(0.2.0): whether to search `CNI-FORWARD` for the rules with which cnm before 0.3.0 accepts connections to
@@ -176,7 +180,7 @@ impl FamilyForwarding<'_> {
     fn install(
         &self,
         tables: &mut Tables<'_>,
-        owner: &Owner,
+        attachment: &AttachmentId,
         settings: Option<&FirewallSettings>,
     ) -> Result<Vec<Change>, KernelError> {
         let mut rules = tables.missing(self.reference_rules())?;
@@ -184,21 +188,21 @@ impl FamilyForwarding<'_> {
         // attachment. If `ingressPolicy` isolates the bridge, the rule also names the bridge, so that DEL can tell
         // which bridges still need their isolation rules.
         let bridge = self.bridge().map(|bridge| format!("-o {} ", quote(bridge))).unwrap_or_default();
-        let comment = comment(&owner.comment());
-        let mut has_record = false;
+        let comment = comment(&attachment.comment());
+        let mut has_owner_rule = false;
         for address in self.addresses() {
-            let record = RequiredRule::last(FILTER, CNM_FORWARD, &format!("-s {address} {bridge}{comment}"));
-            if tables.rules(FILTER, CNM_FORWARD, &|rule| *rule == record.rule)?.is_empty() {
-                rules.push(record);
+            let owner_rule = RequiredRule::last(FILTER, CNM_FORWARD, &format!("-s {address} {bridge}{comment}"));
+            if tables.rules(FILTER, CNM_FORWARD, &|rule| *rule == owner_rule.rule)?.is_empty() {
+                rules.push(owner_rule);
             } else {
-                has_record = true;
+                has_owner_rule = true;
             }
         }
 
         // COMPAT(0.2.0): releases before 0.3.0 put the rules for published ports into `CNI-FORWARD`, and those rules
         // must be deleted. Searching for them is slow, so search only if the attachment was already listed in
-        // `CNM-FORWARD` (`has_record`). Otherwise the attachment is new, and cannot have old rules.
-        let outdated = if has_record { OutdatedRules::Search } else { OutdatedRules::Skip };
+        // `CNM-FORWARD` (`has_owner_rule`). Otherwise the attachment is new, and cannot have old rules.
+        let outdated = if has_owner_rule { OutdatedRules::Search } else { OutdatedRules::Skip };
         let mut changes = match settings {
             Some(settings) => self.plan_inbound_correction(tables, settings, outdated)?.changes,
             None => Vec::new(),
@@ -238,11 +242,11 @@ fn plan_deletion(
 ) -> Result<Vec<Change>, KernelError> {
     let is_removed = |rule: &Rule| rule.comment().and_then(OwnerTag::read).is_some_and(|tag| to_remove(&tag));
     let (removed, kept): (Vec<_>, Vec<_>) =
-        tables.rules(FILTER, CNM_FORWARD, &|_| true)?.into_iter().partition(|record| is_removed(&record.rule));
+        tables.rules(FILTER, CNM_FORWARD, &|_| true)?.into_iter().partition(|owner_rule| is_removed(&owner_rule.rule));
 
     // Keep the rules for an address that has meanwhile been assigned to another attachment.
-    let kept_addresses: HashSet<IpNet> = kept.iter().filter_map(|record| source(&record.rule)).collect();
-    let addresses = removed.iter().filter_map(|record| source(&record.rule));
+    let kept_addresses: HashSet<IpNet> = kept.iter().filter_map(|owner_rule| source(&owner_rule.rule)).collect();
+    let addresses = removed.iter().filter_map(|owner_rule| source(&owner_rule.rule));
     let addresses = addresses.chain(known.iter().flat_map(FamilyForwarding::addresses));
     let addresses: HashSet<IpNet> = addresses.filter(|address| !kept_addresses.contains(address)).collect();
     // COMPAT(0.2.0): releases before 0.3.0 add a third rule for each address, which accepts connections to published
@@ -262,11 +266,11 @@ fn plan_deletion(
     // If an address has accept rules but is not listed in `CNM-FORWARD`, the CNI reference plugin has set up its
     // attachment. cnm cannot tell which bridge that attachment uses, so it keeps the `ingressPolicy` rules of all
     // bridges.
-    let has_unrecorded_attachment = remaining_rules.iter().any(|listed| {
+    let has_unlisted_attachment = remaining_rules.iter().any(|listed| {
         let address = listed.rule.source.as_ref().or(listed.rule.destination.as_ref());
         address.is_some_and(|address| !kept_addresses.contains(&address.value))
     });
-    if !has_unrecorded_attachment {
+    if !has_unlisted_attachment {
         to_delete.extend(unused_policy_rules(tables, known, &removed, &kept)?);
     }
 
@@ -283,7 +287,7 @@ fn plan_deletion(
 
 /// Returns the `ingressPolicy` rules of the bridges that lose their last attachment.
 ///
-/// The bookkeeping chain `CNM-FORWARD` records the bridge of each isolated attachment. The parameters say which
+/// The bookkeeping chain `CNM-FORWARD` stores the bridge of each isolated attachment. The parameters say which
 /// attachments go and which stay:
 ///
 /// - `removed`: that chain's rules for the attachments that are being deleted.
@@ -295,8 +299,11 @@ fn unused_policy_rules(
     removed: &[ListedRule],
     kept: &[ListedRule],
 ) -> Result<Vec<ListedRule>, KernelError> {
-    let bridges = |records: &[ListedRule]| -> HashSet<String> {
-        records.iter().filter_map(|record| Some(record.rule.out_interface.as_ref()?.value.clone())).collect()
+    let bridges = |owner_rules: &[ListedRule]| -> HashSet<String> {
+        owner_rules
+            .iter()
+            .filter_map(|owner_rule| Some(owner_rule.rule.out_interface.as_ref()?.value.clone()))
+            .collect()
     };
     let mut unused = bridges(removed);
     let needed = bridges(kept);
@@ -313,29 +320,29 @@ fn unused_policy_rules(
 /// Splits the `firewall` plugin's request by address family, and omits a family without addresses.
 fn split_by_family(forwarding: &Forwarding) -> impl Iterator<Item = FamilyForwarding<'_>> {
     let families = Family::BOTH.into_iter().map(|family| FamilyForwarding { forwarding, family });
-    families.filter(|attachment| attachment.addresses().next().is_some())
+    families.filter(|of_family| of_family.addresses().next().is_some())
 }
 
 /// Creates the rules of an attachment. If the host's `settings` are unknown, the rules for published ports stay as they
 /// are, but a repair can still restore the other rules, such as the isolation for `ingressPolicy`.
 pub(crate) fn install(
     mut nft: Option<&mut Nft>,
-    owner: &Owner,
+    attachment: &AttachmentId,
     forwarding: &Forwarding,
     settings: Option<&FirewallSettings>,
 ) -> Result<(), KernelError> {
-    split_by_family(forwarding).try_for_each(|attachment| {
-        let mut iptables = Iptables::host_default(attachment.family, nft.as_deref_mut());
-        iptables.change(&[FILTER], &mut |tables| attachment.install(tables, owner, settings))
+    split_by_family(forwarding).try_for_each(|of_family| {
+        let mut iptables = Iptables::host_default(of_family.family, nft.as_deref_mut());
+        iptables.change(&[FILTER], &mut |tables| of_family.install(tables, attachment, settings))
     })
 }
 
 /// Describes the rules of an attachment that are missing or different.
 pub(crate) fn compare(mut nft: Option<&mut Nft>, forwarding: &Forwarding) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
-    for attachment in split_by_family(forwarding) {
-        let mut iptables = Iptables::host_default(attachment.family, nft.as_deref_mut());
-        differences.extend(iptables.read(&[FILTER], |tables| attachment.compare(tables))?);
+    for of_family in split_by_family(forwarding) {
+        let mut iptables = Iptables::host_default(of_family.family, nft.as_deref_mut());
+        differences.extend(iptables.read(&[FILTER], |tables| of_family.compare(tables))?);
     }
     Ok(differences)
 }
@@ -350,11 +357,11 @@ pub(crate) fn is_by_reference(
     programs: &[Program],
     forwarding: &Forwarding,
 ) -> Result<bool, KernelError> {
-    for attachment in split_by_family(forwarding) {
+    for of_family in split_by_family(forwarding) {
         let mut is_complete = false;
-        for program in programs.iter().filter(|program| program.family == attachment.family) {
+        for program in programs.iter().filter(|program| program.family == of_family.family) {
             let mut iptables = Iptables::new(*program, nft.as_deref_mut());
-            is_complete |= iptables.read(&[FILTER], |tables| attachment.is_by_reference(tables))?;
+            is_complete |= iptables.read(&[FILTER], |tables| of_family.is_by_reference(tables))?;
         }
         if !is_complete {
             return Ok(false);

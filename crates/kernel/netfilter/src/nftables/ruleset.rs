@@ -4,7 +4,7 @@
 //! # Shared chains and their owners
 //!
 //! The rules for one interface or subnet are in a *shared chain*, which several containers may need. To know when a
-//! chain can be deleted, cnm records its *owners*: the networks and endpoints (containers' interfaces) that need it.
+//! chain can be deleted, cnm lists its *owners*: the networks and endpoints (containers' interfaces) that need it.
 //! The map `CHAIN_OWNERS`, named `chain_users` in the kernel, has one element for each pair of a chain and an owner.
 //!
 //! A set element can have an owner, too. The element's comment then begins with the owner's *tag*, which consists of a
@@ -27,7 +27,7 @@ mod deletion;
 mod snapshot;
 
 use model::errno::EEXIST;
-use model::{Intent, KernelError, Owner, OwnerTag, RuleConflict, RuleOwner};
+use model::{AttachmentId, Intent, KernelError, OwnerTag, RuleConflict, RuleOwner};
 
 pub(crate) use self::deletion::{
     OwnerFilter, delete_elements, delete_endpoint, delete_owner_elements, delete_owners, has_selected_owner,
@@ -51,7 +51,7 @@ pub(crate) type PlanMore<'a> = &'a mut dyn FnMut(&mut Nft, &[Reply]) -> Result<V
 pub(crate) struct InstallFindings {
     /// Whether `install` had to create a shared chain, which holds the rules for one interface or subnet.
     pub(crate) has_new_chains: bool,
-    /// Whether `install` had to add an element to `CHAIN_OWNERS`, the map that records which networks and containers
+    /// Whether `install` had to add an element to `CHAIN_OWNERS`, the map that lists which networks and containers
     /// need each chain.
     pub(crate) has_new_owners: bool,
     /// Whether cnm's rules seem to have been restored from a saved ruleset with `nft -f`. [`owners::is_loaded`]
@@ -106,13 +106,13 @@ pub(crate) fn install_with(
 
 /// Returns the conflicts with existing chains and set elements that would make [`install`] fail. Changes nothing.
 ///
-/// `owner` is the endpoint that is about to be connected, and `intents` are the rules that its current configuration
-/// requests. A chain that is left over from an earlier configuration of the same network does not count as a conflict,
-/// because ADD would delete that chain.
+/// `attachment` is the endpoint that is about to be connected, and `intents` are the rules that its current
+/// configuration requests. A chain that is left over from an earlier configuration of the same network does not count
+/// as a conflict, because ADD would delete that chain.
 pub(crate) fn find_conflicts(
     nft: &mut Nft,
     required: &RequiredObjects,
-    owner: &Owner,
+    attachment: &AttachmentId,
     intents: &[Intent],
 ) -> Result<Vec<RuleConflict>, KernelError> {
     let mut conflicts = Vec::new();
@@ -131,17 +131,17 @@ pub(crate) fn find_conflicts(
         // Each owner gets its own `RuleConflict`, so that the caller can ignore the owners that no longer exist.
         let mut chain_owners = nft.elements(&[&CHAIN_OWNERS])?;
         chain_owners.retain(|chain_owner| chain_owner.target() == existing.target());
-        // If the network of `owner` needed the chain only in an earlier configuration, ADD would remove the network
-        // from the chain's owners. Report no conflict for such outdated entries (`contradicting`).
-        let contradicting = owners::find_contradicting(&chain_owners, owner, intents);
+        // If the network of `attachment` needed the chain only in an earlier configuration, ADD would remove the
+        // network from the chain's owners. Report no conflict for such outdated entries (`contradicting`).
+        let contradicting = owners::find_contradicting(&chain_owners, attachment, intents);
         for chain_owner in chain_owners.iter().filter(|chain_owner| !contradicting.contains(chain_owner)) {
             // The element's comment names the network or container that needs the chain. Only its id matters here, so
             // pass no interface (`""`) and no address (`None`) to the parser.
-            let holder = RuleOwner::of_comment(&chain_owner.comment, "", None).map(|holder| holder.id);
-            conflicts.push(RuleConflict { error: error.clone(), holder });
+            let rule_owner = RuleOwner::of_comment(&chain_owner.comment, "", None).map(|rule_owner| rule_owner.id);
+            conflicts.push(RuleConflict { error: error.clone(), rule_owner });
         }
         if chain_owners.is_empty() {
-            conflicts.push(RuleConflict { error, holder: None });
+            conflicts.push(RuleConflict { error, rule_owner: None });
         }
     }
     Ok(conflicts)
@@ -181,7 +181,7 @@ fn plan_element(
         // rewritten, or every later call would detect the same restore again.
         //
         // COMPAT(0.1.0-beta): compare the comments, too. The upgrade from 0.1.0-beta inserts "from an older version"
-        // into an element's comment to record that the network lacks some rules. ADD creates these rules, and must then
+        // into an element's comment to show that the network lacks some rules. ADD creates these rules, and must then
         // replace the element to remove those words.
         Some(existing)
             if (&existing.verdict, &existing.comment) == (&wanted.verdict, &wanted.comment)

@@ -1,12 +1,12 @@
 //! Docker's gateway modes: which connections from outside a network accepts.
 
-use model::{Firewall, Inbound, Intent, Owner};
+use model::{AttachmentId, Firewall, Inbound, Intent};
 use netfilter::HostFirewall;
 
 use crate::namespace::{in_namespace, our_tables, ruleset, run};
 
-fn first_endpoint(network: &str) -> Owner {
-    Owner::new(network, "c1", "eth0")
+fn first_endpoint(network: &str) -> AttachmentId {
+    AttachmentId::new(network, "c1", "eth0")
 }
 
 fn inbound(mode: Inbound) -> [Intent; 3] {
@@ -25,7 +25,7 @@ fn inbound_with(mode: Inbound, trusted: &[&str]) -> [Intent; 3] {
 
 #[test]
 fn each_gateway_mode_has_its_rules() {
-    // No chain limits connections with the last mode. It only records who needs the accept rules in the chains of other
+    // No chain limits connections with the last mode. It only marks who needs the accept rules in the chains of other
     // programs.
     for (mode, trusted, chain) in [
         (Inbound::HostPorts, &[][..], "chain gateway-mode4-nat-cni0 {"),

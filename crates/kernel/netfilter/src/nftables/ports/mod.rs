@@ -6,18 +6,17 @@
 //!   container address and port the host port leads.
 //! - The NAT maps (see `port_maps`) redirect the packets. Their elements are derived from the entries: ADD and DEL
 //!   compute the elements for the old and for the new entries, and apply the difference.
-//! - `publishers` records which host ports each attachment has, as a list of port ranges. Each range is one element,
+//! - `publishers` stores which host ports each attachment has, as a list of port ranges. Each range is one element,
 //!   whose key is the attachment and a list index (0, 1, 2, …). DEL thus finds the ports without dumping a map.
 //!
 //! Terms:
 //!
-//! - `owner` is the attachment for which the plugin runs, and `tag` is the hash that identifies an attachment.
-//! - A *holder* is an attachment that publishes a host port. A port can have several holders, for example if a
-//!   container publishes it on two networks.
-//! - With `may_wait`, ADD accepts a host port that another container already uses. The new holder then *waits*: it gets
-//!   the port's traffic once the other container is deleted.
+//! - `tag` is the hash that identifies an attachment.
+//! - A host port can have several publishers, for example if a container publishes it on two networks.
+//! - With `may_wait`, ADD accepts a host port that another container already uses. The new publisher then *waits*: it
+//!   gets the port's traffic once the other container is deleted.
 //! - A *redirection* is a host port together with its target, such as TCP port 8080 to 10.1.2.3:80.
-//! - A [`Registry`] is a partial copy of the maps: one attachment's port ranges, and the holders of some host ports.
+//! - A [`Registry`] is a partial copy of the maps: one attachment's port ranges, and the publishers of some host ports.
 
 pub(crate) mod conditions;
 mod entry;
@@ -27,7 +26,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::net::SocketAddr;
 
 use model::errno::EADDRINUSE;
-use model::{Family, KernelError, Owner, OwnerTag, Protocol, Publication, RuleOwner};
+use model::{AttachmentId, Family, KernelError, KernelNames, OwnerTag, Protocol, Publication, RuleOwner};
 
 use crate::nftables::port_maps::{BASE, PUBLISHERS, maps};
 use crate::nftables::ports::entry::{Entry, PortRange, publisher};
@@ -45,9 +44,9 @@ const MAX_COMPARISONS: usize = 40;
 
 /// Returns the entries that the maps `published4` and `published6` need for one attachment's published ports, grouped
 /// by host port.
-fn wanted_entries(owner: &Owner, publications: &[&Publication]) -> Entries {
+fn wanted_entries(attachment: &AttachmentId, publications: &[&Publication]) -> Entries {
     let mut wanted = Entries::new();
-    for entry in Entry::of(owner, publications) {
+    for entry in Entry::of(attachment, publications) {
         wanted.entry(entry.host_port).or_default().push(entry);
     }
     wanted
@@ -58,7 +57,7 @@ fn required_base() -> RequiredObjects {
     RequiredObjects::of_bases(&[&BASE])
 }
 
-/// Returns the elements that record the port `ranges` of the attachment `tag` in the map `publishers`. The map stores a
+/// Returns the elements that store the port `ranges` of the attachment `tag` in the map `publishers`. The map stores a
 /// list of ranges for each attachment, and these ranges get the list indexes from `first_index` onwards.
 fn range_elements(tag: &OwnerTag, ranges: &[PortRange], first_index: usize) -> impl Iterator<Item = Element> {
     ranges.iter().zip(first_index..).map(move |(range, index)| range.element(tag, index))
@@ -70,11 +69,11 @@ fn range_elements(tag: &OwnerTag, ranges: &[PortRange], first_index: usize) -> i
 /// If another attachment publishes one of the same host ports, that attachment's redirection is returned, too.
 pub(crate) fn install(
     nft: &mut Nft,
-    owner: &Owner,
+    attachment: &AttachmentId,
     publications: &[&Publication],
 ) -> Result<Vec<Redirection>, KernelError> {
-    let wanted = wanted_entries(owner, publications);
-    let tag = owner.tag();
+    let wanted = wanted_entries(attachment, publications);
+    let tag = attachment.tag();
     let base = required_base();
     let may_wait = publications.iter().all(|publication| publication.may_wait);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
@@ -84,7 +83,7 @@ pub(crate) fn install(
     // been published.
     let mut range_count = 0;
     // The host ports that an earlier ADD of this attachment has already listed in the map `publishers`.
-    let mut recorded_ports = BTreeSet::new();
+    let mut listed_ports = BTreeSet::new();
     // The ports may not fit into one transaction, so publish them in chunks.
     for chunk in ports.chunks(PORTS_PER_TRANSACTION) {
         let mut entries = Entries::new();
@@ -96,13 +95,13 @@ pub(crate) fn install(
             let first_range_index = usize::saturating_sub(range_count, 1);
             let mut registry = Registry::read(nft, &base, &tag, first_range_index, chunk)?;
             if range_count == 0 {
-                if registry.recorded_ports().any(|port| !wanted.contains_key(&port)) {
+                if registry.listed_ports().any(|port| !wanted.contains_key(&port)) {
                     // An earlier ADD of this attachment has published other ports, and no DEL has followed. Delete the
                     // old ports first.
                     delete(nft, &tag)?;
                     registry = Registry::read(nft, &base, &tag, first_range_index, chunk)?;
                 }
-                recorded_ports = registry.recorded_ports().collect();
+                listed_ports = registry.listed_ports().collect();
             } else if registry.ranges.is_empty() {
                 // The port range that this ADD has last written to the map `publishers` is gone. So a concurrent DEL is
                 // deleting the ports that this ADD has published so far.
@@ -116,12 +115,12 @@ pub(crate) fn install(
             // `before` and `after` are the map elements that these host ports need before and after this ADD.
             let before = derive_elements(&registry.entries);
             entries = registry.entries;
-            for (port, holders) in &mut entries {
-                replace_holder(holders, &tag, &wanted[port], may_wait)?;
+            for (port, publishers) in &mut entries {
+                replace_publisher(publishers, &tag, &wanted[port], may_wait)?;
             }
 
-            // Record the attachment's new host ports in the map `publishers`, where DEL looks them up.
-            let new_ranges = PortRange::cover(chunk.iter().copied().filter(|port| !recorded_ports.contains(port)));
+            // Store the attachment's new host ports in the map `publishers`, where DEL looks them up.
+            let new_ranges = PortRange::cover(chunk.iter().copied().filter(|port| !listed_ports.contains(port)));
             let next_range_index = first_range_index + registry.ranges.len();
             new_range_count = next_range_index + new_ranges.len();
             let mut after = derive_elements(&entries);
@@ -142,48 +141,49 @@ pub(crate) fn install(
     Ok(published)
 }
 
-/// Replaces the entries of the attachment `tag` in `holders` with the entries `wanted`.
+/// Replaces the entries of the attachment `tag` in `publishers` with the entries `wanted`.
 ///
-/// `holders` lists the entries of all attachments that publish one host port. The list is a queue: if several
+/// `publishers` lists the entries of all attachments that publish one host port. The list is a queue: if several
 /// containers compete for the port, the first gets the traffic, and the others wait until it is deleted.
 ///
 /// Fails if another container already uses the port, unless `may_wait` allows the attachment to wait in the queue.
-fn replace_holder(
-    holders: &mut Vec<Entry>,
+fn replace_publisher(
+    publishers: &mut Vec<Entry>,
     tag: &OwnerTag,
     wanted: &[Entry],
     may_wait: bool,
 ) -> Result<(), KernelError> {
-    if holders.iter().filter(|entry| entry.is_of(tag)).eq(wanted) {
+    if publishers.iter().filter(|entry| entry.is_of(tag)).eq(wanted) {
         return Ok(());
     }
     // Keep this container's place in the queue: count the entries that wait behind the container, and insert `wanted`
     // in front of them. A new container has a count of 0, and so goes to the end.
-    let is_of_container = |holder: &Entry| wanted.iter().any(|entry| entry.has_same_container(holder));
-    let waiting_count = holders.iter().rev().position(is_of_container).unwrap_or(0);
-    holders.retain(|entry| !entry.is_of(tag));
+    let is_of_container = |publisher: &Entry| wanted.iter().any(|entry| entry.has_same_container(publisher));
+    let waiting_count = publishers.iter().rev().position(is_of_container).unwrap_or(0);
+    publishers.retain(|entry| !entry.is_of(tag));
 
     for entry in wanted {
         // A conflict with another container is an error in these cases:
         // - This container is not allowed to wait for the port.
         // - One of the two containers publishes the port on all hosts of an overlay (`ingress`). Waiting is then
         //   impossible, because the other hosts would not know that a container is waiting.
-        let refuses = |holder: &&Entry| holder.conflicts(entry) && (!may_wait || holder.ingress || entry.ingress);
-        if let Some(holder) = holders.iter().find(refuses) {
-            return Err(port_in_use_error(entry, holder));
+        let refuses =
+            |publisher: &&Entry| publisher.conflicts(entry) && (!may_wait || publisher.ingress || entry.ingress);
+        if let Some(publisher) = publishers.iter().find(refuses) {
+            return Err(port_in_use_error(entry, publisher));
         }
-        holders.insert(holders.len().saturating_sub(waiting_count), entry.clone());
+        publishers.insert(publishers.len().saturating_sub(waiting_count), entry.clone());
     }
     Ok(())
 }
 
-fn port_in_use_error(entry: &Entry, holder: &Entry) -> KernelError {
+fn port_in_use_error(entry: &Entry, publisher: &Entry) -> KernelError {
     // The entry's nftables comment has the form `HASHES, net: NETWORK, if: INTERFACE, id: CONTAINER`. Omit the hashes.
-    let name = holder.comment.split_once(", ").map_or(holder.comment.as_str(), |(_, name)| name);
+    let name = publisher.comment.split_once(", ").map_or(publisher.comment.as_str(), |(_, name)| name);
     let message = format!(
         "port {} is published by another container ({name}); choose another hostPort or hostIP, or remove that \
          container; if it no longer exists, run `cnm prune NETWORK`",
-        holder.port()
+        publisher.port()
     );
     KernelError::new(format!("publish port {} of the host", entry.port()), EADDRINUSE, message)
 }
@@ -192,15 +192,19 @@ fn port_in_use_error(entry: &Entry, holder: &Entry) -> KernelError {
 ///
 /// The iptables backend calls this before it publishes ports. Packets pass the iptables rules before cnm's nftables
 /// rules. So without this check, a new iptables rule would take the port away from the other container.
-pub(crate) fn check_ports_free(nft: &mut Nft, owner: &Owner, publication: &Publication) -> Result<(), KernelError> {
-    let wanted = wanted_entries(owner, &[publication]);
+pub(crate) fn check_ports_free(
+    nft: &mut Nft,
+    attachment: &AttachmentId,
+    publication: &Publication,
+) -> Result<(), KernelError> {
+    let wanted = wanted_entries(attachment, &[publication]);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
-    // Read which attachments publish `ports`. `Registry::read` also returns the port ranges of `owner`, which are not
-    // needed here.
-    for (port, holders) in Registry::read(nft, &RequiredObjects::default(), &owner.tag(), 0, &ports)?.entries {
+    // Read which attachments publish `ports`. `Registry::read` also returns the port ranges of `attachment`, which are
+    // not needed here.
+    for (port, publishers) in Registry::read(nft, &RequiredObjects::default(), &attachment.tag(), 0, &ports)?.entries {
         for entry in &wanted[&port] {
-            if let Some(holder) = holders.iter().find(|holder| holder.conflicts(entry)) {
-                return Err(port_in_use_error(entry, holder));
+            if let Some(publisher) = publishers.iter().find(|publisher| publisher.conflicts(entry)) {
+                return Err(port_in_use_error(entry, publisher));
             }
         }
     }
@@ -341,8 +345,12 @@ fn list_entries(nft: &mut Nft) -> Result<Vec<Entry>, KernelError> {
 
 /// Compares an attachment's published ports in nftables with `publications`, for CHECK. Returns a message for each
 /// difference, such as a missing port, chain or map element.
-pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication]) -> Result<Vec<String>, KernelError> {
-    let wanted = wanted_entries(owner, publications);
+pub(crate) fn compare(
+    nft: &mut Nft,
+    attachment: &AttachmentId,
+    publications: &[&Publication],
+) -> Result<Vec<String>, KernelError> {
+    let wanted = wanted_entries(attachment, publications);
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
@@ -350,7 +358,7 @@ pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut differences = Vec::new();
     for _ in 0..MAX_COMPARISONS {
-        let registry = Registry::read(nft, &required_base(), &owner.tag(), 0, &ports)?;
+        let registry = Registry::read(nft, &required_base(), &attachment.tag(), 0, &ports)?;
         differences = compare_entries(nft, &wanted, &registry)?;
         // The kernel increments the ruleset's generation with each transaction. If the generation has changed, a
         // concurrent transaction may have caused the differences, so compare again.
@@ -376,11 +384,11 @@ fn compare_entries(nft: &mut Nft, wanted: &Entries, registry: &Registry) -> Resu
         format!("port {} of the host is not published to {} port {}", entry.port(), entry.target, entry.target_port)
     });
 
-    let recorded_ports: BTreeSet<HostPort> = registry.recorded_ports().collect();
-    let unrecorded = existing.into_iter().filter(|entry| !recorded_ports.contains(&entry.host_port));
-    let unrecorded = unrecorded
+    let listed_ports: BTreeSet<HostPort> = registry.listed_ports().collect();
+    let unlisted = existing.into_iter().filter(|entry| !listed_ports.contains(&entry.host_port));
+    let unlisted = unlisted
         .map(|entry| format!("published port {} of the host is missing in the nftables {}", entry.port(), &PUBLISHERS));
-    let mut differences: Vec<String> = missing.chain(unrecorded).collect();
+    let mut differences: Vec<String> = missing.chain(unlisted).collect();
     differences.extend(registry.snapshot.compare_chains(nft)?);
 
     let expected = derive_elements(&registry.entries);

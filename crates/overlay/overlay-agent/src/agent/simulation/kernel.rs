@@ -11,7 +11,10 @@ use agent_protocol::VXLAN_PORT;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use linux::neighbour::{self, BROADCAST, Entry, ListedEntry, Origin};
-use model::{Flood, KernelError, Link, LinkKind, Mac, Owner, PortFlags, RoutingRule, Vxlan, network_group};
+use model::{
+    AttachmentId, Flood, KernelError, KernelNames, Link, LinkKind, Mac, PortFlags, RoutingRule, Vxlan, network_alias,
+    network_group,
+};
 use nix::libc::{
     AF_BRIDGE, AF_INET, NDA_DST, NDA_LLADDR, NUD_NOARP, NUD_PERMANENT, RTM_DELLINK, RTM_DELNEIGH, RTM_NEWLINK,
     RTM_NEWNEIGH,
@@ -155,7 +158,7 @@ impl Kernel {
         let id = container_id(ip);
         let bridge = state.overlays[&vni].bridge.index;
         let prefix = state.overlays[&vni].gateway.unwrap().prefix_len();
-        let alias = Owner::new(&name, &id, "eth0").alias(&[IpNet::new(ip, prefix).unwrap()]);
+        let alias = AttachmentId::new(&name, &id, "eth0").alias(&[IpNet::new(ip, prefix).unwrap()]);
         let link = Link { master: bridge, group: network_group(&name), ..state.new_link(LinkKind::Veth, alias) };
         state.apply(Change::SetLocal(link.index, Entry::Port { mac }), Some(vni));
         state.apply(Change::SetLocal(bridge, Entry::Neighbour { ip, mac }), Some(vni));
@@ -259,7 +262,7 @@ impl KernelState {
         if self.overlays.contains_key(&vni) {
             return;
         }
-        let alias = Owner::network_alias(&network_name(vni));
+        let alias = network_alias(&network_name(vni));
         let local = self.vtep();
         let bridge = self.new_link(LinkKind::Bridge { vlan_filtering: false }, alias.clone());
         let bridge = Link { mac: Some(gateway_mac(self.host)), ..bridge };
