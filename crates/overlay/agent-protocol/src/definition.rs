@@ -1,10 +1,7 @@
-//! The definition of an overlay network: its subnets and the options that must be the same on all hosts. Each host runs
-//! an agent (the daemon `overlay-agent`). The agents send definitions to each other, so that every host can create the
+//! The definition of an overlay network. The agents send definitions to each other, so that every host can create the
 //! same network.
 //!
 //! Two hosts can still have different settings, for example while an administrator changes the overlay host by host.
-//! [`OverlayDefinition::difference`] finds such differences. [`OverlayDefinition::conflict`] finds only the differences
-//! that make the hosts incompatible.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -32,8 +29,8 @@ pub struct OverlayDefinition {
     pub mtu: Option<u32>,
     /// The overlay's IPv4 and IPv6 subnets.
     pub subnets: BTreeSet<IpNet>,
-    /// For each subnet that is divided between the hosts, the prefix length of the range that one host gets (its host
-    /// subnet). For example, 10.94.0.0/16 with the value 24 gives each host a /24.
+    /// For each subnet that is divided between the hosts, the prefix length of a host subnet. For example, 10.94.0.0/16
+    /// with the value 24 gives each host a /24.
     pub host_prefixes: BTreeMap<IpNet, u8>,
     /// Whether WireGuard encrypts the packets between the hosts.
     #[serde(default)]
@@ -171,8 +168,7 @@ impl OverlayDefinition {
         self.subnets.iter().all(|here| other.subnets.iter().any(|there| here.contains(there) || there.contains(here)))
     }
 
-    /// Returns the options that restrict access to the containers (`SAFETY_OPTIONS`), or `None` if the definition's
-    /// options are unknown.
+    /// Returns the `SAFETY_OPTIONS`, or `None` if the definition's options are unknown.
     fn safety_options(&self) -> Option<BTreeMap<String, String>> {
         let mut options = self.options.clone()?;
         options.retain(|name, _| SAFETY_OPTIONS.contains(&name.as_str()));
@@ -185,8 +181,8 @@ impl OverlayDefinition {
         (other.encrypted && !self.encrypted) || (other.is_internal() == Some(true) && self.is_internal() == Some(false))
     }
 
-    /// Returns the first setting in which two definitions differ. In the result, `here` is the value in `self`, and
-    /// `there` is the value in `other`. A setting that is unknown in either definition is skipped.
+    /// Returns the first setting in which two definitions differ. A setting that is unknown in either definition is
+    /// skipped.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Option<Difference> {
         // The pattern has no `..`, so a new field causes a compile error until it is handled here. The MTU is not

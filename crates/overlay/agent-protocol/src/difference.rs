@@ -1,7 +1,4 @@
-//! Compares two definitions of an overlay network, such as this host's and another host's, and describes a setting in
-//! which they differ.
-//!
-//! A *definition* consists of an overlay's subnets and the options that must be the same on all hosts.
+//! Compares two definitions of an overlay network, and describes a setting in which they differ.
 
 use std::fmt::Display;
 

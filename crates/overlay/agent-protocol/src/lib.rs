@@ -1,17 +1,9 @@
-//! The protocol on the Unix socket of `overlay-agent` (the agent). This daemon runs on each host of a cluster, and
-//! exchanges the overlay networks and their containers with the other hosts.
+//! The protocol on the Unix socket of `overlay-agent`.
 //!
 //! The agent's clients are the plugin `vxlan-overlay` and the command `cnm`. A request is one line of JSON, and so is
 //! its response.
 //!
 //! The plugin builds its requests with these types. From a response, it parses only the few keys that it needs.
-//!
-//! Terms:
-//!
-//! - A *host subnet* is the range of an overlay's subnet from which one host assigns addresses. A host reserves
-//!   ("claims") its host subnets by announcing them to the other hosts.
-//! - An overlay's *definition* consists of the subnets and options that must be the same on all hosts.
-//! - The *routing mesh* (`ingress`) publishes a container's ports on every host of the overlay.
 
 #![forbid(unsafe_code)]
 
@@ -71,7 +63,7 @@ pub struct EndpointDetails {
     pub addresses: BTreeSet<IpAddr>,
     /// The container's id, then its names. Empty for a gateway.
     pub names: Vec<String>,
-    /// The ports that all hosts of the network publish for the container. This feature is called the routing mesh.
+    /// The ports that all hosts of the network publish for the container.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ports: BTreeSet<IngressPort>,
     /// Whether `cnm drain` was run for the container. The routing mesh then sends it no new connections.
@@ -150,8 +142,7 @@ pub enum Request {
         /// VXLAN network identifier.
         vni: Vni,
     },
-    /// Removes another host from the cluster, and frees the address ranges that were reserved for its containers. That
-    /// host's agent must not be running.
+    /// Removes another host from the cluster, and frees its host subnets. That host's agent must not be running.
     Remove {
         /// The host's name or address.
         host: String,
@@ -170,27 +161,26 @@ pub struct AdmitRequest {
     /// The settings that must be the same on all hosts.
     #[serde(flatten, serialize_with = "LinkSettingsInRequest::serialize")]
     pub definition: LinkSettings,
-    /// The address at which this host receives VXLAN packets (its tunnel address).
+    /// This host's tunnel address.
     pub local: IpAddr,
     /// How the plugin has chosen the tunnel address `local`.
     // COMPAT(0.1.0): that version omits the field.
     #[serde(default)]
     pub local_source: Option<LocalSource>,
-    /// The address ranges (host subnets) from which the plugin intends to assign addresses to this host's containers.
+    /// The host subnets from which the plugin intends to assign addresses to this host's containers.
     ///
     /// A range that lies in one of the subnets in `host_prefixes` is only a proposal: the agent may choose a different
     /// one. All other ranges are set explicitly in the network's configuration, and the agent cannot change them.
     #[serde(rename = "parts")]
     pub host_subnets: Vec<IpNet>,
-    /// The subnets that are divided between the hosts, each with the prefix length of the range that one host gets.
+    /// The subnets that are divided between the hosts, each with the prefix length of a host subnet.
     // COMPAT(0.1.0-beta): that version omits the field, and always assigns addresses from `host_subnets`.
     #[serde(default)]
     pub host_prefixes: BTreeMap<IpNet, u8>,
     /// The static IP addresses that were requested for the container.
     #[serde(default)]
     pub requested: BTreeSet<IpAddr>,
-    /// Whether the agent must reserve address ranges (host subnets) for this host, because a container is about to be
-    /// connected.
+    /// Whether the agent must claim host subnets, because a container is about to be connected.
     #[serde(default)]
     pub claim: bool,
     /// Whether the container is already connected, as during CHECK or `cnm repair`.
@@ -220,7 +210,7 @@ struct LinkSettingsInRequest {
     encrypted: bool,
 }
 
-/// How a host's tunnel address (the `local` address of its VXLAN device) was chosen.
+/// How a host's tunnel address was chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum LocalSource {
@@ -256,7 +246,7 @@ impl AdmitRequest {
     }
 
     /// Returns the address ranges that the network's configuration sets explicitly for this host, with `rangeStart` and
-    /// `rangeEnd`. The agent must not choose other ranges in their place.
+    /// `rangeEnd`.
     #[must_use]
     pub fn fixed_subnets(&self) -> Vec<IpNet> {
         let host_subnets = self.host_subnets.iter().copied();
@@ -292,7 +282,7 @@ pub enum Response {
         /// packets. This number is the version of the sets' format. If it is lower than the plugin's `FIREWALL_LAYOUT`,
         /// the agent is outdated.
         firewall_layout: u32,
-        /// The address ranges that are reserved for this host's containers in the network, if there are any.
+        /// The host subnets of this host in the network, if there are any.
         #[serde(rename = "hostParts", skip_serializing_if = "Option::is_none")]
         host_subnets: Option<HostSubnets>,
     },
@@ -314,8 +304,7 @@ pub enum Response {
     },
     /// The response to [`Request::Drain`].
     Drained {
-        /// The networks in which the container publishes ports through the routing mesh. In these networks, the mesh
-        /// has stopped sending new connections to the container.
+        /// The networks in which the container publishes ports through the routing mesh.
         drained: BTreeSet<String>,
     },
     /// The response to [`Request::Networks`].
@@ -341,7 +330,7 @@ pub enum Response {
     Removed {
         /// The name of the host that was removed from the cluster.
         host: String,
-        /// The address ranges that were reserved for the removed host's containers.
+        /// The host subnets that the removed host had.
         subnets: BTreeSet<IpNet>,
     },
     /// The response to [`Request::Status`] and [`Request::Examine`].

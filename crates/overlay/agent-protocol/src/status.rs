@@ -1,7 +1,4 @@
 //! The status of the cluster, which this host's `overlay-agent` reports for `cnm overlay` and for the metrics.
-//!
-//! The agents of a cluster send each other heartbeats over UDP, and share a secret *cluster key*. A *host subnet* is
-//! the range of an overlay's subnet from which one host assigns addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -24,7 +21,7 @@ pub struct Status {
     pub name: Option<String>,
     /// The UDP address of the agent on this host.
     pub address: Option<SocketAddr>,
-    /// The address ranges (host subnets) from which this host assigns container addresses.
+    /// The host subnets of this host.
     pub subnets: BTreeSet<IpNet>,
     /// The format version of the nftables sets in which the agent lists the hosts that may send VXLAN packets.
     ///
@@ -81,7 +78,7 @@ pub struct Host {
     // COMPAT(0.1.0-beta): that version omits the field.
     #[serde(default)]
     pub encryption: Option<Encryption>,
-    /// The address at which the host receives VXLAN packets (its VTEP), for each network.
+    /// The host's tunnel address for each network.
     #[serde(default)]
     pub tunnel_addresses: BTreeMap<Vni, IpAddr>,
     /// The networks in which the host had no container when its last heartbeat arrived.
@@ -90,7 +87,7 @@ pub struct Host {
     /// and otherwise as a warning.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub idle_networks: BTreeSet<Vni>,
-    /// The address ranges (host subnets) from which the host assigns container addresses, in all networks.
+    /// The subnets that the host has claimed, in all networks.
     #[serde(default)]
     pub subnets: BTreeSet<IpNet>,
     /// The results of testing the host's VXLAN ports. Only `Request::Examine` runs this test, and only against hosts

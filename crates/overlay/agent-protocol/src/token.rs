@@ -1,9 +1,8 @@
 //! The token that `cnm cluster join` takes to add a host to a cluster: `cnm1,PORT,SEED…,KEY…`. It needs no quotes in a
 //! shell.
 //!
-//! PORT is the UDP port of the `overlay-agent` daemons. Each SEED is the address of a cluster member that the new host
-//! contacts first. Each KEY is a secret key of the cluster, so this module also has functions that detect keys and hide
-//! them in messages.
+//! PORT is the UDP port of the `overlay-agent` daemons. Each SEED is the address of a cluster member. Each KEY is a
+//! secret key of the cluster, so this module also has functions that detect keys and hide them in messages.
 
 use std::fmt;
 use std::net::IpAddr;
