@@ -1,7 +1,6 @@
-//! Runs `overlay-agent`, the daemon that connects this host's overlay networks to the other hosts of the cluster.
+//! Runs `overlay-agent`.
 //!
-//! The agent needs an IP address at which the other hosts can reach this host. This module waits for such an address,
-//! runs the main loop with it, and restarts the main loop whenever the address changes.
+//! The agent needs an IP address at which the other hosts can reach this host.
 
 mod dataplane;
 mod encryption;
@@ -60,8 +59,7 @@ async fn run_process(mut process: Process, state: &Path, fallback: &Path) -> any
     loop {
         match Agent::start(&mut process, &mut state, address, is_behind_nat).await?.run().await? {
             Exit::Terminated => return Ok(()),
-            // This host has turned out to be behind NAT, so other hosts cannot reach it at `address`. Restart the main
-            // loop, which then advertises the host's WireGuard address instead.
+            // The restarted main loop advertises the host's WireGuard address instead of `address`.
             Exit::BehindNat => is_behind_nat = true,
             Exit::AddressChanged => {
                 // Remember the host's old address, so that `cnm overlay` can warn about the change. No warning is
@@ -125,10 +123,9 @@ async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Si
                 );
                 pending.respond(Response::Status(status::without_cluster(vec![problem])));
             } else {
-                // A network with a routing mesh (`ingress`) needs an address range that is reserved for this host, and
-                // the agent cannot reserve one yet. So save a request for such a network, and let the main loop reserve
-                // the range later. The main loop could not find the network by itself, because the kernel does not show
-                // which networks have `ingress`.
+                // A network with `ingress` needs a host subnet, and the agent cannot reserve one yet. So save a request
+                // for such a network, and let the main loop reserve it later. The main loop could not find the network
+                // by itself, because the kernel does not show which networks have `ingress`.
                 process.remember_ingress_request(&pending.request);
             },
         }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 /// containers may still be running.
 pub(crate) const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// How long the cluster keeps reservations for a host, in seconds. After this time, a host that sends no heartbeats is
-/// forgotten, and a host subnet (a host's range of an overlay's addresses) that is not in use becomes free.
+/// forgotten, and a host subnet that is not in use becomes free.
 pub(crate) const CLAIM_LIFETIME_SECONDS: u64 = 30 * 24 * 3600;
 
 /// Returns the Unix time in seconds. In tests, it includes the virtual time by which tokio's clock is ahead.

@@ -1,8 +1,4 @@
 //! Reads and validates the agent's configuration file, `/etc/overlay-agent.toml`.
-//!
-//! The main settings are `key`, the secret that all hosts of the cluster share, and `seeds`, the hosts that the agent
-//! contacts first. A *join token* (`cnm1,…`) packs both into one string for `cnm cluster join`. The token does not
-//! belong in the file, so the parser recognises a pasted token and says what to write instead.
 
 use std::fmt;
 use std::io;
@@ -40,8 +36,7 @@ const MISPLACED_TOKEN: &str = "a join token (cnm1,…) does not belong in this f
 /// The agent's validated configuration.
 #[derive(Clone)]
 pub struct Config {
-    /// The addresses or names of the hosts that the agent contacts first, to learn the cluster's other hosts. The list
-    /// may include this host.
+    /// The addresses or names of the seeds. The list may include this host.
     pub seeds: Vec<String>,
     /// One message for each malformed seed. The agent only logs these messages, but `overlay-agent --check` fails.
     pub(crate) seed_errors: Vec<String>,
@@ -251,7 +246,7 @@ fn parse_seed(seed: &str, port: u16) -> Result<&str, String> {
     if seed.parse::<IpNet>().is_ok() {
         return Ok(seed.split('/').next().unwrap_or(seed));
     }
-    // Split off the port. In an IPv6 address without brackets, the last colon does not introduce a port.
+    // In an IPv6 address without brackets, the last colon does not introduce a port.
     let host = match seed.rsplit_once(':').filter(|(host, _)| host.ends_with(']') || !host.contains(':')) {
         Some((host, seed_port)) if seed_port.parse() == Ok(port) => host,
         Some((_, seed_port)) if seed_port.parse::<u16>().is_ok() => {

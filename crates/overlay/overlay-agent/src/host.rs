@@ -1,7 +1,7 @@
 //! Defines a host's id and addresses.
 //!
-//! The *underlay address* is the host's address in the network between the hosts. The *WireGuard address* is the IPv6
-//! address of the host's WireGuard device. It consists of a fixed /64 prefix and the host's id.
+//! The WireGuard address is the IPv6 address of the host's WireGuard device. It consists of a fixed /64 prefix and the
+//! host's id.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 

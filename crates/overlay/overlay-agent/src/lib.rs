@@ -3,16 +3,7 @@
 //! The agent reads this host's containers from the kernel, advertises them to the other hosts by gossip, and writes
 //! forwarding and neighbour entries for the other hosts' containers. The plugin `vxlan-overlay` creates the networks.
 //!
-//! The modules use these terms:
-//!
-//! | term | meaning |
-//! |---|---|
-//! | endpoint | a container's interface, or a host's gateway address on the overlay's bridge |
-//! | definition | an overlay's subnets, and the options that must be the same on all hosts |
-//! | host subnet | the range of an overlay's subnet from which one host assigns addresses |
-//! | claim | a host's reservation of host subnets, which it announces by gossip |
-//! | seed | a host that the agent contacts first, to learn the other hosts; the configuration lists the seeds |
-//! | chitchat | the gossip library |
+//! The gossip library is chitchat.
 
 #![forbid(unsafe_code)]
 

@@ -23,9 +23,8 @@ use tracing::warn;
 use crate::networks::{EndpointChanges, EndpointDetails, LocalNetworks, RemoteEndpoint, RemoteNetworks};
 use crate::upgrade;
 
-/// The threshold for changes in a host's round-trip time. The DNS files store each host's time, so that the DNS server
-/// can list the nearest container first. A stored time is updated only if the measured time differs from it by more
-/// than `JITTER` plus 2 % of the stored time.
+/// The threshold for changes in a host's round-trip time. A stored time is updated only if the measured time differs
+/// from it by more than `JITTER` plus 2 % of the stored time.
 const JITTER: Duration = Duration::from_micros(500);
 
 /// Access to the DNS server's files, as a trait that tests can replace.
@@ -76,7 +75,7 @@ pub(crate) struct RoundTrips(BTreeMap<IpAddr, Duration>);
 
 impl RoundTrips {
     /// Stores the measured round-trip times, ignoring small fluctuations. Returns `true` if a stored time has changed.
-    /// The DNS server's files contain these times, so the caller must then rewrite the files with [`write_remote`].
+    /// The caller must then call [`write_remote`].
     pub(crate) fn update(&mut self, measured: BTreeMap<IpAddr, Duration>) -> bool {
         let smoothed = measured.into_iter().map(|(vtep, time)| {
             let written = self.to_host(vtep);
@@ -144,8 +143,7 @@ pub(crate) fn add_local(files: &dyn NameFiles, networks: &mut LocalNetworks) -> 
     Ok(())
 }
 
-/// Writes the DNS names of all remote containers (the containers on other hosts) to the files of this host's DNS
-/// server.
+/// Writes the DNS names of all remote containers to the files of this host's DNS server.
 ///
 /// Just after a restart of the agent, `remote` lacks containers that the other hosts have not reported yet. Their names
 /// must not be deleted. So if `keeps_old_entries` returns true for a host's tunnel address, the names that are already
@@ -190,7 +188,6 @@ pub(crate) fn change_remote(
 
 /// Returns the DNS entry of an endpoint on another host, or `None` for a gateway, which has no names.
 fn dns_entry(RemoteEndpoint { vtep, endpoint }: &RemoteEndpoint, round_trips: &RoundTrips) -> Option<RemoteEntry> {
-    // `endpoint.names` holds the container id, followed by the DNS names.
     let (id, names) = endpoint.names.split_first()?;
     let addresses = endpoint.addresses.iter().copied().collect();
     Some(RemoteEntry {

@@ -18,8 +18,6 @@ pub struct Notifications {
     socket: Box<dyn NotificationSocket>,
     /// The filter: returns whether a datagram contains a relevant notification. Other datagrams are discarded.
     is_relevant: fn(&[u8]) -> bool,
-    /// Returns whether a datagram is urgent, so that [`Notifications::changed`] must not wait for further
-    /// notifications.
     is_urgent: fn(&[u8]) -> bool,
     /// The notifications that [`Notifications::changed`] has not returned yet.
     received: Received,
@@ -61,8 +59,8 @@ impl Notifications {
         Self { socket: Box::new(socket), is_relevant, is_urgent: |_| false, received: Received::default() }
     }
 
-    /// Sets the test for urgent datagrams. [`Notifications::changed`] normally waits a millisecond for further
-    /// notifications. It skips that wait if `is_urgent` returns `true` for a received datagram.
+    /// Sets the test for urgent datagrams, after which [`Notifications::changed`] does not wait for further
+    /// notifications.
     pub(crate) fn with_urgent(self, is_urgent: fn(&[u8]) -> bool) -> Self {
         Self { is_urgent, ..self }
     }

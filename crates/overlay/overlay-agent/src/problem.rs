@@ -1,5 +1,4 @@
-//! Constructors for `Problem`. A `Problem` is a report to the administrator, which appears in the agent's log and in
-//! the output of `cnm overlay`.
+//! Constructors for `Problem`.
 //!
 //! In each constructor, the parameter `details` is the advice on how to correct the fault.
 

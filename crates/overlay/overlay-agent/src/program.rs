@@ -1,7 +1,4 @@
 //! The entry point of `overlay-agent`: its command line, its log and systemd's watchdog.
-//!
-//! The agent runs on each host of an overlay network. It advertises this host's containers to the other hosts, and
-//! writes the kernel's FDB and neighbour entries for the other hosts' containers.
 
 use std::convert::Infallible;
 use std::io;
@@ -69,7 +66,7 @@ pub async fn main() -> ExitCode {
     if arguments.new_key {
         return print_new_key();
     }
-    // Hide the warnings of the gossip library chitchat: they report normal events, like a full resync of a host.
+    // Hide the warnings of chitchat: they report normal events, like a full resync of a host.
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| "info,chitchat=error".into());
     let format = tracing_subscriber::fmt().with_ansi(false).without_time().with_target(false).with_level(false);
     format.with_env_filter(filter).with_writer(Log(Level::Info)).init();
@@ -104,7 +101,7 @@ async fn notify_watchdog() -> Infallible {
 }
 
 /// A writer that passes `tracing` events to `system::log`, so that the agent logs in the same way as cnm's other
-/// daemons. The events include the messages of the gossip library chitchat.
+/// daemons. The events include the messages of chitchat.
 ///
 /// Each event gets its own writer, which holds the event's log level.
 struct Log(Level);
@@ -155,8 +152,8 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let signals = Signals::listen().context("handle signals")?;
     if arguments.check {
         let config = Config::read(&arguments.config)?;
-        // `--check` must also fail for malformed seeds (the hosts that the agent contacts first). `Config::read`
-        // rejects all other invalid settings, but only logs malformed seeds and lists them in `seed_errors`.
+        // `--check` must also fail for malformed seeds. `Config::read` rejects all other invalid settings, but only
+        // logs malformed seeds and lists them in `seed_errors`.
         ensure!(config.seed_errors.is_empty(), "{} is not valid: correct `seeds`", arguments.config.display());
         info!("{} is valid", arguments.config.display());
         return Ok(());

@@ -1,9 +1,9 @@
 //! Compatibility with the agents of earlier releases. Such an agent may still run on another host, or may have left its
 //! state on this host before an upgrade.
 //!
-//! An agent of 0.1.0-beta advertises neither a host id nor its version. It also does not announce its host subnet (the
-//! range from which the host assigns addresses), but derives that range from the host's IP address. In the agents'
-//! messages, the fields that 0.1.0-beta omits have `#[serde(default)]`.
+//! An agent of 0.1.0-beta advertises neither a host id nor its version. It also does not announce its host subnet, but
+//! derives it from the host's IP address. In the agents' messages, the fields that 0.1.0-beta omits have
+//! `#[serde(default)]`.
 
 use std::cmp::Reverse;
 use std::io;
@@ -23,7 +23,7 @@ pub(crate) fn agent_version(advertised: Option<&str>) -> String {
 }
 
 /// Whether another host's agent is 0.1.0-beta or 0.1.0. These versions take their tunnel address from the default
-/// route, and do not answer the probes with which an agent tests another host's VXLAN port.
+/// route, and do not answer port tests.
 pub(crate) fn is_before_0_2_0(advertised: Option<&str>) -> bool {
     agent_version(advertised) == "0.1.0"
 }
@@ -57,8 +57,8 @@ pub(crate) fn vote<'a>(
     preferred: Option<&OverlayDefinition>,
     fallback: Option<&'a OverlayDefinition>,
 ) -> Option<&'a OverlayDefinition> {
-    // Rank the settings, the best ones first. This order breaks a tie in the vote, because `min_by_key` below returns
-    // the first of several equal candidates.
+    // The order of the ballots breaks a tie in the vote, because `min_by_key` below returns the first of several equal
+    // candidates.
     ballots.sort_by_key(|&Ballot { network, .. }| {
         let completeness = [network.created.is_some(), network.creator.is_some(), network.options.is_some()];
         let safety = (network.is_internal() == Some(true), network.encrypted);
@@ -78,8 +78,8 @@ pub(crate) fn vote<'a>(
     winner.map(|(network, _)| network).or(fallback).or(ballots.first().map(|ballot| ballot.network))
 }
 
-/// Returns the IP address that determines another host's address range (host subnet) in an overlay. Call this function
-/// for a host that has not reserved a range.
+/// Returns the IP address that determines the host subnet of another host in an overlay. Call this function for a host
+/// that has not reserved a range.
 ///
 /// 0.1.0-beta uses a range without reserving it. It derives the range from one of the host's IP addresses
 /// ([`model::preferred_host_subnet`]). There are three cases:

@@ -1,11 +1,10 @@
 //! Synchronises this host with the cluster, in both directions:
 //!
 //! - It reads this host's containers, with their DNS names and published ports, and advertises them to the other hosts.
-//! - It makes the containers of other hosts (*remote* containers) reachable from this host: it writes their FDB and
-//!   neighbour entries to the kernel, and their names to the container DNS.
+//! - It makes the containers of other hosts reachable from this host: it writes their FDB and neighbour entries to the
+//!   kernel, and their names to the container DNS.
 //!
-//! It also updates the routing mesh (*ingress*). In an overlay with `ingress`, every host accepts connections to a
-//! published port, and load-balances them over the containers of all hosts.
+//! It also updates the routing mesh.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -61,9 +60,7 @@ impl Dataplane {
     }
 
     /// Reads this host's containers with their DNS names and published ports, and advertises any change to the cluster.
-    /// A full update also writes the FDB entries, neighbour entries and DNS names of all remote containers.
     pub(super) async fn update(&mut self, scope: UpdateScope<'_>, cluster: &mut Cluster) -> anyhow::Result<()> {
-        // `update_local` returns this host's networks, or `None` if a full update is needed.
         let after_local_change = match scope {
             UpdateScope::Notified(received) => self.kernel.update_local(received, cluster.remote())?,
             UpdateScope::Full => None,
@@ -93,7 +90,7 @@ impl Dataplane {
     }
 
     /// Reads the published ports of this host's containers, and advertises any change to the other hosts. Then updates
-    /// the rules of the routing mesh, which load-balance each published port over the containers of all hosts.
+    /// the rules of the routing mesh.
     pub(super) async fn update_ports(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
         let mut networks = self.local.clone();
         if let Err(error) =
@@ -161,8 +158,6 @@ impl Dataplane {
         let Update { networks, problems } = self.kernel.update(cluster.remote())?;
         self.failures = problems.into_iter().collect();
 
-        // Shortly after the agent's start, keep a host's old DNS names until its complete list of containers has
-        // arrived.
         let keeps = |vtep| self.kernel.keeps_stale_entries(vtep);
         let names_result = names::write_remote(&*self.names, &networks, cluster.remote(), &self.round_trips, keeps);
         self.note_failure(names_result);
@@ -189,10 +184,7 @@ impl Dataplane {
         Ok(())
     }
 
-    /// Writes the rules of the routing mesh, which load-balance each published port over the containers of all hosts.
-    ///
-    /// If the agent has just started and does not know all hosts yet, the write is postponed and the existing rules
-    /// stay.
+    /// Writes the rules of the routing mesh.
     pub(super) fn write_ingress(&mut self, cluster: &Cluster) {
         self.is_ingress_deferred = !cluster.knows_all_hosts();
         if !self.is_ingress_deferred {

@@ -1,7 +1,6 @@
 //! Manages the WireGuard device that carries the packets of encrypted overlay networks between the cluster's hosts.
 //!
-//! The agent keeps the device's peers in sync with the list of hosts. If this host cannot use WireGuard, the agent
-//! refuses to connect containers to encrypted networks.
+//! If this host cannot use WireGuard, the agent refuses to connect containers to encrypted networks.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,7 +1,6 @@
 //! Finds out by ping whether a host that sends no heartbeats is down, or whether only its agent has stopped.
 //!
-//! The agents of a cluster send each other heartbeats by gossip. If only a host's agent has stopped, its containers
-//! still run, and this host must keep sending packets to them.
+//! If only a host's agent has stopped, its containers still run, and this host must keep sending packets to them.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -34,7 +33,6 @@ pub(super) struct Liveness {
     pinged: BTreeSet<SocketAddr>,
 }
 
-/// The result of a ping.
 pub(super) struct PingResult {
     pub(super) host: SocketAddr,
     outcome: Outcome,

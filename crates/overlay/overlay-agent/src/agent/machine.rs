@@ -1,5 +1,5 @@
-//! The trait `Machine`, through which the agent accesses the kernel and the network. Tests implement the trait to run
-//! agents on simulated hosts. The agent accesses its state files and its Unix socket directly, without this trait.
+//! The trait `Machine`, through which the agent accesses the kernel and the network. The agent accesses its state files
+//! and its Unix socket directly, without this trait.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -43,11 +43,9 @@ pub(super) trait Machine {
         addresses: OwnAddresses,
         state: PersistentState,
     ) -> anyhow::Result<Cluster>;
-    /// Returns the [`Dataplane`], through which the agent writes the overlays' FDB and neighbour entries, the files of
-    /// the container DNS, and the routing mesh's firewall rules.
+    /// Returns the [`Dataplane`].
     ///
-    /// `drained_path` is the file that lists the drained containers. They are about to be stopped, so the routing mesh
-    /// sends them no new connections.
+    /// `drained_path` is the file that lists the drained containers.
     fn open_dataplane(&self, drained_path: PathBuf) -> Result<Dataplane, KernelError>;
     /// Subscribes to the netlink notifications that concern overlays. See [`kernel::watch_overlays`].
     fn watch_overlays(&self) -> io::Result<Notifications>;

@@ -1,20 +1,7 @@
 //! The agent's main loop: reacts to netlink notifications, gossip, requests, signals and timers, and keeps the kernel
 //! in sync with the cluster.
 //!
-//! Each event yields a `Work` value, which `perform` then carries out. Two parts of the agent do most of the work:
-//!
-//! - `Cluster` exchanges the lists of hosts and containers with the other hosts' agents, by gossip. It also reserves
-//!   address ranges for this host.
-//! - `Dataplane` reads this host's containers from the kernel. For the containers of other hosts, it writes the FDB
-//!   entries, neighbour entries and DNS names. It also maintains the routing mesh.
-//!
-//! The code uses these terms:
-//!
-//! - An *endpoint* is a container's interface in an overlay.
-//! - A *host subnet* is a range of an overlay's subnet from which only one host assigns addresses. A *claim* is a
-//!   host's reservation of such a range.
-//! - *Ingress* is the routing mesh: a published port is open on every host, and connections to it are load-balanced
-//!   over the containers.
+//! Each event yields a `Work` value, which `perform` then carries out.
 
 mod requests;
 
@@ -46,8 +33,7 @@ use crate::problem::{Problem, network_problem};
 
 /// How often the kernel's FDB and neighbour entries are checked and repaired, even if no change was reported.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the agent updates the WireGuard peers and the round-trip times to other hosts. The DNS server uses these
-/// times to list the nearest containers first.
+/// How often the agent updates the WireGuard peers and the round-trip times to other hosts.
 const TUNNEL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the agent looks for missing heartbeats, and for changes of the firewall.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -62,8 +48,7 @@ pub(super) enum Exit {
     Terminated,
     /// The IP address at which the other hosts reach this host has changed.
     AddressChanged,
-    /// This host has turned out to be behind NAT, so other hosts cannot reach it directly. The main loop must restart,
-    /// and advertise the host's address inside the WireGuard tunnel instead.
+    /// This host has turned out to be behind NAT, so other hosts cannot reach it directly.
     BehindNat,
 }
 
@@ -73,10 +58,9 @@ enum Work {
     /// Advertise the published ports of this host's containers.
     LocalPorts,
     /// Advertise the changes of this host's containers to the cluster, after a netlink notification or after a change
-    /// of the containers' DNS names. `Received` holds the netlink notifications, and may be empty.
+    /// of the containers' DNS names.
     LocalEndpoints(Received),
     /// Update the FDB entries, neighbour entries and DNS names for the containers that have changed on other hosts.
-    /// `EndpointChanges` lists these containers.
     RemoteEndpoints(EndpointChanges),
     /// Read all containers of this host again. Update the FDB entries, neighbour entries and DNS names for all
     /// containers of other hosts.
@@ -93,9 +77,7 @@ pub(super) struct Agent<'a> {
     notifications: Notifications,
     encryption: Encryption,
     probe_sockets: Arc<dyn ProbeSockets>,
-    /// The pings that decide whether a host without heartbeats is down.
     liveness: Liveness,
-    /// The periodic measurements of the round-trip time and the MTU to each host.
     paths: Paths,
     /// The overlay settings that the plugin `vxlan-overlay` has sent in its latest STATUS or CHECK. The agent needs
     /// them to reserve this host's address ranges during `cnm network create`, so that the first container's ADD need
@@ -127,7 +109,6 @@ impl<'a> Agent<'a> {
         let encryption = machine.open_encryption(&process.config, saved.id, address, is_behind_nat);
         let cluster = machine.start_cluster(&process.config, encryption.addresses, saved).await?;
         let probe_sockets = machine.probe_sockets();
-        // In the background, answer the UDP probes with which other hosts test the path to this host's VXLAN port.
         tokio::spawn(port_test::serve(probe_sockets.clone(), cluster.members().socket().port_tests()));
         Ok(Self {
             cluster,
@@ -171,7 +152,6 @@ impl<'a> Agent<'a> {
                 Some(result) = self.liveness.next() => self.on_ping_result(&result),
                 true = self.paths.changed() => self.on_path_measured(),
                 request = self.process.server.next() => self.on_request(request).await,
-                // The pings and port tests for a request have finished, so the request can be answered.
                 Some(Ok((request, results))) = self.process.examinations.join_next() => {
                     self.respond_after_probes(request, results);
                     Work::Nothing
@@ -209,8 +189,7 @@ impl<'a> Agent<'a> {
         if self.dataplane.round_trips.update(self.paths.round_trips()) { Work::Everything } else { Work::Nothing }
     }
 
-    /// Does the frequent checks. For example, pings the hosts whose heartbeats are late, restores the firewall rules,
-    /// and tries again to answer the waiting requests.
+    /// Does the frequent checks.
     async fn on_poll_tick(&mut self) -> Work {
         if self.cluster.needs_wireguard_address() {
             info!("this host is behind NAT: the others reach it through WireGuard");
@@ -242,13 +221,13 @@ impl<'a> Agent<'a> {
     }
 
     async fn on_request(&mut self, request: PendingRequest) -> Work {
-        // `Drain` takes a container out of the routing mesh's load balancing, so the ports must be advertised again.
+        // `Drain` changes the routing mesh's load balancing, so the ports must be advertised again.
         let work = if matches!(request.request, Request::Drain { .. }) { Work::LocalPorts } else { Work::Nothing };
         self.process.remember_ingress_request(&request.request);
 
-        // `Admit` asks whether a container may join an overlay. The response names this host's gateway address, which
-        // is the current address of the overlay's bridge. But this host may have lost that address's range to another
-        // host. It may then keep the address only while the bridge exists.
+        // The response to `Admit` names this host's gateway address, which is the current address of the overlay's
+        // bridge. But this host may have lost that address's range to another host. It may then keep the address only
+        // while the bridge exists.
         //
         // The last container's DEL may just have deleted the bridge, and the agent may not have seen the notification
         // yet. So queue the request, and read the kernel first. `update` then answers the request.
@@ -270,7 +249,6 @@ impl<'a> Agent<'a> {
         gateways.iter().any(|gateway| !subnets.iter().any(|subnet| subnet.contains(gateway)))
     }
 
-    /// Ends the main loop on SIGTERM, and reloads the configuration file on SIGHUP.
     fn on_signal(&mut self, signal: Signal) -> Work {
         if signal == Signal::Terminate {
             return Work::Exit(Exit::Terminated);
@@ -351,9 +329,8 @@ impl<'a> Agent<'a> {
         problems
     }
 
-    /// Returns a problem for each network whose VXLAN source address (`vtep`) differs from the agent's address. A
-    /// difference is no problem if the network's configuration sets the source address or the underlay interface
-    /// explicitly.
+    /// Returns a problem for each network whose tunnel address differs from the agent's address. A difference is no
+    /// problem if the network's configuration sets the tunnel address or the underlay interface explicitly.
     fn tunnel_address_problems(&self) -> Vec<Problem> {
         let agent_address = self.encryption.addresses.underlay.ip();
         let mut problems = Vec::new();

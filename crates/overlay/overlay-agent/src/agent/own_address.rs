@@ -1,7 +1,4 @@
 //! Finds the address of this host by which the other hosts reach it.
-//!
-//! Unless the configuration sets `address`, the agent takes the source address that the kernel would use to reach a
-//! *seed*. Seeds are the hosts in the configuration that the agent contacts first, to learn the other hosts.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -13,7 +10,7 @@ use crate::config::Config;
 /// Documentation addresses (RFC 5737 and 3849). A route lookup for them normally finds the default route.
 const DOCUMENTATION_ADDRESSES: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
-/// How many times `find_changed` repeats its route lookup, because a multipath route may pick another uplink each time.
+/// How many times `find_changed` repeats its route lookup.
 const MAX_UPLINK_ATTEMPTS: usize = 32;
 /// The port of the discard service. Any port would do for a route lookup.
 const DISCARD_PORT: u16 = 9;
@@ -47,7 +44,7 @@ pub(crate) async fn find(config: &Config) -> anyhow::Result<IpAddr> {
 /// Checks whether this host's address has changed, for example because a VPN has come up or DHCP has assigned another
 /// address. Returns the new address, or `None` if `current` is still right.
 ///
-/// `seeds` are the resolved addresses of `config.seeds`, the hosts that the agent contacts first.
+/// `seeds` are the resolved addresses of `config.seeds`.
 pub(crate) fn find_changed(config: &Config, current: IpAddr, seeds: &[SocketAddr]) -> Option<IpAddr> {
     // The check below looks up the route to a seed. Skip the check if seeds are configured, but none of their names has
     // been resolved yet.
@@ -67,7 +64,7 @@ pub(crate) fn is_assigned(address: IpAddr) -> bool {
     std::net::UdpSocket::bind((address, 0)).is_ok()
 }
 
-/// Returns the source address that the kernel would use to reach `seeds`, the hosts that the agent contacts first.
+/// Returns the source address that the kernel would use to reach `seeds`.
 ///
 /// The first usable seed decides. A seed is unusable if there is no route to it, or if the source would be a loopback
 /// address. If no seed is usable, returns the source address of the default route in the seeds' address family.

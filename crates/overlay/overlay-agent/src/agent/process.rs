@@ -1,7 +1,4 @@
 //! The state that the agent keeps for the whole life of its process.
-//!
-//! When the host's IP address changes, the agent restarts its main loop. The state in this module survives that
-//! restart.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,10 +19,8 @@ use crate::config::Config;
 use crate::kernel::TunnelAddresses;
 use crate::probe::examine;
 
-/// The state that survives when the agent restarts its main loop after a change of the host's address. It includes the
-/// configuration, the signal handlers, the Unix socket, and the requests that still await a response.
+/// The state that survives when the agent restarts its main loop after a change of the host's address.
 pub(super) struct Process {
-    /// The host on which the agent runs. Tests pass a simulated host.
     pub(super) machine: Box<dyn Machine>,
     config_path: PathBuf,
     /// The file that lists the containers for which `cnm drain` was run.
@@ -33,14 +28,12 @@ pub(super) struct Process {
     pub(super) config: Config,
     pub(super) signals: Signals,
     pub(super) server: Server,
-    /// The `Admit` requests whose response must wait for gossip from other hosts, each with its time of arrival. The
-    /// overlay plugin sends such a request before it connects a container.
+    /// The `Admit` requests whose response must wait for gossip from other hosts, each with its time of arrival.
     pub(super) waiting_requests: Vec<(PendingRequest, Instant)>,
-    /// The overlay plugin's latest `Admit` request for each network with the option `ingress` (the routing mesh).
+    /// The overlay plugin's latest `Admit` request for each network with the option `ingress`.
     ///
-    /// The routing mesh needs this host's range of container addresses to be reserved in the cluster. If containers
-    /// were connected before the agent's first start, the agent must reserve their range afterwards. It finds the
-    /// affected networks through this map, because the kernel does not show which networks have `ingress`.
+    /// The agent finds the networks whose containers were connected before its first start through this map, because
+    /// the kernel does not show which networks have `ingress`.
     pub(super) ingress_requests: BTreeMap<Vni, AdmitRequest>,
     /// The requests whose pings and port tests are still running.
     pub(super) examinations: JoinSet<(PendingRequest, examine::Results)>,
@@ -88,7 +81,6 @@ impl Process {
         })
     }
 
-    /// Stores `request` in `ingress_requests` if it is an `Admit` request for a network with the option `ingress`.
     pub(super) fn remember_ingress_request(&mut self, request: &Request) {
         if let Request::Admit(request) = request
             && request.ingress

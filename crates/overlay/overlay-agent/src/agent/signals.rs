@@ -1,4 +1,4 @@
-//! Receives the signals that the agent handles: SIGHUP reloads the configuration, and SIGTERM stops the agent.
+//! Receives the signals that the agent handles.
 //!
 //! The agent installs the handlers first thing at startup, because a SIGHUP that arrives without a handler terminates
 //! the process.

@@ -4,13 +4,12 @@
 //! |---|---|
 //! | `id` | this host's id, which stays the same when its address changes |
 //! | `hosts.json` | the other hosts of the cluster |
-//! | `networks.json` | the catalog: the subnets and options of each network in the cluster |
-//! | `seeds.json` | the seeds (configured hosts to contact first) that are known to have been cluster members |
+//! | `networks.json` | the catalog |
+//! | `seeds.json` | the seeds that are known to have been cluster members |
 //! | `VNI.json` | this host's claim in the network with that VNI |
 //!
-//! A claim is a host's reservation of host subnets: the ranges of an overlay's subnet from which only that host assigns
-//! addresses. Other programs use the claim files, too: ADD reads them while the agent is not running, and
-//! `cnm network rm` releases a claim by deleting its file.
+//! Other programs use the claim files, too: ADD reads them while the agent is not running, and `cnm network rm`
+//! releases a claim by deleting its file.
 //!
 //! A failed write does not stop the agent. The state directory may be full, or read-only under an earlier release's
 //! systemd unit. The agent then writes the file to a fallback directory in `/run`, or else keeps the content only in
@@ -41,8 +40,7 @@ use crate::problem::Problem;
 /// How long `cnm overlay` reports that a damaged file was discarded.
 const DAMAGE_NOTICE: Duration = Duration::from_secs(600);
 
-/// The directory in which the agent saves the state that must survive a restart, by default
-/// `/var/lib/cni/overlay-agent`. The struct also keeps the current contents of the files in memory.
+/// The directory in which the agent saves the state that must survive a restart.
 #[derive(Debug, Default)]
 pub(crate) struct StateDirectory {
     path: PathBuf,
@@ -66,10 +64,9 @@ enum StateFile {
     Id,
     Hosts,
     Networks,
-    /// The seeds (configured hosts to contact first) that the agent has seen as cluster members at least once. If such
-    /// a seed stops answering while other hosts are reachable, the agent reports no problem.
+    /// The seeds that the agent has seen as cluster members at least once.
     Seeds,
-    /// This host's claim (its reservation of host subnets) in one network, as a [`SavedClaim`].
+    /// This host's claim in one network, as a [`SavedClaim`].
     Claim(Vni),
 }
 
@@ -80,14 +77,12 @@ enum Location {
     Memory,
 }
 
-/// What the agent saves about this host's claim in one overlay, in the file `VNI.json`. A claim is the reservation of
-/// host subnets: the address ranges from which only this host assigns addresses.
+/// What the agent saves about this host's claim in one overlay, in the file `VNI.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct SavedClaim {
-    /// This host's claim: its reserved host subnets, and the network's settings. A restarted agent advertises the claim
-    /// again.
+    /// This host's claim, which a restarted agent advertises again.
     own: OwnClaim,
-    /// This host's address ranges (host subnets) and gateways, which ADD reads while the agent is not running.
+    /// The host subnets and gateways, which ADD reads while the agent is not running.
     ///
     /// `None` until the host is allowed to use a range. After announcing its first ranges, a host must wait to see
     /// whether another host claims them, too.
@@ -95,13 +90,12 @@ struct SavedClaim {
     host_subnets: Option<HostSubnets>,
     /// The Unix time until which the host subnets stay reserved for this host, unless the agent renews the reservation.
     expires: u64,
-    /// The address at which this host receives the network's VXLAN packets, as the plugin last reported it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tunnel: Option<SavedTunnel>,
 }
 
-/// The address at which this host receives a network's VXLAN packets (its tunnel address), and how that address was
-/// chosen. It is saved so that ADD can read it while the agent is not running.
+/// This host's tunnel address in a network, and how that address was chosen. It is saved so that ADD can read it while
+/// the agent is not running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct SavedTunnel {
     address: IpAddr,
@@ -161,16 +155,15 @@ impl StateDirectory {
         }
     }
 
-    /// Returns the VNIs of the networks that the user has removed, and forgets their saved state. `cnm network rm`
-    /// signals a removal by deleting the network's file `VNI.json`.
+    /// Returns the VNIs of the networks that the user has removed, and forgets their saved state.
     pub(crate) fn take_removed_networks(&mut self) -> Vec<Vni> {
         let removed: Vec<Vni> = self.claims.keys().copied().filter(|vni| self.is_removed(*vni)).collect();
         removed.iter().for_each(|vni| self.delete_claim(*vni));
         removed
     }
 
-    /// Updates the files `VNI.json`, which store this host's claims (its reservations of address ranges). Writes the
-    /// file of each new or changed claim, and deletes the file of each released claim.
+    /// Updates the files `VNI.json`, which store this host's claims. Writes the file of each new or changed claim, and
+    /// deletes the file of each released claim.
     pub(crate) fn save_claims(&mut self, cluster: &Cluster) {
         let released: Vec<Vni> =
             self.claims.keys().copied().filter(|vni| !cluster.claims().contains_key(vni)).collect();
@@ -186,12 +179,10 @@ impl StateDirectory {
         }
     }
 
-    /// Saves two values, so that a later ADD can read them while the agent is not running:
+    /// Saves `host_subnets` and the tunnel address in `request` in the network's file `VNI.json`, so that a later ADD
+    /// can read them while the agent is not running.
     ///
-    /// - `host_subnets`, the address ranges from which this host assigns addresses in the network.
-    /// - The local address of the network's VXLAN device, which the plugin has sent in `request`.
-    ///
-    /// The values go into the network's file `VNI.json`. Nothing is written if they are unchanged.
+    /// Nothing is written if they are unchanged.
     pub(crate) fn save_admission(&mut self, request: &AdmitRequest, host_subnets: Option<&HostSubnets>) {
         let Some(saved) = self.claims.get_mut(&request.vni) else { return };
         let tunnel = request.local_source.map(|source| SavedTunnel { address: request.local, source }).or(saved.tunnel);
@@ -202,8 +193,8 @@ impl StateDirectory {
         }
     }
 
-    /// Returns how the plugin `vxlan-overlay` has chosen the local address of a network's VXLAN device, for example
-    /// from the configuration. Returns `None` if the plugin has not reported this to the agent.
+    /// Returns how the plugin `vxlan-overlay` has chosen the tunnel address of a network. Returns `None` if the plugin
+    /// has not reported this to the agent.
     pub(crate) fn local_source(&self, vni: Vni) -> Option<LocalSource> {
         Some(self.claims.get(&vni)?.tunnel?.source)
     }
@@ -238,7 +229,7 @@ impl StateDirectory {
 
         for (file, location) in self.unsaved.clone() {
             // Do not recreate a file that `cnm network rm` has deleted. The missing file is the signal for the agent's
-            // main loop to release this host's address ranges in that network.
+            // main loop to release the host subnets in that network.
             if matches!(file, StateFile::Claim(vni) if self.claims.contains_key(&vni) && self.is_removed(vni)) {
                 continue;
             }
@@ -274,8 +265,7 @@ impl StateDirectory {
 
     /// Reads a state file. Returns `None` if the file is missing or damaged.
     ///
-    /// A copy in the fallback directory takes precedence. It exists only if the last write to the state directory has
-    /// failed, so it is newer than the file in the state directory.
+    /// A copy in the fallback directory takes precedence.
     ///
     /// If the file in the state directory is outdated or damaged, it is added to `unsaved`, so that `retry` rewrites
     /// it.
@@ -299,7 +289,7 @@ impl StateDirectory {
         }
     }
 
-    /// Whether `cnm network rm` has removed a network, which it signals by deleting the network's file `VNI.json`.
+    /// Whether `cnm network rm` has removed a network.
     ///
     /// The result is false if the file with the host id is missing, too. In that case the whole state directory was
     /// lost, and the missing `VNI.json` means nothing.

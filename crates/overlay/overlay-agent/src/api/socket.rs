@@ -98,7 +98,7 @@ impl Server {
     }
 }
 
-/// Locks the file `path`, to make sure that only one agent runs on this host. Dropping the result releases the lock.
+/// Locks the file `path`. Dropping the result releases the lock.
 fn lock(path: &Path) -> anyhow::Result<File> {
     let file = File::create(path).with_context(|| format!("create {}", path.display()))?;
     match file.try_lock() {

@@ -1,5 +1,5 @@
 //! Builds the agent's status report: the cluster's hosts, this host's overlays with their containers, and the current
-//! problems. `cnm overlay` and the metrics show this report.
+//! problems.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -58,12 +58,6 @@ fn endpoint_status(host: &str, (mac, endpoint): (&Mac, &networks::EndpointDetail
 }
 
 /// Returns the status of the other hosts. Hosts that are down come last.
-///
-/// The flags `alive` and `down` distinguish three states:
-///
-/// - `alive` is set if the host's heartbeats arrive.
-/// - `down` is set if the heartbeats have stopped, and the host does not answer pings or has no valid cluster key.
-/// - Neither flag is set if the heartbeats have stopped, but the host still answers pings.
 fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
     let up = members.others().map(|member| Host {
         name: member.announcement.name.clone(),
@@ -99,7 +93,7 @@ fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
 /// Returns whether all, some or none of the networks shared with `host` are encrypted. `None` if no network is shared.
 fn encryption(host: &Member, local: &LocalNetworks) -> Option<Encryption> {
     let shared_networks = host.networks.iter().filter(|(vni, _)| local.contains_key(vni));
-    // A network is encrypted if its VTEP (the host's address for VXLAN packets) is a WireGuard address.
+    // A network is encrypted if its tunnel address is a WireGuard address.
     let per_network = shared_networks
         .map(|(_, network)| if is_wireguard_address(network.vtep) { Encryption::All } else { Encryption::Nothing });
     per_network.reduce(|so_far, next| if so_far == next { next } else { Encryption::Some })
@@ -117,8 +111,8 @@ fn distinguish_names(hosts: &mut [Host], own_name: &str) {
 
 /// Fills in the round-trip time to each host whose heartbeats arrive (`alive`).
 ///
-/// `round_trips` has the measured time for each tunnel address (VTEP). A host can have several tunnel addresses, and
-/// gets the shortest of their times.
+/// `round_trips` has the measured time for each tunnel address. A host can have several tunnel addresses, and gets the
+/// shortest of their times.
 pub(crate) fn add_round_trips(hosts: &mut [Host], round_trips: &BTreeMap<IpAddr, Duration>) {
     for host in hosts.iter_mut().filter(|host| host.alive) {
         let times = host.tunnel_addresses.values().filter_map(|vtep| round_trips.get(vtep));

@@ -1,12 +1,7 @@
 //! Decides whether a container may be connected to an overlay on this host.
 //!
-//! The plugin `vxlan-overlay` asks for this decision with an `AdmitRequest`. The agent refuses if the network's
-//! settings, or a static address requested for the container, conflict with another host.
-//!
-//! For ADD, this host also needs a *host subnet*: a range of the overlay's subnet from which only this host assigns
-//! addresses. A host *claims* such a range by announcing it to the other hosts. It then waits a second for competing
-//! claims before it uses the range. While the agent waits for that, or for information from other hosts, the request is
-//! *pending*.
+//! The agent refuses if the network's settings, or a static address requested for the container, conflict with another
+//! host.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,18 +35,18 @@ const MAX_NAMES: usize = 8;
 pub enum Admission {
     /// The decision depends on other hosts: ask again when something has changed.
     Pending,
-    /// The network or a requested address conflicts with another host, or this host could not get a range of addresses.
+    /// The network or a requested address conflicts with another host, or this host could not get a host subnet.
     Refused(Problem),
-    /// This host may use the network. The value holds the address ranges reserved for this host's containers, if any.
+    /// This host may use the network. The value holds its host subnets, if any.
     Accepted(Option<HostSubnets>),
 }
 
 impl Cluster {
     /// Decides whether this host may use the network in `request`. If `request.claim` is set, as it is for ADD, also
-    /// reserves address ranges (host subnets) for this host's containers.
+    /// claims host subnets.
     ///
-    /// If the result is `Pending`, the caller asks again later. `waited` is the time since the request arrived. Once it
-    /// reaches `ADMISSION_TIMEOUT`, the result is always `Accepted` or `Refused`.
+    /// `waited` is the time since the request arrived. Once it reaches `ADMISSION_TIMEOUT`, the result is always
+    /// `Accepted` or `Refused`.
     pub async fn admit(&mut self, request: &AdmitRequest, waited: Duration) -> Admission {
         if let Err(problem) = check_network(request, &self.members, &self.claims) {
             return Admission::Refused(problem);
@@ -68,8 +63,6 @@ impl Cluster {
         if request.claim {
             let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
             match self.claims.claim(request, &usage, &self.members.competition()) {
-                // `true` means that this host's address ranges or settings for the network have changed, so advertise
-                // them to the other hosts.
                 Ok(true) => self.advertise_admitted(request.vni),
                 Ok(false) => {}
                 Err(exhausted) => return refuse_exhausted(request, &self.members, exhausted),
@@ -102,8 +95,8 @@ impl Cluster {
         self.subscriptions.networks.get(vni).is_none_or(|network| network.has_joined)
     }
 
-    /// Reserves address ranges (host subnets) for this host ahead of a network's first ADD. A new range becomes usable
-    /// only after a second, and the ADD would otherwise have to wait for that.
+    /// Reserves host subnets for this host ahead of a network's first ADD. A new range becomes usable only after a
+    /// second, and the ADD would otherwise have to wait for that.
     pub fn claim_in_advance(&mut self, request: &AdmitRequest) {
         let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
         // Ignore the error that no host subnet is free: the first ADD reports it.
@@ -112,8 +105,8 @@ impl Cluster {
         }
     }
 
-    /// Reserves address ranges (host subnets) for this host if it has containers in the network, but no range yet. That
-    /// happens if the containers were connected before the agent first started.
+    /// Reserves host subnets for this host if it has containers in the network, but no range yet. That happens if the
+    /// containers were connected before the agent first started.
     ///
     /// Returns whether a reservation was attempted.
     pub(crate) fn claim_for_containers(&mut self, request: &AdmitRequest) -> bool {
@@ -141,27 +134,22 @@ impl Cluster {
 /// - Another host assigns addresses from a range that this host's configuration sets explicitly (`--ip-range`).
 fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> Result<(), Problem> {
     let AdmitRequest { vni, definition, local, .. } = request;
-    // Look up the settings that the cluster has for a network of this name, if any.
     let decision = members.decide(&definition.name);
     if !request.connected {
         decision.check(request)?;
     }
-    // If the subnet contains another host's underlay address, the subnet's route makes that host unreachable. Refuse
-    // only a new network: an existing network already has the route, so refusing would not help.
+    // Refuse only a new network: an existing network already has the subnet's route, so refusing would not help.
     if !members.this.networks.contains_key(vni)
         && let Some(problem) = find_host_inside_subnet(*vni, definition, members)
     {
         return Err(problem);
     }
 
-    // `configured` has the address ranges that the network's configuration sets explicitly for this host.
     let configured = request.fixed_subnets();
-    // `unclaimed` has the configured ranges that this host has not reserved yet.
     let unclaimed = configured.iter().filter(|net| claims.get(*vni).is_none_or(|own| !own.subnets.contains_key(net)));
     for (host, network) in
         members.other_machines().filter_map(|host| Some((&host.announcement.name, host.networks.get(vni)?)))
     {
-        // The cluster has no network with the requested name, but `host` already uses the VNI for another network.
         if decision.definition.is_none() && network.definition.name != definition.name {
             let what = format!(
                 "the network with this VNI is named {} on this host and {} on {host}",
@@ -184,7 +172,6 @@ fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> 
             return Err(duplicate_subnet_problem(request, host, *subnet));
         }
     }
-    // Refuse an explicitly configured range if another host has reserved some of its addresses first.
     for subnet in configured {
         if let Some(host) = claims.earlier_claimant(*vni, subnet, &members.competition()) {
             return Err(duplicate_subnet_problem(request, &host.name, subnet));
@@ -211,9 +198,8 @@ fn find_address_conflict(request: &AdmitRequest, members: &Members, waited: Dura
         for host in members.other_machines() {
             let mut endpoints = host.endpoints_in(request.vni).map(|(_, endpoint)| endpoint);
             let Some(endpoint) = endpoints.find(|endpoint| endpoint.addresses.contains(address)) else { continue };
-            // `waited` is the age of the request. Keep waiting if the host's last heartbeat may have been sent before
-            // the request arrived. If this process was suspended meanwhile, old heartbeats look new, so count only the
-            // time since then.
+            // Keep waiting if the host's last heartbeat may have been sent before the request arrived. If this process
+            // was suspended meanwhile, old heartbeats look new, so count only the time since then.
             let listened = waited.min(members.replicas.time_since_suspension());
             if members.replicas.heartbeat_age(host.address) + RELAY_TIME >= listened && waited < ADMISSION_TIMEOUT {
                 return Some(Admission::Pending);
@@ -228,9 +214,8 @@ fn find_address_conflict(request: &AdmitRequest, members: &Members, waited: Dura
 
 /// Makes the final decision on a `request` that has no conflict with other hosts.
 ///
-/// A request for ADD is accepted once this host can use an address range (host subnet) with a free address. A newly
-/// reserved range becomes usable only after a second, in which other hosts can compete for it. Until then the result is
-/// `Pending`. The request is refused if no range is usable after `ADMISSION_TIMEOUT`.
+/// A request for ADD is accepted once this host can use a host subnet with a free address. Until then the result is
+/// `Pending`.
 fn decide(
     request: &AdmitRequest,
     members: &Members,
@@ -239,7 +224,7 @@ fn decide(
     waited: Duration,
 ) -> Admission {
     match claims.host_subnets(request.vni, usage, members.id) {
-        // `request.claim` is set only if a container is about to be connected. Other requests need no free address.
+        // Requests without `claim` need no free address.
         subnets if !request.claim => Admission::Accepted(subnets),
         Some(subnets) if claims.has_free_address(request.vni, usage) => Admission::Accepted(Some(subnets)),
         // The request lists no subnet to divide between the hosts, so there is no range to wait for.
@@ -253,8 +238,8 @@ fn decide(
     }
 }
 
-/// Refuses a request because other hosts have reserved all ranges (host subnets) of the overlay's subnet. If some of
-/// those hosts are down, the error names them, because removing them would free their ranges.
+/// Refuses a request because other hosts have reserved all host subnets of the overlay's subnet. If some of those hosts
+/// are down, the error names them, because removing them would free their ranges.
 fn refuse_exhausted(request: &AdmitRequest, members: &Members, Exhausted(subnet): Exhausted) -> Admission {
     let mut what = format!("no address range is left for this host: other hosts have taken all of {subnet}");
     let mut advice = "on all hosts, create the network again with room for more hosts, for example with \

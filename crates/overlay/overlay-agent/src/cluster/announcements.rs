@@ -1,19 +1,17 @@
 //! The announcements that hosts send each other by gossip, and their encoding as key-value pairs with JSON values.
 //!
-//! An agent runs several gossip instances. Each instance is a separate key-value store that the library chitchat
-//! replicates, and in which every host writes its own pairs. All hosts take part in the membership instance:
+//! All hosts take part in the gossip instance for the membership:
 //!
 //! | key | value |
 //! |---|---|
 //! | `host` | `HostAnnouncement`: the host's name, id, version and WireGuard settings |
 //! | `VNI` | `NetworkAnnouncement`: a network whose links exist on the host |
-//! | `claim VNI` | `Claim`: the address ranges (*host subnets*) that the host has reserved in a network |
-//! | `network NAME` | an entry of the `Catalog`, the cluster's list of networks |
+//! | `claim VNI` | `Claim`: the host subnets that the host has reserved in a network |
+//! | `network NAME` | an entry of the `Catalog` |
 //! | `absent ADDRESS ID` | `KnownHost`: another host, which is unreachable or has left the cluster |
 //!
 //! In addition, each network has its own instance, in which only the hosts of that network take part. There, a host
-//! writes one `EndpointAnnouncement` per endpoint, with the MAC address as the key. An endpoint is a container's
-//! interface, or the host's own interface in the network (its gateway).
+//! writes one `EndpointAnnouncement` per endpoint, with the MAC address as the key.
 //!
 //! A `Member` combines one host's announcements from all instances.
 
@@ -87,9 +85,8 @@ impl Claim {
 
 /// What the agent remembers about another host, for up to 30 days after that host's last heartbeat.
 ///
-/// The announcement keeps the host's address ranges (host subnets) reserved while the host is unreachable. The host
-/// cannot advertise its reservations during that time, so one of the reachable hosts advertises this announcement on
-/// its behalf.
+/// The announcement keeps the host subnets reserved while the host is unreachable. The host cannot advertise its
+/// reservations during that time, so one of the reachable hosts advertises this announcement on its behalf.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownHost {
     pub(super) id: Option<HostId>,
@@ -140,7 +137,7 @@ pub(crate) struct NetworkAnnouncement {
     /// Whether the host's kernel has the routing rules of an internal network.
     // COMPAT(0.3.0): versions before 0.4.0 omit the field.
     pub(super) internal: Option<bool>,
-    /// The address at which the host receives the network's VXLAN packets.
+    /// The host's tunnel address in the network.
     pub(crate) vtep: IpAddr,
     /// The host's own addresses in the network, which are its containers' gateways. Each lies in a range from which the
     /// host assigns addresses, so other hosts can tell that this range is taken.
@@ -151,18 +148,12 @@ pub(crate) struct NetworkAnnouncement {
     /// The list is gossiped separately from this announcement, and carries the same id. Other hosts ignore a list with
     /// a different id, such as a list from before the host's agent was restarted.
     pub(super) generation: u64,
-    /// The host's range of virtual addresses for the routing mesh, like 240.16.0.0/12. `None` unless the network has
-    /// the option `ingress`.
-    ///
-    /// Suppose that this announcement describes host A, and that A forwards a connection to a container on host B. A
-    /// DNATs the connection to an address from its range, say 240.16.0.1. Rules inside the container DNAT it again, to
-    /// the container's real address. The replies leave the container with the source 240.16.0.1, so B knows that they
-    /// must return through A.
+    /// The host's range of ingress addresses, like 240.16.0.0/12. `None` unless the network has the option `ingress`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ingress: Option<Ipv4Net>,
 }
 
-/// What a host advertises about one of its endpoints: a container's interface, or the host's gateway in a network.
+/// What a host advertises about one of its endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EndpointAnnouncement {
     /// A sequence number. If two hosts have an endpoint with the same MAC or IP address, the endpoint with the higher
@@ -187,9 +178,6 @@ pub(super) fn changed_endpoints(old: &Endpoints, new: &Endpoints) -> ChangedEndp
 }
 
 /// A host of the cluster, with everything that it advertises by gossip.
-///
-/// A host's update can arrive in several pieces. It is applied only when it is complete, so a `Member` never shows half
-/// an update.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Member {
     /// The UDP address of the host's agent.

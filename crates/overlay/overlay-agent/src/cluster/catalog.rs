@@ -1,10 +1,5 @@
-//! The catalog: the replicated list of the cluster's overlays.
-//!
-//! An overlay's settings are stored in two places:
-//!
-//! - The catalog has one entry for each overlay. The entry holds the overlay's *definition*: the subnets and options
-//!   that must be the same on all hosts. If the overlay was removed, the entry describes the removal instead.
-//! - Each host on which the overlay was created keeps the settings that it was created with: the host's *copy*.
+//! The catalog: the replicated list of the cluster's overlays. It has one entry for each overlay. In addition, each
+//! host on which an overlay was created keeps the settings that it was created with: the host's *copy*.
 //!
 //! Every host stores the whole catalog and may change any entry, so two hosts can change an entry without seeing each
 //! other's change. The entry with the higher `revision` then wins. Each kind of `Edit` adds a different amount to the
@@ -48,7 +43,7 @@ pub struct Catalog(pub(super) BTreeMap<String, Entry>);
 /// from top to bottom, so do not reorder them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Entry {
-    /// The entry's version number. Of two entries for the same network, the one with the higher revision wins.
+    /// The entry's version number.
     ///
     /// Each edit raises the revision, except on a host that is outside any cluster (see `edit_catalog`). Such a host
     /// writes revision 0. If it later joins a cluster, the cluster's entries therefore win.
@@ -126,7 +121,6 @@ impl Entry {
             return network.is_from_command() && created <= *removed_at;
         }
 
-        // An exempt host may keep the network for 30 days. It must undo the removal within that time.
         // COMPAT(0.3.0): that release cannot undo a removal, so the 30 days do not apply to its hosts. They would
         // otherwise lose a network that they still use. Their networks have no `created` time.
         let is_in_time = network.created.is_none() || unix_time() < removed_at + CLAIM_LIFETIME_SECONDS;
@@ -174,7 +168,7 @@ impl Catalog {
         }
     }
 
-    /// Merges other hosts' catalogs into this one. Keeps at most `MAX_REMOVALS` entries of removed networks.
+    /// Merges other hosts' catalogs into this one.
     pub(super) fn merge<'a>(&mut self, catalogs: impl Iterator<Item = &'a Self>) {
         for (name, entry) in catalogs.flat_map(|other| &other.0) {
             let own_entry = self.0.entry(name.clone()).or_default();
@@ -199,7 +193,6 @@ impl Catalog {
         // A removal has revision 0 if the host that removed the network knew no other host. Forget such removals, so
         // that they do not affect the networks of a cluster that the host joins later.
         self.0.retain(|_, entry| entry.network.is_some() || entry.revision > 0);
-        // Keep only the newest removals.
         // COMPAT(0.3.0): an entry from that release has no `written` time, but its revision is the Unix time.
         let removals = self.0.iter().filter(|(_, entry)| entry.network.is_none());
         let newest_first: BTreeSet<_> =

@@ -1,5 +1,5 @@
-//! Decides which subnets and options of an overlay are valid for the whole cluster. These settings are the overlay's
-//! *definition*. ADD, `network create` and `cnm status` compare this host's settings with the definition.
+//! Decides which definition of an overlay is valid for the whole cluster. ADD, `network create` and `cnm status`
+//! compare this host's settings with the definition.
 //!
 //! The definition is the overlay's entry in the [catalog](super::catalog). A hand-written configuration file can change
 //! without the agent's knowledge, so the entry from such a file binds other hosts only while a host uses it.
@@ -52,10 +52,7 @@ impl Members {
     /// Determines the cluster's definition of the overlay `name`.
     pub(super) fn decide(&self, name: &str) -> Decision<'_> {
         let entry = self.catalog.0.get(name).cloned().unwrap_or_default();
-        // After the cluster has removed an overlay, some hosts may still advertise it. Count a host's settings only if
-        // the host may keep the overlay. For example, a host that was unreachable during the removal is exempt from it.
         let is_valid = |copy: &HostDefinition<'_>| !entry.removes(&copy.network, copy.id);
-        // Hosts that are down also count, with their last known settings.
         let down = self
             .known
             .iter()
@@ -67,7 +64,6 @@ impl Members {
 
         let copies = others.iter().chain(own.iter().filter(|copy| is_valid(copy)));
         let definition = self.read_entry(&entry, copies).cloned();
-        // `removed_here` holds the settings of the overlays that the user has removed on this host.
         let previous = self.removed_here.get(name).or(own.as_ref().map(|copy| &copy.network));
         let may_replace =
             previous.zip(definition.as_ref()).is_some_and(|(old, current)| old.conflict(current).is_none());
@@ -168,8 +164,7 @@ impl Decision<'_> {
         };
         let Some(difference) = new.conflict(current) else { return Ok(()) };
 
-        // The requested settings conflict with the definition. Look for a host that uses the definition and therefore
-        // blocks the request.
+        // Look for a host that uses the definition and therefore blocks the request.
         let mut agreeing_hosts =
             self.others.iter().filter(|copy| copy.exists() && copy.network.conflict(current).is_none());
         if self.may_replace
@@ -190,7 +185,6 @@ impl Decision<'_> {
             agreeing_hosts
                 .find(|copy| new.lacks_protection_of(current) || (containers_block_change && copy.links.is_some()))
         } else {
-            // This host may not change the definition, so any host that uses the definition blocks the request.
             agreeing_hosts.next()
         };
         if blocking_host.is_none() && (self.may_replace || self.entry.authoritative().is_none()) {

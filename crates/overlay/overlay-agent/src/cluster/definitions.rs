@@ -1,11 +1,7 @@
 //! Advertises which overlays this host has created or removed, and looks up the cluster's overlays.
 //!
-//! A host's own settings for an overlay, its *copy*, are part of its claim. The cluster's definition is in the
-//! [catalog](super::catalog), which this module edits.
-//!
-//! A host may change a definition only if it has been using that definition (`may_replace`). For example, a host that
-//! has used the cluster's overlay `shop` can remove it and recreate it with other options. A host that joins the
-//! cluster with a conflicting `shop` of its own cannot change the cluster's `shop`.
+//! A host's copy of an overlay is part of its claim. The cluster's definition is in the [catalog](super::catalog),
+//! which this module edits.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -19,8 +15,7 @@ use super::decision::{Decision, rank_details};
 use super::members::{ANSWER_TIMEOUT, Members};
 use crate::clock::unix_time;
 
-/// How often, in seconds, the hosts that have a network rewrite its entry in the catalog (the cluster's replicated list
-/// of networks).
+/// How often, in seconds, the hosts that have a network rewrite its entry in the catalog.
 ///
 /// The rewrites keep an outdated removal from taking effect. Suppose that a host is disconnected for weeks, and runs
 /// `network rm` during that time. Meanwhile, the other hosts raise the entry's revision with each rewrite. When the
@@ -31,7 +26,7 @@ impl Cluster {
     /// Advertises that this host has `network`. There are two cases:
     ///
     /// - A `network create` command has just created the network. The caller indicates this by setting
-    ///   `network.version`. The creation is also written to the catalog (the cluster's list of networks).
+    ///   `network.version`. The creation is also written to the catalog.
     /// - The network already existed, for example before the agent was started. Nothing has checked that its settings
     ///   agree with the other hosts' settings, so this function does not write them to the catalog.
     pub fn define_network(&mut self, mut network: OverlayDefinition) {
@@ -53,11 +48,11 @@ impl Cluster {
         self.advertise_claims();
     }
 
-    /// Advertises this host's settings and address ranges for a network, after an ADD has changed them.
+    /// Advertises this host's settings and host subnets for a network, after an ADD has changed them.
     ///
-    /// If the new settings conflict with the network's entry in the catalog (the cluster's list of networks), they
-    /// replace that entry. So the caller must already have checked that this host may change the network for the whole
-    /// cluster. An entry that may be outdated is not replaced here (see [`Entry::authoritative`]).
+    /// If the new settings conflict with the network's entry in the catalog, they replace that entry. So the caller
+    /// must already have checked that this host may change the network for the whole cluster. An entry that may be
+    /// outdated is not replaced here (see [`Entry::authoritative`]).
     pub(super) fn advertise_admitted(&mut self, vni: Vni) {
         if let Some(Claim { network, .. }) = self.claims.get(vni)
             && let Some(in_catalog) = self.members.catalog.0.get(&network.name).and_then(Entry::authoritative)
@@ -95,10 +90,10 @@ impl Cluster {
         self.edit_catalog(edit);
     }
 
-    /// Advertises that a network was removed on this host, and releases this host's address ranges in the network.
+    /// Advertises that a network was removed on this host, and releases its host subnets in the network.
     pub(crate) fn forget_network(&mut self, name: &str) {
-        // This host's settings for the network are normally in its claim (its reservation of address ranges). But an
-        // earlier step of `cnm network rm` may have deleted the claim, and saved the settings in `being_removed`.
+        // This host's settings for the network are normally in its claim. But an earlier step of `cnm network rm` may
+        // have deleted the claim, and saved the settings in `being_removed`.
         let released = self.members.being_removed.remove(name);
         let Decision { definition, own, .. } = self.members.decide(name);
         if let Some(removed) = released.or(own.map(|copy| copy.network)).or(definition.clone()) {
@@ -246,8 +241,8 @@ impl Cluster {
 }
 
 impl Members {
-    /// Merges the live hosts' lists of networks (catalogs) into this host's catalog. Then chooses which entries of the
-    /// catalog this host advertises, and returns whether that choice has changed.
+    /// Merges the live hosts' catalogs into this host's catalog. Then chooses which entries of the catalog this host
+    /// advertises, and returns whether that choice has changed.
     ///
     /// One host is enough to advertise an entry. So this host omits an entry if a live host with a lower id already
     /// advertises it.

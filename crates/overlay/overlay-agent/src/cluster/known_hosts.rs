@@ -1,16 +1,8 @@
 //! Remembers the other hosts for 30 days after their last heartbeat.
 //!
-//! A host reserves *host subnets*: ranges of an overlay's subnet from which only that host assigns addresses. This
-//! reservation, its *claim*, must stay valid while the host is down, but gossip forgets an unreachable host quickly. So
-//! each agent keeps an announcement ([`KnownHost`]) of every other host. Live hosts advertise the announcements of
-//! unreachable ("absent") hosts on their behalf. Of two announcements of the same host, the one with the later
-//! heartbeat wins.
-//!
-//! When a host leaves the cluster or is removed from it, its announcement becomes a *tombstone* (a "removal"). A
-//! tombstone reserves nothing, and overrides the older announcements of that host.
-//!
-//! A [`Member`] holds what a host advertises about itself by gossip, including the host's id. The id stays the same
-//! when the host's address changes.
+//! A host's claim must stay valid while the host is down, but gossip forgets an unreachable host quickly. So each agent
+//! keeps an announcement ([`KnownHost`]) of every other host. Live hosts advertise the announcements of unreachable
+//! ("absent") hosts on their behalf. Of two announcements of the same host, the one with the later heartbeat wins.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,23 +18,21 @@ use crate::upgrade;
 /// has advertised.
 const ABSENT_AFTER: u64 = 5;
 /// For this many seconds after its last heartbeat, an unreachable host counts as recently down. After that, the agent's
-/// status lists the host only if address ranges (host subnets) are still reserved for it.
+/// status lists the host only if host subnets are still reserved for it.
 pub(super) const RECENTLY_DOWN_SECONDS: u64 = 24 * 3600;
 
 /// When a host is removed from the cluster, its announcement gets a timestamp that lies this many seconds in the
 /// future.
 ///
-/// Of two announcements of the same host, the newer one wins. So the removal must be newer than every heartbeat
-/// that other hosts have noted for the removed host, even if their clocks are ahead.
+/// The removal must be newer than every heartbeat that other hosts have noted for the removed host, even if their
+/// clocks are ahead.
 const REMOVAL_LEAD: u64 = 60;
 
 /// A gap of this many seconds between two updates of the announcements means that the agent or its host was paused. It
 /// is shorter than [`REMOVAL_LEAD`], because after that time an old heartbeat would override a removal.
 const PAUSE_SECONDS: u64 = REMOVAL_LEAD / 2;
 
-/// Limits how many tombstones (announcements of removed hosts) the agent advertises. The newest tombstones, up to this
-/// number, are always advertised. An older tombstone is advertised only while the removed host sends heartbeats, or
-/// while another host still lists the removed host as a member.
+/// Limits how many tombstones the agent advertises.
 const ADVERTISED_REMOVALS: usize = 64;
 
 /// The announcements of the other hosts, keyed by address and host id. The address alone does not identify a host,
@@ -53,8 +43,8 @@ pub(crate) struct KnownHosts {
     /// The announcements from the agent's state file, if all of them had already expired when the agent started.
     /// Otherwise this list is empty.
     ///
-    /// An announcement expires after 30 days without a heartbeat. So a host that was switched off for that long knows
-    /// no other hosts, just like a new host. This list tells the two cases apart.
+    /// A host that was switched off for 30 days knows no other hosts, just like a new host. This list tells the two
+    /// cases apart.
     pub(super) expired_at_start: Vec<KnownHost>,
     /// When [`Self::detect_pause`] was last called (Unix time).
     last_update: Option<u64>,
@@ -134,7 +124,7 @@ impl KnownHosts {
             return;
         }
         if !self.hosts.contains_key(&(*address, announcement.id)) {
-            // No announcement has this address and id yet. If the machine was reinstalled, delete its old announcement.
+            // If the machine was reinstalled, delete its old announcement.
             self.hosts.retain(|_, host| !host.is_replaced_by(*address, &announcement.name));
         }
 
@@ -189,7 +179,7 @@ impl KnownHosts {
     }
 
     /// Returns the unreachable hosts that new members must learn about. These are the hosts that went down within the
-    /// last day, and the hosts that still have an address range (host subnet) in an overlay.
+    /// last day, and the hosts that still have a host subnet in an overlay.
     pub(super) fn absent(&self) -> impl Iterator<Item = &KnownHost> {
         let now = unix_time();
         self.iter().filter(move |host| {
@@ -201,8 +191,8 @@ impl KnownHosts {
         })
     }
 
-    /// Returns the tombstones (announcements of removed hosts) that must be advertised to the cluster. `alive` lists
-    /// the hosts that currently send heartbeats.
+    /// Returns the tombstones that must be advertised to the cluster. `alive` lists the hosts that currently send
+    /// heartbeats.
     ///
     /// The newest [`ADVERTISED_REMOVALS`] tombstones are always included. An older tombstone is included only if some
     /// host has missed the removal. There are two signs of that:
@@ -227,10 +217,9 @@ impl KnownHosts {
 
     /// Deletes the announcements that hosts have left behind at their old addresses.
     ///
-    /// Announcements are keyed by address and id, so a host that changes its address gets a second announcement. For
-    /// each host in `alive`, only the announcement with its current address is kept. Announcements with this host's id,
-    /// `own_id`, are deleted, too. For a host that is not alive, a tombstone replaces the older announcements at its
-    /// other addresses.
+    /// For each host in `alive`, only the announcement with its current address is kept. Announcements with this host's
+    /// id, `own_id`, are deleted, too. For a host that is not alive, a tombstone replaces the older announcements at
+    /// its other addresses.
     pub(super) fn remove_previous_addresses(&mut self, own_id: HostId, alive: &[&Member]) {
         let keys: BTreeSet<_> = alive.iter().map(|host| (host.address, host.announcement.id)).collect();
         let ids: BTreeSet<HostId> = alive.iter().filter_map(|host| host.announcement.id).chain([own_id]).collect();
@@ -248,14 +237,14 @@ impl KnownHosts {
 impl KnownHost {
     /// Returns whether `member` was removed from the cluster according to this announcement, and may not rejoin yet.
     ///
-    /// After a removal, other hosts may reserve the removed host's address ranges (host subnets). If that host returned
-    /// with its old reservations, it would take the ranges back, because the older reservation wins a conflict.
+    /// After a removal, other hosts may reserve the subnets of the removed host. If that host returned with its old
+    /// reservations, it would take the ranges back, because the older reservation wins a conflict.
     ///
     /// So the host stays excluded as long as any of its reservations is older than the removal. When the host learns of
     /// its removal, it gives its reservations new start times, and can then rejoin.
     pub(super) fn still_excludes(&self, member: &Member) -> bool {
-        // `member` stays excluded if it began to use any of its host subnets before its removal. In the announcement of
-        // a removed host, `last_heartbeat` holds the time of the removal, plus a margin for clock differences.
+        // In the announcement of a removed host, `last_heartbeat` holds the time of the removal, plus a margin for
+        // clock differences.
         let mut claim_start_times = member.claims.values().flat_map(|claim| claim.subnets.values().flatten());
         self.is_removed
             && self.id == member.announcement.id
@@ -268,8 +257,8 @@ impl KnownHost {
     /// Whether a host with the given `address` and `name` replaces this announcement. It does if the announcement has
     /// the same address and name: the host is then the same machine, for example after an upgrade or a reinstallation.
     ///
-    /// The announcement of a removed host (its tombstone) is an exception. It stays even if both match, because it must
-    /// keep overriding older announcements of the removed host.
+    /// A tombstone is an exception. It stays even if both match, because it must keep overriding older announcements of
+    /// the removed host.
     pub(super) fn is_replaced_by(&self, address: SocketAddr, name: &str) -> bool {
         // COMPAT(0.1.0-beta): a host that runs 0.1.0-beta has no id, so any host at its address replaces its
         // announcement.

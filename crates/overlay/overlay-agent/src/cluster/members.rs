@@ -1,23 +1,10 @@
 //! Tracks the hosts of the cluster: what each host advertises about itself by gossip, and whether it is alive.
 //!
-//! The agent on each host sends heartbeats. Another host counts as *alive* if its last heartbeat is less than 1.3
-//! seconds old, and as *absent* otherwise. An absent host can also be one or both of these:
+//! Another host counts as *alive* if its last heartbeat is less than 1.3 seconds old, and as *absent* otherwise. An
+//! absent host can also be one or both of these:
 //!
 //! - *unreachable*: it has sent no heartbeat for five seconds, which is long enough to report it to the user.
 //! - *down*: it ignores pings or has no valid cluster key. Only then are its containers disconnected.
-//!
-//! [`Members`] stores what this host advertises in the field `this`. It stores the other hosts in two fields:
-//!
-//! - `replicas` has a copy of each host's latest gossip state (a [`Member`]). The copy is dropped when the host goes
-//!   down.
-//! - `known` has a summary of each host (a [`KnownHost`]), which is kept for 30 days after the host's last heartbeat.
-//!
-//! Other terms:
-//!
-//! - A *seed* is a host that the agent contacts first, to learn the other hosts. The configuration lists the seeds.
-//! - The *catalog* is the replicated list of the cluster's networks.
-//! - A *host subnet* is a range of an overlay's subnet that one host has reserved for its containers.
-//! - A *removed* host has left the cluster, or was taken out with `cnm cluster rm`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -63,11 +50,10 @@ pub struct Members {
     pub(super) gossip: Arc<Instance>,
     /// What this host advertises.
     pub(super) this: Member,
-    /// What the other hosts advertise.
+    /// What the other hosts advertise. A host's replica is dropped when the host goes down.
     pub(super) replicas: Replicas,
-    /// The other hosts and their reserved host subnets. A host stays in this list for 30 days after its last heartbeat.
+    /// The other hosts and their reserved host subnets.
     pub(crate) known: KnownHosts,
-    /// The list of all networks in the cluster.
     pub(super) catalog: Catalog,
     /// The last settings of each network that the user has removed on this host, by network name.
     ///
@@ -159,8 +145,8 @@ impl Members {
         self.gossip.push(&written, self.others().map(|host| host.address));
     }
 
-    /// Raises this agent's epoch (a restart counter) above the epoch that the agent had before its restart. Returns
-    /// whether the epoch has changed.
+    /// Raises this agent's epoch above the epoch that the agent had before its restart. Returns whether the epoch has
+    /// changed.
     ///
     /// Other hosts may still have this host's gossip state from before the restart. They prefer the state with the
     /// higher epoch.
@@ -208,8 +194,6 @@ impl Members {
             // Ignore a removal if the removed host has joined the cluster again.
             //
             // The host counts as back only after it has renewed its subnet reservations (`still_excludes` checks this).
-            // If two hosts reserve the same subnet, the older reservation wins. So with its old reservations, the host
-            // could take a subnet away from a host that has reserved it in the meantime.
             let is_back = |host: &&Member| {
                 let is_same =
                     absent.id == host.announcement.id || absent.is_replaced_by(host.address, &host.announcement.name);
@@ -246,8 +230,8 @@ impl Members {
         has_changed
     }
 
-    /// Notes in `proven_seeds` which seeds (the hosts to contact first) have turned out to be members of the cluster.
-    /// A seed qualifies if it is this host itself, if its heartbeats arrive, or if it is in the list of known hosts.
+    /// Notes in `proven_seeds` which seeds have turned out to be members of the cluster. A seed qualifies if it is this
+    /// host itself, if its heartbeats arrive, or if it is in the list of known hosts.
     pub(super) fn note_proven_seeds(&mut self) {
         for seed in self.seeds.addresses() {
             if self.is_own_address(seed) || self.answers_at(seed) || self.known.iter().any(|host| host.address == seed)
@@ -318,7 +302,6 @@ impl Members {
     /// Like [`Members::others`], but omits the stale entry that this host leaves behind when its IP address changes.
     ///
     /// The stale entry has this host's id. A running clone of this machine has that id too, but is not omitted.
-    /// `outlives_relay_delay` tells the two apart: only the clone keeps sending heartbeats.
     pub(super) fn other_machines(&self) -> impl Iterator<Item = &Member> + Clone {
         self.others()
             .filter(|host| host.announcement.id != Some(self.id) || self.replicas.outlives_relay_delay(host.address))
@@ -358,7 +341,6 @@ impl Members {
         self.replicas.is_steady(agent)
     }
 
-    /// Returns the time since the last heartbeat of `host` arrived, directly or relayed.
     pub(crate) fn heartbeat_age(&self, host: &Member) -> Duration {
         self.replicas.heartbeat_age(host.address)
     }
@@ -381,12 +363,12 @@ impl Members {
         })
     }
 
-    /// Chooses this host's VXLAN tunnel address (VTEP) for a network whose configuration sets none. Normally, this is
-    /// the underlay address on which the agent receives gossip.
+    /// Chooses this host's tunnel address for a network whose configuration sets none. Normally, this is the underlay
+    /// address on which the agent receives gossip.
     ///
-    /// Returns `None` if some other host uses different addresses for gossip and for VXLAN. The cluster may then have a
-    /// separate underlay network for VXLAN, in which the gossip address would be wrong. With `None`, the plugin
-    /// `vxlan-overlay` takes an address of the link that has the default route.
+    /// Returns `None` if some other host uses different addresses for gossip and for VXLAN (see
+    /// [`agent_protocol::Response::Tunnel`]). With `None`, the plugin `vxlan-overlay` takes an address of the link that
+    /// has the default route.
     pub(crate) fn default_tunnel_address(&self, vni: Vni) -> Option<IpAddr> {
         let may_use_other_underlay = |host: &KnownHost| {
             let is_recent = unix_time().saturating_sub(host.last_heartbeat) < RECENTLY_DOWN_SECONDS;

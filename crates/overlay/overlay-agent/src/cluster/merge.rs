@@ -1,9 +1,8 @@
 //! Works out on which host each endpoint of an overlay is, and reports conflicts between hosts.
 //!
-//! An *endpoint* is a container's interface or a host's gateway in the overlay. Each host (`Member`) advertises its
-//! endpoints and network settings by gossip. Two hosts can advertise the same MAC or IP address, for example after a
-//! container has moved. The address then belongs to the *newest* endpoint, which is the one with the highest sequence
-//! number. [`number_endpoints`] assigns these numbers.
+//! Each host (`Member`) advertises its endpoints and network settings by gossip. Two hosts can advertise the same MAC
+//! or IP address, for example after a container has moved. The address then belongs to the newest endpoint, which is
+//! the one with the highest sequence number. [`number_endpoints`] assigns these numbers.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::Hash;
@@ -40,8 +39,7 @@ pub(super) fn merge(vni: Vni, local: &NetworkAnnouncement, this_host: &Member, o
         let Some(network) = host.networks.get(&vni) else { continue };
         let Some(settings) = host.definition_of(&network.definition.name) else { continue };
         // Leave a host out of the overlay if its settings conflict with the local ones, or if it has the same tunnel
-        // address (VTEP) as this host. No packets are sent to a host that is left out, and the firewall drops its
-        // packets.
+        // address as this host. No packets are sent to a host that is left out, and the firewall drops its packets.
         if let Some(difference) = own_settings.conflict(&settings.network) {
             // If both hosts call the network by the same name, the module `decision` reports their conflicting
             // settings. So report only the other case here: two networks with different names use the same VNI.
@@ -75,14 +73,14 @@ pub(super) fn merge(vni: Vni, local: &NetworkAnnouncement, this_host: &Member, o
         }
     }
 
-    // Check whether all addresses are unique. `owners.macs` and `owners.addresses` have one entry per distinct address,
-    // so a duplicate leaves them with fewer entries than the number of advertised addresses.
+    // `owners.macs` and `owners.addresses` have one entry per distinct address, so a duplicate leaves them with fewer
+    // entries than the number of advertised addresses.
     let count: usize = owners.endpoints.iter().map(|advertised| advertised.announcement.endpoint.addresses.len()).sum();
     let is_unique = owners.macs.len() == owners.endpoints.len() && owners.addresses.len() == count;
     Merged { remote, addresses: is_unique.then(|| owners.addresses.into_keys().collect()), problems }
 }
 
-/// An endpoint (a container's interface or a host's gateway in the overlay), with the host that advertises it.
+/// An endpoint, with the host that advertises it.
 #[derive(Clone, Copy)]
 struct AdvertisedEndpoint<'a> {
     host: &'a Member,
@@ -95,7 +93,7 @@ impl AdvertisedEndpoint<'_> {
         std::ptr::eq(self.announcement, endpoint.announcement)
     }
 
-    /// Unless a newer endpoint (with a higher sequence number) owns `address`, stores this endpoint as the owner.
+    /// Unless a newer endpoint owns `address`, stores this endpoint as the owner.
     fn insert_if_newest<K: Eq + Hash>(self, owners: &mut HashMap<K, Self>, address: K) {
         let owner = owners.entry(address).or_insert(self);
         // If the sequence numbers are equal, the host's address and then the MAC address break the tie.
@@ -145,8 +143,6 @@ impl<'a> Owners<'a> {
             None => (loser.mac.to_string(), self.macs[&loser.mac]),
         };
 
-        // In a container's endpoint, `names` begins with the container id. In a host's gateway endpoint, `names` is
-        // empty.
         let id = endpoint.names.first().map_or("the gateway", |id| id.get(..12).unwrap_or(id));
         let loser_host = host_label(loser.host, this_host);
         let winner_host = host_label(winner.host, this_host);
@@ -156,8 +152,8 @@ impl<'a> Owners<'a> {
         );
 
         // Two gateways can have the same address after a network partition. While the hosts could not reach each other,
-        // both may have reserved the same host subnet (the address range for a host's containers). Afterwards, one of
-        // them loses the reservation, but keeps using its gateway address.
+        // both may have reserved the same host subnet. Afterwards, one of them loses the reservation, but keeps using
+        // its gateway address.
         //
         // Find that host: none of the subnets that it has reserved (`claims`) contains the disputed address.
         let host_without_subnet = [loser.host, winner.host].into_iter().find(|host| {
@@ -186,8 +182,7 @@ fn host_label<'a>(host: &'a Member, this_host: &Member) -> &'a str {
     if host.address == this_host.address { "this host" } else { &host.announcement.name }
 }
 
-/// Assigns a sequence number ([`EndpointAnnouncement::sequence`]) to each local endpoint. If two endpoints have the
-/// same address, the endpoint with the higher number gets the packets.
+/// Assigns a sequence number ([`EndpointAnnouncement::sequence`]) to each local endpoint.
 ///
 /// `previous` holds the endpoints that this host has already advertised. They keep their numbers, even across a restart
 /// of the agent.

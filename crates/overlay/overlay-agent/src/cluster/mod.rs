@@ -1,15 +1,7 @@
-//! Replicates the hosts, their networks and their endpoints (container interfaces) between all agents, by gossip.
+//! Replicates the hosts, their networks and their endpoints between all agents, by gossip.
 //!
-//! A *gossip instance* is a key-value store that the library chitchat replicates. All hosts share one instance, in
-//! which each host describes itself and its networks. In addition, each network has its own instance for its endpoints.
-//! A host *subscribes* only to the networks that it uses, so it receives no other endpoints.
-//!
-//! [`Cluster`] writes this host's state to these instances, reads the other hosts' states, and merges them into a
-//! *view* of the remote endpoints, from which the agent programs the kernel. The hosts also exchange:
-//!
-//! - *Claims*. Each host assigns container addresses from its own ranges of an overlay's subnet, its *host subnets*. A
-//!   claim announces that a host has reserved such ranges.
-//! - The *catalog*, which lists the settings of all networks in the cluster.
+//! [`Cluster`] writes this host's state to the gossip instances, reads the other hosts' states, and merges them into a
+//! *view* of the remote endpoints, from which the agent programs the kernel.
 //!
 //! A local change reaches the other hosts in two steps. A method such as [`Cluster::publish`] stores the change, and
 //! schedules a *write*. When the write is due, `Cluster::update` puts the change into the gossip instances, which
@@ -64,14 +56,13 @@ use view::View;
 pub struct PersistentState {
     /// The id of this host.
     pub id: HostId,
-    /// The address ranges (host subnets) that this host has reserved for its containers, by network.
+    /// This host's claims, by network.
     pub claims: BTreeMap<Vni, OwnClaim>,
     /// The other hosts that this agent knows, including unreachable hosts.
     pub hosts: Vec<KnownHost>,
-    /// The catalog: the settings of all networks in the cluster, including networks that this host does not use.
+    /// The catalog, including the networks that this host does not use.
     pub catalog: Catalog,
-    /// The seeds (the configured hosts to contact first) that the agent has seen as members of the cluster at least
-    /// once, by address.
+    /// The seeds that the agent has seen as members of the cluster at least once, by address.
     pub proven_seeds: BTreeSet<SocketAddr>,
 }
 
@@ -79,14 +70,10 @@ pub struct PersistentState {
 /// is only read and written inside that future.
 pub struct Cluster {
     members: Members,
-    /// The networks whose endpoints (container interfaces) this host receives from the other hosts. Each network has
-    /// its own key-value store for them, which is replicated by gossip.
+    /// The networks whose endpoints this host receives from the other hosts.
     subscriptions: Subscriptions,
-    /// The address ranges (host subnets) that this host has reserved for its containers.
     claims: Claims,
-    /// The endpoints of all hosts, merged into the form that is written to the kernel.
     view: View,
-    /// When to read the other hosts' states next, and when to send this host's changes.
     schedule: Schedule,
 }
 
@@ -178,8 +165,6 @@ impl Cluster {
                 // Make `remember_and_expire` run below, without waiting for its interval.
                 self.schedule.last_known_hosts_update = None;
             }
-            // The epoch is a restart counter. It must exceed the previous agent process's epoch, so that the other
-            // hosts prefer this process's state.
             self.schedule.needs_write |= self.members.raise_epoch();
         }
         let scope = if reads_all { ReadScope::AllHosts } else { ReadScope::ChangedHosts };
@@ -223,9 +208,8 @@ impl Cluster {
     /// Does the periodic housekeeping:
     ///
     /// - Updates the lists of the cluster's hosts and networks that the agent keeps across restarts.
-    /// - Unsubscribes from a network if the ADD of its first local container has not finished in time. The agent
-    ///   subscribes at the start of that ADD, to learn which addresses the other hosts use.
-    /// - Frees this host's address ranges (host subnets) in networks that have long had no local container.
+    /// - Unsubscribes from a network if the ADD of its first local container has not finished in time.
+    /// - Frees the host subnets in networks that have long had no local container.
     fn remember_and_expire(&mut self) {
         self.accept_own_removal();
         let Self { members, subscriptions, claims, view, schedule, .. } = self;
@@ -234,8 +218,7 @@ impl Cluster {
         members.note_proven_seeds();
         view.is_outdated |= members.forget_previous_addresses(|host| subscriptions.has_all_endpoints_of(host));
 
-        // Unsubscribe from the networks that have waited too long for their first local container. A waiting network
-        // has `is_receive_only` set, and `retain` itself checks whether `FIRST_CONTAINER_TIMEOUT` has passed.
+        // Unsubscribe from the networks that have waited too long for their first local container.
         subscriptions.retain(members, |_, network| !network.is_receive_only);
         if claims.renew(|vni| subscriptions.local().any(|(local, _)| *local == vni), unix_time()) {
             self.advertise_claims();
@@ -243,18 +226,14 @@ impl Cluster {
         self.complete_catalog();
     }
 
-    /// Schedules sending this host's claims (its reserved address ranges) to the other hosts.
+    /// Schedules sending this host's claims to the other hosts.
     fn advertise_claims(&mut self) {
         self.members.this.claims = self.claims.advertised();
         self.view.is_outdated = true;
         self.schedule.request_write();
     }
 
-    /// Resolves conflicts over the address ranges (host subnets) that this host has claimed.
-    ///
-    /// If two hosts claim the same range, the host that began to use it first normally wins. If this host loses, it
-    /// claims another range. It starts to use a newly claimed range after a short wait, unless it loses the range in
-    /// that time.
+    /// Resolves conflicts over the host subnets that this host has claimed.
     fn settle_claims(&mut self) {
         for settled in self.claims.settle(&self.members.competition(), Instant::now()) {
             if let Settled::Lost { network, subnet, replacement } = settled {
@@ -270,7 +249,7 @@ impl Cluster {
         }
     }
 
-    /// Sends this host's networks, reserved address ranges and endpoints to the other hosts.
+    /// Sends this host's networks, claims and endpoints to the other hosts.
     async fn write(&mut self) {
         let networks = self.subscriptions.announcements(&self.claims);
         self.view.is_outdated |= self.members.this.networks != networks;
@@ -280,8 +259,7 @@ impl Cluster {
         self.claims.mark_announced(Instant::now());
 
         self.subscriptions.write(&mut self.members, &mut self.view).await;
-        // This host advertises its endpoints in a network only after it has received the other hosts' endpoints
-        // (`has_joined`). If any network is still waiting for them, schedule another write.
+        // If any network is still waiting for the other hosts' endpoints, schedule another write.
         self.schedule.needs_write = self.subscriptions.local().any(|(_, network)| !network.has_joined);
     }
 
@@ -292,8 +270,7 @@ impl Cluster {
     pub async fn publish(&mut self, networks: &LocalNetworks) -> anyhow::Result<()> {
         let has_same_networks = self.subscriptions.local().map(|(vni, _)| vni).eq(networks.keys());
         // `subscriptions.publish` returns `true` if a container has gained an address. The other hosts get that change
-        // at once. Other changes of containers are delayed briefly, so that the same message can carry the names and
-        // ports that chained plugins are about to add.
+        // at once.
         if self.subscriptions.publish(networks, &mut self.members).await? {
             self.schedule.expedite_write();
         } else if has_same_networks {
@@ -308,8 +285,7 @@ impl Cluster {
         self.subscriptions.is_published
     }
 
-    /// Releases the address ranges that this host has reserved in a network, after the network was removed on this
-    /// host.
+    /// Releases this host's claim in a network, after the network was removed on this host.
     pub fn release(&mut self, vni: Vni) {
         if let Some(own) = self.claims.networks.remove(&vni) {
             // `cnm network rm` next sends `Request::Forget`. The agent needs the network's settings to handle that
@@ -350,28 +326,24 @@ impl Cluster {
     /// Returns the endpoints of the other hosts, from which the agent writes the kernel's FDB and neighbour entries.
     /// The endpoints of unreachable hosts are included.
     ///
-    /// If a local and a remote container have the same address, the address belongs to the newer container. So the
-    /// result has the address only if the remote container is newer. [`Cluster::problems`] reports the conflict.
+    /// If a local and a remote container have the same address, the result has it only if the remote container is
+    /// newer. [`Cluster::problems`] reports the conflict.
     pub const fn remote(&self) -> &RemoteNetworks {
         &self.view.remote
     }
 
-    /// Returns the address ranges (host subnets) that this host has reserved for its containers, by network.
+    /// Returns this host's claims, by network.
     pub const fn claims(&self) -> &BTreeMap<Vni, OwnClaim> {
         &self.claims.networks
     }
 
-    /// Returns the address ranges (host subnets) from which this host assigns container addresses in a network.
+    /// Returns the host subnets of this host in a network.
     pub fn host_subnets(&self, vni: Vni) -> Option<HostSubnets> {
         self.claims.host_subnets(vni, &self.subscriptions.usage(vni, &self.members, &self.view), self.members.id)
     }
 
-    /// Returns this host's networks with `ingress` (the routing mesh), each with the range of *ingress addresses* that
-    /// this host uses in the network.
-    ///
-    /// When this host forwards a published port's connection to a container on another host, it does not DNAT to the
-    /// container's own address. It uses a stand-in from this range, the ingress address. From that address, the
-    /// container's host can tell that the replies must return through this host.
+    /// Returns this host's networks with `ingress`, each with the range of ingress addresses that this host uses in the
+    /// network.
     pub(crate) fn ingress_networks(&self) -> IngressNetworks {
         let claims = self.claims.iter().filter(|(_, claim)| claim.network.ingress);
         claims.map(|(vni, claim)| (vni, subnets::ingress::ingress_subnet(claim))).collect()
@@ -397,7 +369,7 @@ impl Cluster {
         has_encrypted_network && self.members.has_discovered_nat()
     }
 
-    /// Returns the VXLAN tunnel addresses (VTEPs) of the hosts from which this host has received all endpoints.
+    /// Returns the tunnel addresses of the hosts from which this host has received all endpoints.
     ///
     /// For these hosts, [`Cluster::remote`] is complete. So the caller may delete their FDB and neighbour entries that
     /// match no endpoint in [`Cluster::remote`].

@@ -1,8 +1,5 @@
 //! Finds problems with the cluster's other hosts: wrong keys, NAT, conflicting subnets, and unreachable seeds.
 //! `cnm overlay` and the log show these problems.
-//!
-//! A *seed* is a configured host that the agent contacts first, to learn the other hosts. `Members` is this agent's
-//! view of the cluster: `members.this` is this host, and `members.others()` are the other hosts.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -70,12 +67,6 @@ fn host_problems(members: &Members) -> Vec<Problem> {
     problems.extend(nat_problems(members, &statistics));
 
     for host in members.others().filter(|host| host.announcement.id == Some(members.id)) {
-        // A cluster member with this machine's id is one of two things:
-        // - A clone of this machine, which must be reported.
-        // - This machine's own stale entry, from before its IP address changed.
-        //
-        // Other hosts relay the last heartbeats of a stale entry for a few seconds. So the member is a clone only if
-        // its heartbeats keep arriving after that time.
         if members.replicas.outlives_relay_delay(host.address) {
             let msg =
                 format!("{} has the same id as this host: one machine is a copy of the other", host.announcement.name);

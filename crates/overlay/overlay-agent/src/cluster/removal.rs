@@ -1,12 +1,7 @@
-//! Takes a host out of the cluster of hosts that share overlays. This immediately frees its *host subnets*: the address
-//! ranges that the host has reserved for its containers.
+//! Takes a host out of the cluster, which immediately frees its host subnets.
 //!
-//! Every agent keeps an *announcement* of each other host, with that host's subnets and the time of its last heartbeat.
-//! Agents exchange these announcements. Of two announcements for the same host, they keep the one with the later time.
-//!
-//! To remove a host, an agent writes a *tombstone*: an announcement that has no subnets, and a time later than the
-//! host's last heartbeat. The tombstone then replaces the host's announcement on all agents. An agent that is too old
-//! to know about removals accepts the tombstone, too, as an ordinary newer announcement.
+//! To remove a host, an agent writes a tombstone ([`KnownHost`]). An agent that is too old to know about removals
+//! accepts the tombstone, too, as an ordinary newer announcement.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -75,17 +70,14 @@ impl Cluster {
 
         let subnets = down.iter().flat_map(KnownHost::subnets).collect();
         // When a network is deleted from the cluster, the hosts that still have it or are unreachable may bring it back
-        // later. The catalog (the cluster's list of networks) lists these hosts as *exempt* from the deletion. A
-        // removed host must not bring a network back, so end its exemptions.
+        // later. A removed host must not bring a network back, so end its exemptions.
         for host in &down {
             if let Some(id) = host.id {
                 members.catalog.end_exemptions(id, host.last_heartbeat);
             }
         }
-        // Replace each host's announcement with a tombstone: an announcement that marks the host as removed.
         down.into_iter().for_each(|host| members.known.remove(host));
-        // The agent normally updates its list of known hosts, and the tombstones that it advertises, on a timer. `None`
-        // makes that update due at once.
+        // `None` makes the update of the known hosts, and of the advertised tombstones, due at once.
         schedule.last_known_hosts_update = None;
         schedule.request_write();
         Ok((name, subnets))
@@ -107,9 +99,8 @@ impl Cluster {
     /// two hosts reserve the same subnet, the older reservation wins. So this host gives its own reservations a new
     /// timestamp.
     pub(super) fn accept_own_removal(&mut self) {
-        // Other hosts advertise the announcements of unreachable and removed hosts in the field `absent`. Search there
-        // for an announcement that marks this host as removed. In such an announcement, `last_heartbeat` is the time of
-        // the removal, plus about a minute to allow for clock differences.
+        // In a tombstone, `last_heartbeat` is the time of the removal, plus about a minute to allow for clock
+        // differences.
         let advertised = self.members.others().flat_map(|host| &host.absent);
         let removals = advertised.filter(|host| host.is_removed && host.id == Some(self.members.id));
         let Some(removed_at) = removals.map(|host| host.last_heartbeat).max() else { return };

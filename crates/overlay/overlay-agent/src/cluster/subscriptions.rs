@@ -1,21 +1,14 @@
 //! Exchanges the endpoints of each overlay network with the network's other hosts.
 //!
-//! An endpoint is the MAC and IP addresses of a container or gateway. Each network has its own gossip instance (a
-//! replicated key-value store), so only the network's hosts receive its endpoints. This host is *subscribed* to a
-//! network while it runs that instance.
-//!
 //! A subscription normally goes through these steps:
 //!
-//! 1. The plugin asks the agent to *admit* (approve) the ADD of the network's first container on this host. The agent
-//!    subscribes, so that the ADD can avoid the addresses that other hosts use.
+//! 1. The plugin asks the agent to admit the ADD of the network's first container on this host. The agent subscribes,
+//!    so that the ADD can avoid the addresses that other hosts use.
 //! 2. The other hosts' endpoints arrive, or [`JOIN_TIMEOUT`] passes. This host has then *joined* the network, which
-//!    means that it may *advertise* its own endpoints: send them to the other hosts.
+//!    means that it may advertise its own endpoints.
 //! 3. The ADD creates the network and the container's link. The agent finds them in the kernel, and passes them to
 //!    [`Subscriptions::publish`], which only stores them.
 //! 4. [`Subscriptions::write`] advertises the stored endpoints.
-//!
-//! [`Subscriptions::read`] copies the received endpoints to two places. `Members::replicas` stores them by host. The
-//! `View` merges them by network, and the agent programs the kernel from it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -39,9 +32,8 @@ use crate::networks::{LocalNetwork, LocalNetworks, Vni};
 
 /// The longest time that this host waits to receive a network's endpoints before it advertises its own.
 ///
-/// The host waits because it must give each local endpoint a sequence number ([`number_endpoints`]). If two endpoints
-/// have the same address, the one with the higher number gets the packets. So if a container has moved to this host,
-/// the host must first learn the container's old number, and then choose a higher one.
+/// The host waits because it must give each local endpoint a sequence number ([`number_endpoints`]). If a container has
+/// moved to this host, the host must first learn the container's old number, and then choose a higher one.
 ///
 /// A restarted agent also waits to get its own earlier endpoints back from the other hosts, so that its containers keep
 /// their numbers.
@@ -69,8 +61,6 @@ pub(super) enum ReadScope {
 pub(super) struct Subscriptions {
     pub(super) networks: BTreeMap<Vni, Subscription>,
     /// Whether the agent has read this host's networks from the kernel, and passed them to [`Subscriptions::publish`].
-    ///
-    /// A newly started agent waits for that step, at most for [`JOIN_TIMEOUT`], before it advertises anything.
     pub(super) is_published: bool,
     /// Notified when another host has changed its endpoints.
     wake: Arc<Notify>,
@@ -82,9 +72,6 @@ pub(super) struct Subscription {
     /// The network's settings and endpoints on this host.
     pub(super) local: LocalNetwork,
     /// True until the network is created on this host. Until then, this host has no endpoints to advertise.
-    ///
-    /// The agent subscribes before the network is created, because the ADD of the first container must know which
-    /// addresses other hosts use.
     pub(super) is_receive_only: bool,
     /// Whether this host may advertise its own endpoints. Becomes true when the other hosts' endpoints have arrived, or
     /// after [`JOIN_TIMEOUT`].
@@ -142,9 +129,9 @@ impl Subscriptions {
     }
 
     /// Stores `networks`, this host's current networks and endpoints. Subscribes to new networks, and unsubscribes from
-    /// removed ones. This function does not send the endpoints to other hosts; [`Subscriptions::write`] does that.
+    /// removed ones.
     ///
-    /// Returns whether an endpoint has gained an IP address. The caller then sends the endpoints without delay.
+    /// Returns whether an endpoint has gained an IP address.
     pub(super) async fn publish(&mut self, networks: &LocalNetworks, members: &mut Members) -> anyhow::Result<bool> {
         self.retain(members, |vni, _| networks.contains_key(&vni));
 
@@ -173,10 +160,8 @@ impl Subscriptions {
         Ok(has_new_addresses)
     }
 
-    /// Notes that the agent has allowed an ADD in the network `vni` to proceed.
-    ///
-    /// The ADD is about to take an address, so [`Subscriptions::usage`] counts one more address as used. That lasts
-    /// until the agent finds the container's address in the kernel, at most for [`CONNECT_TIMEOUT`].
+    /// Notes that the agent has allowed an ADD in the network `vni` to proceed, so that [`Subscriptions::usage`] counts
+    /// one more address as used.
     pub(super) fn note_admission(&mut self, vni: Vni) {
         if let Some(network) = self.networks.get_mut(&vni) {
             network.admitted.retain(|time| time.elapsed() < CONNECT_TIMEOUT);
@@ -237,7 +222,7 @@ impl Subscriptions {
     }
 
     /// Returns what this host advertises to the cluster about each of its networks, such as its VTEP and gateway
-    /// addresses. `claims` holds the address ranges that this host has reserved.
+    /// addresses.
     pub(super) fn announcements(&self, claims: &Claims) -> BTreeMap<Vni, NetworkAnnouncement> {
         let announcements = self.local().map(|(vni, Subscription { local, gossip, .. })| {
             let announcement = NetworkAnnouncement {
@@ -254,15 +239,11 @@ impl Subscriptions {
     }
 
     /// Advertises this host's endpoints: writes them to each network's gossip instance, and sends the changes to the
-    /// network's other hosts. Skips a network while this host is still waiting for the other hosts' endpoints
-    /// (`has_joined` is false).
+    /// network's other hosts. Skips a network while this host is still waiting for the other hosts' endpoints.
     pub(super) async fn write(&self, members: &mut Members, view: &mut View) {
         members.this.endpoints.retain(|vni, _| self.networks.contains_key(vni));
 
         for (vni, network) in self.local().filter(|(_, network)| network.has_joined) {
-            // Give each local endpoint a sequence number: if two endpoints have the same address, the higher number
-            // wins. An endpoint that was advertised before keeps its number. So `previous` collects what this agent
-            // process has advertised, and what the agent advertised before its restart.
             let processes = [&members.this].into_iter().chain(members.replicas.get(members.this.address));
             let previous: Vec<&Endpoints> = processes.filter_map(|host| host.endpoints.get(vni)).collect();
             let remote: Vec<&Endpoints> = members.others().filter_map(|host| host.endpoints.get(vni)).collect();
@@ -283,8 +264,7 @@ impl Subscription {
     /// Asks other hosts for the network's endpoints, and decides whether this host may advertise its own
     /// (`has_joined`).
     ///
-    /// `missing` lists the hosts whose endpoints have not arrived yet. A few of them are asked. This host may advertise
-    /// its endpoints once that list is empty, or at the latest after [`JOIN_TIMEOUT`].
+    /// `missing` lists the hosts whose endpoints have not arrived yet. A few of them are asked.
     fn ask_for_endpoints(&mut self, missing: &[SocketAddr], members: &Members) {
         let knows_hosts = members.replicas.has_all_states || members.gossip.age() >= JOIN_TIMEOUT;
         if missing.is_empty() {

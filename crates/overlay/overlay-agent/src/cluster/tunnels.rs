@@ -1,20 +1,10 @@
 //! Collects the other hosts' WireGuard settings, and detects NAT between the hosts.
 //!
-//! A host is *behind NAT* if NAT changes the source address of its datagrams. Other hosts usually cannot reach it at
-//! its underlay address, which is private and may not be unique. So once the host has detected the NAT and has an
-//! encrypted network, it advertises its WireGuard address (`addresses.tunnel`) instead.
+//! Other hosts usually cannot reach a host behind NAT at its underlay address, which is private and may not be unique.
+//! So once the host has detected the NAT and has an encrypted network, it advertises its WireGuard address
+//! (`addresses.tunnel`) instead.
 //!
-//! The fields named `is_behind_nat` are narrower: they are `true` only after the host has made this switch.
-//!
-//! The agent's gossip socket detects NAT in its handshakes with other agents, and stores the findings in
-//! `socket.statistics()`:
-//! - `translated` lists the other hosts that are behind NAT. It maps the address that such a host advertises to the
-//!   source address with which its datagrams arrive.
-//! - `public_addresses` is empty unless this host is behind NAT. It has the source addresses with which this host's
-//!   datagrams arrive at other hosts.
-//! - `authenticated` has the source addresses from which datagrams with a valid key have arrived.
-//!
-//! The *seeds* are the hosts that the agent's configuration lists as its first contacts.
+//! The fields named `is_behind_nat` are `true` only after the host has made this switch.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -27,7 +17,7 @@ use crate::wireguard::TunnelHost;
 
 impl Members {
     /// Whether this host has detected that it is behind NAT, but has not yet switched to advertising its WireGuard
-    /// address (`is_behind_nat` is still `false`).
+    /// address.
     ///
     /// Always `false` on a host without WireGuard, which has no other address to switch to.
     pub(super) fn has_discovered_nat(&self) -> bool {
@@ -50,9 +40,9 @@ impl Members {
         address == self.addresses.underlay || reaches_itself || statistics.public_addresses.contains(&address.ip())
     }
 
-    /// Returns the public address of `host`, if the host is a seed (a configured first contact) whose datagrams arrive
-    /// through NAT. For example, a cloud machine advertises its private address, but its datagrams arrive from the
-    /// public address that the setting `seeds` lists. The host need not have switched to its WireGuard address.
+    /// Returns the public address of `host`, if the host is a seed whose datagrams arrive through NAT. For example, a
+    /// cloud machine advertises its private address, but its datagrams arrive from the public address that the setting
+    /// `seeds` lists. The host need not have switched to its WireGuard address.
     ///
     /// Returns `None` for all other hosts, and for a seed that can also be reached without NAT.
     pub(super) fn public_address(&self, host: &Member) -> Option<IpAddr> {

@@ -1,5 +1,4 @@
-//! Merges the endpoints (container interfaces) of all hosts into the *view*, from which the agent writes the kernel's
-//! FDB and neighbour entries.
+//! Merges the endpoints of all hosts into the [`View`].
 //!
 //! A change of a few endpoints is normally applied to the view directly. If the change causes a conflict, such as two
 //! endpoints with the same address, the view is marked as outdated instead. It is then rebuilt from the endpoints of
@@ -20,11 +19,12 @@ pub enum Changes {
     /// Anything may have changed, so the kernel entries and DNS names of all remote containers must be updated.
     #[default]
     All,
-    /// Only these endpoints (container interfaces) on other hosts have changed.
+    /// Only these endpoints on other hosts have changed.
     Endpoints(EndpointChanges),
 }
 
-/// The endpoints (container interfaces) that the hosts advertise, merged for each network of this host.
+/// The endpoints that the hosts advertise, merged for each network of this host. The agent writes the kernel's FDB and
+/// neighbour entries from it.
 #[derive(Default)]
 pub(super) struct View {
     /// The endpoints on the other hosts, by network.
@@ -36,8 +36,7 @@ pub(super) struct View {
     pub(super) addresses: BTreeMap<Vni, HashSet<IpAddr>>,
     /// The problems that [`View::rebuild`] has found while merging the hosts' endpoints.
     pub(super) problems: BTreeSet<Problem>,
-    /// The changes in the cluster that the agent's main loop has not handled yet. The main loop takes them from here,
-    /// and updates the kernel's FDB and neighbour entries and the containers' DNS names.
+    /// The changes in the cluster that the agent's main loop has not handled yet.
     pub(super) changes: Changes,
     /// Whether a change could not be applied incrementally, so that [`View::rebuild`] must be called.
     pub(super) is_outdated: bool,
@@ -75,7 +74,6 @@ impl View {
             return false;
         }
 
-        // `changed` maps each MAC address to the endpoint's previous announcement, which is `None` for a new endpoint.
         let is_mac_taken = changed.iter().any(|(mac, previous)| {
             local.endpoints.contains_key(mac) || (previous.is_none() && remote.endpoints.contains_key(mac))
         });
@@ -100,7 +98,7 @@ impl View {
     }
 
     /// Updates the set of IP addresses in use after this host's endpoints in a network have changed from `old` to
-    /// `new`. If two endpoints of the network have the same MAC or IP address, sets `is_outdated` to request a rebuild.
+    /// `new`.
     pub(super) fn apply_local(&mut self, vni: Vni, old: &Endpoints, new: &Endpoints) {
         let changed = changed_endpoints(old, new);
         let is_unique = self.remote.get(&vni).zip(self.addresses.get_mut(&vni)).is_some_and(|(remote, addresses)| {

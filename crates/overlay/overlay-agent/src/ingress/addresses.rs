@@ -1,11 +1,11 @@
-//! Assigns the *ingress addresses* of the routing mesh.
+//! Assigns the ingress addresses of the routing mesh.
 //!
 //! In the routing mesh, this host accepts a connection to a published port, and may forward it to a container on
-//! another host (a *remote* container). The replies must return through this host. SNAT would ensure that, but would
-//! hide the client's address.
+//! another host. The replies must return through this host. SNAT would ensure that, but would hide the client's
+//! address.
 //!
-//! So this host gives each remote container with published ports a virtual IP address, its ingress address, and DNATs
-//! the connections to that address. The address comes from a range that only this host uses.
+//! So this host gives each remote container with published ports an ingress address, and DNATs the connections to that
+//! address. The address comes from a range that only this host uses.
 //!
 //! NAT rules inside the container translate the ingress address to the container's own address, and back for the
 //! replies. So the replies have the ingress address as their source. The container's host sees that this address is in
@@ -24,8 +24,7 @@ use crate::networks::{IngressNetworks, Vni};
 /// A container's own IP address, with the VNI of the container's overlay.
 pub(super) type ContainerAddress = (Vni, IpAddr);
 
-/// Assigns an ingress address to each remote container in `targets`. An ingress address is a virtual IP address that
-/// this host uses as the DNAT target for the container. Containers keep their `existing` assignments.
+/// Assigns an ingress address to each remote container in `targets`. Containers keep their `existing` assignments.
 ///
 /// `subnets` has, for each network, the range from which this host takes ingress addresses. If the range is full, a
 /// container gets no address.
@@ -50,8 +49,8 @@ pub(super) fn assign(
             continue;
         }
 
-        // Find a free address. `subnet` is an IPv4 range, but serves both IP families: for an IPv6 container address,
-        // `ingress_address` puts a fixed IPv6 prefix before the IPv4 address.
+        // `subnet` is an IPv4 range, but serves both IP families: for an IPv6 container address, `ingress_address` puts
+        // a fixed IPv6 prefix before the IPv4 address.
         let offset = next.entry((*vni, family)).or_insert(1);
         let count = 1_u32 << (32 - u32::from(subnet.prefix_len()));
         while *offset < count {

@@ -1,5 +1,4 @@
-//! Remembers which of this host's containers are *drained*. After `cnm drain`, a container gets no new connections from
-//! the routing mesh (ingress).
+//! Remembers which of this host's containers are drained.
 //!
 //! A container is identified by the link index of its host-side veth. A restarted container may have the same id and
 //! address, but it gets a new veth, so it is not drained any more. The indexes are saved in a file in `/run`, so that
@@ -16,7 +15,6 @@ use system::file::{self, Access, Durability};
 
 /// The containers on this host that get no new connections from the routing mesh, because of `cnm drain`.
 pub(super) struct Drained {
-    /// The file in which `links` is saved.
     path: PathBuf,
     /// The link index of each drained container's host-side veth.
     links: BTreeSet<u32>,

@@ -1,19 +1,8 @@
-//! The routing mesh. In an overlay with the option `ingress`, every host accepts connections to the containers'
-//! published ports, and load-balances them over the containers of all hosts.
+//! The routing mesh of the overlays with the option `ingress`. The module `addresses` explains how the replies return.
 //!
 //! [`RoutingMesh::add_local`] reads the ports that the plugin `portmap` has published for this host's containers. The
 //! agent advertises these ports to the other hosts. [`RoutingMesh::write`] then writes the load-balancing rules and
 //! routes for the containers of all hosts.
-//!
-//! A reply must return through the host that the client has connected to, because only that host can undo the DNAT. The
-//! mesh achieves this without SNAT:
-//!
-//! - Each host has its own range of virtual IP addresses, the *ingress addresses*. It assigns one to each remote
-//!   container with published ports, and adds a route to that address via the container's real address.
-//! - To forward a connection to a remote container, the host DNATs it to the container's ingress address.
-//! - NAT rules inside the container translate the ingress address to the container's real address, and back for the
-//!   replies. So the replies have the ingress address as their source.
-//! - The container's host looks up whose range contains that source address, and sends the replies to that host.
 //!
 //! Many functions in this file take the following parameters, which look up their data by an overlay's VNI:
 //!
@@ -54,8 +43,7 @@ use outages::Outages;
 use plan::IngressNetwork;
 use probes::Probes;
 
-/// The routing mesh of a host. [`Ingress`] implements it in the kernel. Tests that simulate a cluster use an
-/// implementation that does nothing.
+/// The routing mesh of a host. Tests that simulate a cluster use an implementation that does nothing.
 #[async_trait(?Send)]
 pub(crate) trait RoutingMesh {
     /// Subscribes to the kernel's nftables notifications, so that [`RoutingMesh::changed`] notices when a port is
@@ -124,14 +112,10 @@ pub(crate) struct Ingress {
     /// The nftables generation id at the time when `local_ports` was read. Every nftables transaction changes this id.
     /// So while the kernel reports the same id, the agent need not list thousands of ports again.
     local_ports_generation: Option<u32>,
-    /// The nftables generation id at the start of the last update of `balanced_ports`. While the kernel reports the
-    /// same id, no program has changed the rules since.
+    /// The nftables generation id at the start of the last update of `balanced_ports`.
     balanced_ports_generation: Option<u32>,
-    /// The TCP health checks of the local containers' ports.
     probes: Probes,
-    /// The local containers for which `cnm drain` was run.
     drained: Drained,
-    /// The containers of hosts that have just become unreachable. Their open connections are kept for a while.
     outages: Outages,
     /// The load-balanced ports and their target containers, as last written to nftables. Empty before the first write,
     /// and after a write has failed.
@@ -240,8 +224,8 @@ impl RoutingMesh for Ingress {
         }
         self.is_cleared = false;
 
-        // Assign an ingress address (a virtual DNAT target) to each remote container with published ports. The routes
-        // in the kernel show the existing assignments, which are kept if possible.
+        // Assign an ingress address to each remote container with published ports. The routes in the kernel show the
+        // existing assignments, which are kept if possible.
         let routes = self.read_routes(&networks)?;
         let existing = routes.iter().map(|(target, route)| (*target, route.dst.addr())).collect();
         let targets: BTreeSet<ContainerAddress> = networks.iter().flat_map(IngressNetwork::remote_targets).collect();
@@ -296,8 +280,7 @@ impl Ingress {
         })
     }
 
-    /// Marks the ports and containers that the load balancing should avoid. Sets `closed` on each published TCP port
-    /// that fails its health check, and `drained` on each container for which `cnm drain` was run.
+    /// Marks the ports and containers that the load balancing should avoid.
     fn add_readiness(&mut self, networks: &mut LocalNetworks, kernel: &OverlayTables) -> Result<(), KernelError> {
         let drained = self.drained.addresses(&mut self.linux)?;
         for (vni, network) in networks {
@@ -353,8 +336,7 @@ impl Ingress {
         Ok(self.linux.link(Netns::Host, &LinkName::Index(link))?.map(|link| link.name))
     }
 
-    /// Reads the routing mesh's routes from the kernel. Each has the form `<ingress address> via <real address>`, where
-    /// the ingress address is the virtual IP address that this host has assigned to a remote container.
+    /// Reads the routing mesh's routes from the kernel. Each has the form `<ingress address> via <real address>`.
     ///
     /// The result's keys are the containers' VNIs and real addresses.
     fn read_routes(
@@ -374,8 +356,7 @@ impl Ingress {
         Ok(routes)
     }
 
-    /// Writes the nftables rules that choose a container for each connection. `addresses` maps each remote container to
-    /// its ingress address, the virtual IP address that the rules use as the DNAT target.
+    /// Writes the nftables rules that choose a container for each connection.
     fn write_rules(
         &mut self,
         networks: &[IngressNetwork<'_>],

@@ -1,7 +1,4 @@
 //! Watches nftables for the changes that the plugin `portmap` makes when it publishes or removes a container's ports.
-//!
-//! `portmap` needs several nftables transactions for a large port range, such as 10000-20000, which causes a burst of
-//! notifications. This module reports such a burst as one change.
 
 use std::io;
 use std::time::Duration;
@@ -27,8 +24,7 @@ pub(super) struct PortChanges {
     burst: Option<Burst>,
 }
 
-/// A series of notifications that `portmap` causes when it changes a large port range in several transactions. The
-/// fields are the arrival times of the first and the latest notification.
+/// A series of notifications that `portmap` causes when it changes a large port range in several transactions.
 #[derive(Clone, Copy)]
 struct Burst {
     first: Instant,
@@ -44,21 +40,20 @@ impl PortChanges {
 
     /// Waits until published ports have changed. Cancel safe.
     ///
-    /// `portmap` publishes a large port range in several nftables transactions. This function returns only once for all
-    /// of them, when the notifications pause. Otherwise every host of the overlay would rewrite its firewall entries
-    /// for the whole range after each transaction.
+    /// This function returns only once for a whole [`Burst`], when the notifications pause. Otherwise every host of the
+    /// overlay would rewrite its firewall entries for the whole range after each transaction.
     pub(super) async fn next(&mut self) -> io::Result<()> {
         if self.burst.is_none() {
             let received = self.notifications.changed().await?;
-            // Report a small change at once. If the notifications are large, or have overflowed the socket's buffer
-            // (`lost`), assume that they are the beginning of a burst.
+            // If the notifications are large, or have overflowed the socket's buffer (`lost`), assume that they are the
+            // beginning of a burst.
             if !received.lost && received.datagrams.iter().map(Vec::len).sum::<usize>() < RANGE_BYTES {
                 return Ok(());
             }
             self.burst = Some(Burst { first: Instant::now(), latest: Instant::now() });
         }
 
-        // Wait for the end of the burst. Its state is kept in `self`, so that a cancelled call can be resumed.
+        // The burst's state is kept in `self`, so that a cancelled call can be resumed.
         while let Some(Burst { first, latest }) = self.burst {
             self.burst = match timeout_at(latest + RANGE_PAUSE, self.notifications.changed()).await {
                 Ok(received) => {

@@ -1,13 +1,12 @@
 //! Remembers the containers of unreachable hosts, so that load-balanced connections to them survive a short outage.
 //!
-//! The routing mesh load-balances connections to a published port over the containers of all hosts. To reach a
-//! container on another host, this host DNATs the connection to a virtual address, the container's *ingress address*.
-//! The connection works only as long as its conntrack entry and the route to the ingress address exist.
+//! A connection to a container on another host works only as long as its conntrack entry and the route to the
+//! container's ingress address exist.
 //!
-//! When a host has not answered for about two seconds, the agent forgets that host's *endpoints* (its containers and
-//! its gateway), so that new connections go elsewhere. If the agent also deleted their conntrack entries and routes,
-//! open connections could not resume when the host returns. So this module keeps a copy of the endpoints for up to
-//! [`OUTAGE_TIME`]. While the copy exists, the agent leaves their conntrack entries and routes in place.
+//! When a host has not answered for about two seconds, the agent forgets that host's endpoints, so that new connections
+//! go elsewhere. If the agent also deleted their conntrack entries and routes, open connections could not resume when
+//! the host returns. So this module keeps a copy of the endpoints for up to [`OUTAGE_TIME`]. While the copy exists, the
+//! agent leaves their conntrack entries and routes in place.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,20 +1,6 @@
 //! Decides, from what all hosts advertise, which containers get the connections to each ingress port of this host.
 //!
-//! An *ingress port* is a port that every host of the overlay publishes. Its *targets* are the containers, on any host,
-//! to which this host load-balances the port's connections.
-//!
-//! A *remote* container is one on another host. Suppose that host A forwards a connection to the container 10.94.2.2 on
-//! host B. The replies must return through A, which has to undo its DNAT. SNAT would ensure that, but would hide the
-//! client's address from the container.
-//!
-//! Instead, A gives the container an *ingress address*, say 240.16.0.1: a virtual IP address from a range that only A
-//! uses. The connection then passes DNAT twice:
-//!
-//! 1. A changes the destination to 240.16.0.1, and routes the packets to the container.
-//! 2. Rules inside the container change the destination to 10.94.2.2.
-//!
-//! The container undoes step 2 in its replies, so they have the source 240.16.0.1. B sees that this address is in A's
-//! range, and sends the replies to A, which undoes step 1.
+//! A port's *targets* are the containers, on any host, to which this host load-balances the port's connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -28,8 +14,8 @@ use super::probes::Gateway;
 use crate::networks::{EndpointDetails, IngressPort, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni, overlap};
 use crate::problem::{Problem, network_problem};
 
-/// The maximum number of ports that get health checks (probes), per container and address family. The limit bounds the
-/// cost of large port ranges: a thousand checks take 33 ms of CPU time.
+/// The maximum number of ports that get health checks, per container and address family. The limit bounds the cost of
+/// large port ranges: a thousand checks take 33 ms of CPU time.
 const MAX_PROBED_PORTS: usize = 16;
 
 /// A network of this host whose ports are published on every host.
@@ -41,8 +27,7 @@ pub(super) struct IngressNetwork<'a> {
     pub(super) link: u32,
     pub(super) local: &'a LocalNetwork,
     pub(super) remote: &'a RemoteNetwork,
-    /// The last known endpoints of the hosts that have recently become unreachable. They are remembered so that open
-    /// connections survive a short outage.
+    /// The last known endpoints of the hosts that have recently become unreachable.
     pub(super) unreachable: RemoteNetwork,
 }
 
@@ -57,8 +42,7 @@ impl IngressNetwork<'_> {
         endpoints.flat_map(|remote| &remote.endpoint.ports).map(|port| (self.vni, port.target.ip()))
     }
 
-    /// Returns the target containers of each ingress port. `addresses` maps each container on another host to its
-    /// ingress address: the virtual IP address that this host uses as the DNAT target for that container.
+    /// Returns the target containers of each ingress port.
     fn ports(&self, addresses: &BTreeMap<ContainerAddress, IpAddr>) -> BTreeMap<(Protocol, u16), PortTargets> {
         let mut ports: BTreeMap<_, BTreeMap<SocketAddr, Readiness>> = BTreeMap::new();
         let mut add_target = |port: &IngressPort, address: IpAddr, readiness| {
@@ -88,10 +72,6 @@ impl IngressNetwork<'_> {
     /// Returns the overlay's other hosts, each with its range of ingress addresses and the MAC address of its gateway
     /// interface. With these, this host sends a local container's replies back to the host that forwarded the
     /// connection.
-    ///
-    /// For example, another host, A, has the range 240.16.0.0/12. A connection that A forwards to a container on this
-    /// host has a destination in that range, say 240.16.0.1. The container's replies then come from 240.16.0.1, so this
-    /// host's bridge sends them to A's MAC address.
     fn hosts(&self) -> impl Iterator<Item = IngressHost> {
         // The firewall identifies an overlay by the link group (`IFLA_GROUP`) of its veths.
         let group = network_group(self.name());
@@ -205,15 +185,13 @@ pub(super) fn hosts(networks: &[IngressNetwork<'_>]) -> Vec<IngressHost> {
 /// Returns this host's ingress ports with their target containers. Also returns the problems to report for ports that a
 /// network cannot publish because they are taken.
 ///
-/// `addresses` maps each container on another host to its ingress address: the virtual IP address that this host uses
-/// as the DNAT target for that container. `held` lists all host ports that local containers publish, with or without
-/// ingress.
+/// `held` lists all host ports that local containers publish, with or without ingress.
 ///
 /// Conflicts over a port are decided as follows:
 ///
 /// - If a local container publishes the port without ingress, that container keeps the port.
-/// - If two networks have targets for the port, the network whose local containers publish the port gets it. If that
-///   does not decide, the network with the lower VNI gets it.
+/// - A network that has targets for the port comes first. Of two such networks, the one whose local containers publish
+///   the port gets it. If that does not decide, the network with the lower VNI gets it.
 pub(super) fn ports(
     networks: &[IngressNetwork<'_>],
     addresses: &BTreeMap<ContainerAddress, IpAddr>,
@@ -226,8 +204,6 @@ pub(super) fn ports(
     let mut by_port: BTreeMap<(Protocol, u16), Vec<&HeldPort>> = BTreeMap::new();
     held.iter().for_each(|mapping| by_port.entry((mapping.protocol, mapping.port)).or_default().push(mapping));
     let local_mappings = |port| by_port.get(&port).into_iter().flatten();
-    // If several networks publish the same port, the loop below gives it to the network that sorts first. Prefer a
-    // network that has targets for the port, then one whose local containers publish it, then the lower VNI.
     candidates.sort_by_cached_key(|(network, port, targets)| {
         let is_local = local_mappings(*port).any(|mapping| mapping.ingress && mapping.device == network.device);
         (targets.targets.is_empty(), !is_local, network.vni)
@@ -252,7 +228,7 @@ pub(super) fn ports(
             }
         };
 
-        // The port is taken. Report that only if this network has containers to which it would forward the port.
+        // Report a taken port only if this network has containers to which it would forward the port.
         if !targets.targets.is_empty() {
             let conflict = Conflict { vni: network.vni, name: network.name(), protocol, taken_by };
             conflicts.entry(conflict).or_default().push(number);
@@ -275,7 +251,6 @@ pub(super) fn ports(
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Conflict<'a> {
     vni: Vni,
-    /// The network's name.
     name: &'a str,
     protocol: Protocol,
     /// The part of the error message that says who already uses the ports, such as "a container of this host".

@@ -1,11 +1,9 @@
-//! Health checks for *ingress* ports: published ports that every host of an overlay opens and load-balances over the
-//! containers. The checks find the TCP ports on which a local container is not listening, so that the load balancing
-//! can avoid that container for those ports.
+//! Health checks for ingress ports. The checks find the TCP ports on which a local container is not listening, so that
+//! the load balancing can avoid that container for those ports.
 //!
-//! A *probe* is a SYN to a *target*, which is a container's address and port. It is sent from the *gateway*, this
-//! host's address in the overlay. If the container replies with SYN-ACK, the host's kernel resets the connection, so
-//! the application never sees it. A port counts as closed only if the container replies with RST, and not if the
-//! container's firewall drops the probe or rejects it by ICMP.
+//! A check sends a SYN from this host's gateway address to a container's port. If the container replies with SYN-ACK,
+//! the host's kernel resets the connection, so the application never sees it. A port counts as closed only if the
+//! container replies with RST, and not if the container's firewall drops the probe or rejects it by ICMP.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -20,8 +18,7 @@ use crate::problem::Problem;
 
 /// A port stops counting as closed after more than this number of unanswered probes in a row.
 ///
-/// Only an RST proves that a port is closed. If the RSTs stop, the port may be open behind a firewall that drops the
-/// probes.
+/// If the RSTs stop, the port may be open behind a firewall that drops the probes.
 const MAX_UNANSWERED: u8 = 4;
 /// How many probes are sent before the replies are read. The replies must fit into the socket's buffer.
 const MAX_UNREAD: usize = 64;
@@ -109,8 +106,8 @@ impl Probes {
         })
     }
 
-    /// Whether the probes have found that `target`, a container's address and TCP port, refuses connections. `link` is
-    /// the ifindex of the container's bridge.
+    /// Whether the probes have found that `target` refuses connections. `link` is the ifindex of the container's
+    /// bridge.
     pub(super) fn is_closed(&self, link: u32, target: SocketAddr) -> bool {
         self.gateways.iter().any(|(gateway, prober)| gateway.link == link && prober.closed.contains_key(&target))
     }
@@ -130,9 +127,6 @@ impl Prober {
         let Some(socket) = &self.socket else { return false };
         let before: Vec<SocketAddr> = self.closed.keys().copied().collect();
 
-        // For each closed port that is about to be probed, add 1 to its count of unanswered probes. If the port replies
-        // with RST, the loop below resets the count to 0. A port whose count exceeds the limit stops counting as
-        // closed.
         self.closed.retain(|target, unanswered| {
             *unanswered += u8::from(targets.contains(target));
             *unanswered <= MAX_UNANSWERED

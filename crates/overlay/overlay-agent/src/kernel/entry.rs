@@ -1,8 +1,5 @@
 //! Types for an overlay's forwarding and neighbour entries (`bridge fdb`, `ip neigh`): a `Key` identifies an entry, and
 //! a `Change` sets or deletes one.
-//!
-//! A tunnel address (VTEP) is the address at which a host receives VXLAN packets. An endpoint is the interface of a
-//! container or gateway in the overlay.
 
 use std::fmt;
 use std::net::IpAddr;

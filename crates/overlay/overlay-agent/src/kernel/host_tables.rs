@@ -1,5 +1,5 @@
 //! The trait `HostTables`, through which the agent reads and changes the kernel's state for overlays: links, FDB and
-//! neighbour entries, and the firewall. `KernelTables` implements it for the real kernel. Tests use a simulated kernel.
+//! neighbour entries, and the firewall.
 
 use std::fmt::Debug;
 use std::net::IpAddr;

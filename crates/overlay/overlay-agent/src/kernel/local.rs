@@ -45,7 +45,6 @@ pub(super) fn apply_notifications(
             return false;
         }
 
-        // Remove the cached version of the changed entry, if there is one.
         let replaced = tables.entries.iter().position(|listed| {
             Key::from(listed.entry) == Key::from(changed.entry) && network_of(listed.link, tables, devices) == Some(vni)
         });
@@ -90,8 +89,7 @@ impl Overlay<'_> {
     }
 }
 
-/// Whether a remote container has the same MAC or IP address as a changed local `entry`. If so, the change may have
-/// overwritten or deleted the kernel's entries for that remote container.
+/// Whether a remote container has the same MAC or IP address as a changed local `entry`.
 fn is_on_another_host(entry: Entry, remote: &RemoteNetwork) -> bool {
     match entry {
         Entry::Tunnel { mac, .. } | Entry::Port { mac } => remote.endpoints.contains_key(&mac),

@@ -2,9 +2,9 @@
 //!
 //! [`OverlayTables::update`] does three things:
 //!
-//! - It reads this host's *endpoints* (its containers and gateways) from the kernel.
+//! - It reads this host's endpoints from the kernel.
 //! - It writes the FDB and neighbour entries that lead to the other hosts' endpoints.
-//! - It tells the firewall which hosts may send VXLAN packets to this host. These hosts are the *senders*.
+//! - It tells the firewall which hosts (the senders) may send VXLAN packets to this host.
 //!
 //! Two cheaper methods handle only changed containers: `update_local` for this host's containers, and
 //! `update_endpoints` for the other hosts' containers. [`watch_overlays`] delivers netlink notifications, from which
@@ -46,15 +46,13 @@ pub(crate) use tunnel_addresses::TunnelAddresses;
 #[derive(Debug)]
 pub struct OverlayTables {
     host: Box<dyn HostTables>,
-    /// The end of the grace period after the agent's start. During that period, the agent may not know all containers
-    /// of another host yet, so it keeps the kernel's old entries for that host.
+    /// The end of the grace period after the agent's start.
     grace_period_end: Instant,
     /// The tunnel addresses for which the kernel had entries at the first update. The grace period applies only to
     /// these hosts: gossip also brings a new agent process the states of dead hosts and of hosts' earlier addresses,
     /// and the entries for those must go as soon as a ping fails.
     inherited_hosts: Option<BTreeSet<IpAddr>>,
-    /// The tunnel addresses of the hosts whose full list of endpoints has arrived. The grace period does not apply to
-    /// these hosts.
+    /// The tunnel addresses of the hosts whose full list of endpoints has arrived.
     complete_hosts: BTreeSet<IpAddr>,
     /// The tunnel addresses of each network's other hosts at the last update.
     remote_vteps: BTreeMap<Vni, BTreeSet<IpAddr>>,
@@ -66,23 +64,21 @@ pub struct OverlayTables {
     /// The networks that are known to be managed by this agent, because ADD or `cnm network create` has reported them
     /// to it.
     ///
-    /// The agent needs this list after another program has flushed the firewall. It then restores the rules that filter
-    /// VXLAN packets, but these rules would be wrong for a network that uses EVPN instead of the agent. The firewall's
-    /// own list of the EVPN networks is lost in the flush.
+    /// The firewall's own list of the EVPN networks is lost when another program flushes the firewall, so
+    /// [`AllowedSenders::uses_agent`] comes from this list.
     pub(crate) claimed_networks: Vec<Vni>,
     /// The cached FDB and neighbour entries of local containers. `None` if they must be read from the kernel again.
     local_entries: Option<Vec<ListedEntry>>,
     /// The hosts from which the firewall accepts VXLAN packets in each network, as of the last update.
     senders: Vec<AllowedSenders>,
-    /// The nftables generation id that [`OverlayTables::restore_senders`] saw last. A different id means that the
-    /// ruleset has changed, so the rules that check the senders of VXLAN packets may be gone.
+    /// The nftables generation id that [`OverlayTables::restore_senders`] saw last.
     firewall_generation: Option<u32>,
 }
 
 /// The result of [`OverlayTables::update`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Update {
-    /// This host's networks, except the networks that another control plane, such as FRR, manages.
+    /// This host's networks, except the networks that another control plane manages.
     pub networks: LocalNetworks,
     /// One error message for each change that the kernel has refused.
     pub problems: Vec<String>,
@@ -90,10 +86,7 @@ pub struct Update {
 
 impl OverlayTables {
     /// Opens the netlink sockets in the current network namespace, and upgrades the firewall rules of cnm 0.1.0-beta.
-    ///
-    /// After a restart of the agent, the kernel still has the FDB and neighbour entries for other hosts. The agent
-    /// keeps a host's old entries until it knows all endpoints of that host ([`OverlayTables::add_complete_hosts`]),
-    /// but at most for `grace_period`.
+    /// The previous agent process's entries are kept for at most `grace_period`.
     ///
     /// # Errors
     /// If no netlink socket can be opened, or the kernel refuses the upgrade of the rules.
@@ -101,8 +94,7 @@ impl OverlayTables {
         Ok(Self::new(Box::new(KernelTables::open()?), grace_period))
     }
 
-    /// Creates an `OverlayTables` that accesses the kernel through `host`. Tests pass a simulated kernel.
-    /// [`OverlayTables::open`] explains `grace_period`.
+    /// Creates an `OverlayTables` that accesses the kernel through `host`.
     pub(crate) fn new(host: Box<dyn HostTables>, grace_period: Duration) -> Self {
         Self {
             host,
@@ -126,34 +118,31 @@ impl OverlayTables {
     }
 
     /// Notes that the agent has received the full list of endpoints from each of `hosts`, which are tunnel addresses.
-    /// [`OverlayTables::update`] may then delete the stale entries that the previous agent process wrote for these
-    /// hosts.
     pub fn add_complete_hosts(&mut self, hosts: impl IntoIterator<Item = IpAddr>) {
         self.complete_hosts.extend(hosts);
     }
 
     /// Whether to keep the kernel entries that the previous agent process wrote for the host with the tunnel address
-    /// `vtep`. They stay during the grace period, until that host's full list of endpoints has arrived.
+    /// `vtep`.
     #[must_use]
     pub fn keeps_stale_entries(&self, vtep: IpAddr) -> bool {
         let is_inherited = self.inherited_hosts.as_ref().is_none_or(|hosts| hosts.contains(&vtep));
         self.is_starting() && is_inherited && !self.complete_hosts.contains(&vtep)
     }
 
-    /// Whether the agent is in the grace period after its start, in which it keeps its previous process's entries.
+    /// Whether the agent is in the grace period after its start.
     #[must_use]
     pub fn is_starting(&self) -> bool {
         Instant::now() < self.grace_period_end
     }
 
-    /// Reads this host's overlays from the kernel, and updates their FDB and neighbour entries to match `remote`: the
-    /// other hosts and their containers.
+    /// Reads this host's overlays from the kernel, and updates their FDB and neighbour entries to match `remote`.
     ///
     /// Then tells the firewall which hosts may send VXLAN packets in each overlay. These are the hosts that the
     /// overlay's FDB lists as destinations for broadcasts.
     ///
-    /// If another control plane, such as FRR, manages an overlay, this function leaves the overlay's entries alone, and
-    /// updates only the firewall.
+    /// If another control plane manages an overlay, this function leaves the overlay's entries alone, and updates only
+    /// the firewall.
     pub fn update(&mut self, remote: &RemoteNetworks) -> Result<Update, KernelError> {
         self.foreign_networks = self.host.foreign_overlays()?;
         let mut tables = self.read_all()?;
@@ -259,9 +248,8 @@ impl OverlayTables {
     ) -> Result<Vec<String>, KernelError> {
         let mut changes = Vec::new();
         for ((vni, mac), previous) in endpoints {
-            // Skip a network that is not in `self.devices`. Either another control plane, such as FRR, manages that
-            // network, or its devices are just being created or deleted. In the second case, the next call of `update`
-            // handles it.
+            // Skip a network that is not in `self.devices`. Either another control plane manages that network, or its
+            // devices are just being created or deleted. In the second case, the next call of `update` handles it.
             let Some(&devices) = self.devices.get(vni) else { continue };
             let current = remote.get(vni).and_then(|network| network.endpoints.get(mac));
             let [old, new]: [Vec<_>; 2] = [previous.as_ref(), current].map(|endpoint| {

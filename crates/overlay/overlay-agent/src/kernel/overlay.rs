@@ -1,4 +1,4 @@
-//! Finds this host's overlays in the kernel's tables, and reads their endpoints: the local containers and the gateway.
+//! Finds this host's overlays in the kernel's tables, and reads their endpoints.
 //!
 //! An overlay consists of a bridge whose ports are a VXLAN device and the containers' veths. For each container, ADD
 //! writes its name and addresses into the veth's alias, and adds static forwarding (FDB) and neighbour entries to the
@@ -41,13 +41,11 @@ pub(super) struct ContainerPort<'a> {
     pub(super) addresses: Vec<IpNet>,
 }
 
-/// An overlay on this host: its links, and their forwarding and neighbour entries. A control plane (this agent, or a
-/// BGP daemon) writes the entries for the containers of other hosts.
+/// An overlay on this host: its links, and their forwarding and neighbour entries.
 #[derive(Debug)]
 pub(super) struct Overlay<'a> {
     pub(super) name: &'a str,
     pub(super) vxlan: Vxlan,
-    /// The VXLAN device.
     pub(super) device: &'a Link,
     pub(super) bridge: &'a Link,
     /// The containers of this host, by the link index of their host-side veth.
@@ -59,9 +57,7 @@ pub(super) struct Overlay<'a> {
     is_internal: bool,
 }
 
-/// Returns `device` and its VXLAN settings, if it is the VXLAN device of a cnm overlay that has a control plane. A
-/// control plane is a daemon (this agent, or a BGP daemon) that writes the FDB and neighbour entries for the containers
-/// of other hosts.
+/// Returns `device` and its VXLAN settings, if it is the VXLAN device of a cnm overlay that has a control plane.
 pub(super) fn control_plane_overlay(device: &Link) -> Option<(&Link, Vxlan)> {
     let LinkKind::Vxlan(vxlan) = device.kind else { return None };
     // Skip other programs' VXLAN devices: cnm's devices have the network's name in their alias.
@@ -75,7 +71,7 @@ pub(super) fn control_plane_overlay(device: &Link) -> Option<(&Link, Vxlan)> {
 }
 
 impl Tables {
-    /// Returns this host's overlays that have a control plane: this agent, or a BGP daemon.
+    /// Returns this host's overlays that have a control plane.
     pub(super) fn overlays(&self) -> Vec<Overlay<'_>> {
         self.links.iter().filter_map(|device| self.overlay(device)).collect()
     }
@@ -128,7 +124,6 @@ impl Overlay<'_> {
                 port: self.vxlan.port,
                 mtu: self.device.mtu,
                 subnets: nets.map(IpNet::trunc).collect(),
-                // The network is encrypted if its VXLAN packets are sent from the host's WireGuard address.
                 encrypted: is_wireguard_address(self.vxlan.local),
             },
             is_internal: self.is_internal,
@@ -137,7 +132,7 @@ impl Overlay<'_> {
         }
     }
 
-    /// Returns the addresses (VTEPs) of the hosts to which this host floods broadcasts.
+    /// Returns the tunnel addresses of the hosts to which this host floods broadcasts.
     pub(super) fn broadcast_hosts(&self) -> Vec<IpAddr> {
         let hosts = self.entries.iter().filter_map(|listed| match listed.entry {
             Entry::Tunnel { mac: BROADCAST, vtep } => Some(vtep),
@@ -160,8 +155,6 @@ impl Overlay<'_> {
     /// it has a gateway address.
     ///
     /// A container's IP addresses come from the static neighbour entries that ADD has written for its MAC address.
-    /// Entries with the flag `extern_learn` are skipped, because this agent or a BGP daemon has written them for other
-    /// hosts' containers.
     fn endpoints(&self) -> BTreeMap<Mac, EndpointDetails> {
         let mut endpoints: BTreeMap<Mac, EndpointDetails> = self
             .static_ports()

@@ -1,6 +1,6 @@
 //! Compares an overlay's forwarding (FDB) and neighbour tables with the wanted state, and lists the necessary changes.
 //!
-//! A *remote endpoint* is a container or gateway on another host. It needs these entries:
+//! An endpoint on another host needs these entries:
 //!
 //! - `Entry::Neighbour` maps the endpoint's IP address to its MAC address.
 //! - `Entry::Port`, in the bridge's FDB, maps the MAC address to the VXLAN device.
@@ -30,8 +30,7 @@ impl Overlay<'_> {
         self.entries.iter().map(|listed| (listed.entry.into(), *listed)).collect()
     }
 
-    /// Returns the changes that make the kernel's entries match `remote`, which lists the other hosts and their
-    /// containers.
+    /// Returns the changes that make the kernel's entries match `remote`.
     ///
     /// `previous_hosts` has the tunnel addresses that `remote` had at the previous call. They help to find the entries
     /// of hosts that have left since then.
@@ -86,8 +85,6 @@ impl Overlay<'_> {
 
     /// Whether an FDB or neighbour entry leads to another host, and was written by the agent or by a similar daemon.
     /// Such entries normally have the flag `extern_learn`.
-    ///
-    /// `previous_hosts` has the tunnel addresses of the hosts that were in the network at the previous update.
     fn is_remote(&self, listed: &ListedEntry, previous_hosts: &BTreeSet<IpAddr>) -> bool {
         match listed.entry {
             // Recognise a broadcast entry by its host, because the flag `extern_learn` is unreliable here. All
@@ -107,14 +104,12 @@ impl Overlay<'_> {
     /// it has read, and so deletes or overwrites the new local entries.
     pub(super) fn plan_local_repairs(&self, existing: &EntriesByKey<'_>) -> Vec<Change> {
         let mut changes = Vec::new();
-        // Restore the missing neighbour entries. `static_ports` returns each local container's MAC address and bridge
-        // port, which it takes from the bridge's static FDB entries.
+        // Restore the missing neighbour entries.
         for (mac, port) in self.static_ports() {
             let missing = port.addresses.iter().map(IpNet::addr).filter(|ip| local_neighbour(*ip, existing).is_none());
             changes.extend(missing.map(|ip| Change::SetLocal(self.bridge.index, Entry::Neighbour { ip, mac })));
         }
 
-        // If a local container's FDB entry points to the VXLAN device, point it back to the container's bridge port.
         for port in self.ports.values() {
             for neighbour in port.addresses.iter().filter_map(|net| local_neighbour(net.addr(), existing)) {
                 if let Entry::Neighbour { mac, .. } = neighbour.entry
@@ -130,8 +125,7 @@ impl Overlay<'_> {
     }
 }
 
-/// Returns the neighbour entry for `ip` if that entry belongs to a local container. ADD creates such entries as static
-/// entries without the flag `extern_learn`.
+/// Returns the neighbour entry for `ip` if that entry belongs to a local container.
 fn local_neighbour<'a>(ip: IpAddr, existing: &EntriesByKey<'a>) -> Option<&'a ListedEntry> {
     existing.get(&Key::Neighbour(ip)).copied().filter(|listed| listed.is_static() && !listed.is_external())
 }
@@ -156,11 +150,9 @@ pub(super) fn endpoint_entries(
 fn needs_write(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
     let Some(current) = existing.get(&entry.into()) else { return true };
     let is_right = current.link == link && current.entry == entry;
-    // An entry with the flag `extern_learn` counts as the agent's own entry, so rewrite it if it is wrong.
     if current.is_external() {
         return !is_right;
     }
-    // Always replace a dynamic entry, which the kernel has learnt from packets.
     if !current.is_static() {
         return true;
     }

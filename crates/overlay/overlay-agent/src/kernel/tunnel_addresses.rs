@@ -1,8 +1,6 @@
 //! Keeps overlays working when the host's IP address changes, for example with a new DHCP lease.
 //!
-//! A VXLAN device sends its packets from one of the host's addresses, the *tunnel address*. If the host loses that
-//! address, the agent switches the device to an address that the host has. If the original address returns, the agent
-//! switches the device back.
+//! A VXLAN device sends its packets from one of the host's addresses, the *tunnel address* (VTEP).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,21 +15,16 @@ use super::overlay::control_plane_overlay;
 use crate::host::is_wireguard_address;
 use crate::networks::Vni;
 
-/// Switches VXLAN devices to another source address (tunnel address) when the host's addresses change, and remembers
-/// the original addresses.
+/// Switches VXLAN devices to another tunnel address when the host's addresses change, and remembers the original
+/// addresses.
 #[derive(Debug, Default)]
 pub(crate) struct TunnelAddresses {
-    /// The source address that each VXLAN device had before the agent first changed it, by link index. If the host gets
-    /// that address back, the agent switches the device back to it.
+    /// The source address that each VXLAN device had before the agent first changed it, by link index.
     originals: BTreeMap<u32, IpAddr>,
 }
 
 impl TunnelAddresses {
     /// Makes the overlays' VXLAN devices send from addresses that the host has.
-    ///
-    /// If the host has lost a device's source address, the device gets a substitute: another address of the interface
-    /// to which the device is bound, or `host_address` if it is not bound. When the host has the original address
-    /// again, the device is switched back.
     ///
     /// `source` returns how a network's source address was chosen. An address that the network's configuration sets
     /// (`LocalSource::Fixed`) is never changed.
@@ -44,7 +37,6 @@ impl TunnelAddresses {
         let links = kernel.host.links()?;
         let mut overlays: Vec<(&Link, Vxlan)> = links.iter().filter_map(control_plane_overlay).collect();
         overlays.retain(|(_, vxlan)| source(vxlan.vni) != Some(LocalSource::Fixed));
-        // Forget the original address of a device that is gone, or that uses its original address again.
         self.originals.retain(|index, original| {
             overlays.iter().any(|(device, vxlan)| device.index == *index && vxlan.local != *original)
         });

@@ -1,11 +1,7 @@
 //! Probes the other hosts when a client such as `cnm overlay` asks for the agent's status, and adds the results to the
 //! status report.
 //!
-//! Every host is pinged. The client can also ask for *port tests*. A port test sends packets to the UDP port on which
-//! another host receives VXLAN, and that host's agent answers them. The test shows whether the port is open, and
-//! measures the path MTU.
-//!
-//! A [`Plan`] lists the pings and port tests, and running it produces [`Results`].
+//! Every host is pinged. The client can also ask for port tests.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -89,7 +85,7 @@ impl Plan {
         let Self { gossip, hosts, targets } = self;
         let mut pings = JoinSet::new();
         for host in hosts {
-            // A ping needs a raw socket, which requires CAP_NET_RAW. Skip the ping if the socket cannot be opened.
+            // Skip the ping if the socket cannot be opened, as without CAP_NET_RAW.
             if let Ok(mut pinger) = Pinger::open(&*sockets, host.into(), PING_TIMEOUT) {
                 pings.spawn(async move { Some((host, pinger.echo(ping::SMALLEST_SIZE).await?)) });
             }
@@ -123,7 +119,6 @@ impl Results {
             let Some(tested) = tested.filter(|tested| tested.open || members.is_steady(agent)) else { continue };
             let Some(host) = status.hosts.iter_mut().find(|host| host.alive && host.address == agent) else { continue };
             for (vni, definition) in &networks {
-                // Add no second problem if the status already has one for this host and network.
                 let is_known =
                     |problem: &Problem| problem.vni == Some(*vni) && problem.host.as_ref() == Some(&host.name);
                 if let Some(fault) = find_fault(definition, &tested)

@@ -18,8 +18,7 @@ pub(super) enum Fault {
     Mtu(usize),
 }
 
-/// Returns the path MTU that an overlay needs between the hosts: the containers' MTU plus the VXLAN overhead. The
-/// overhead depends on whether the tunnel address `vtep` is IPv4 or IPv6.
+/// Returns the path MTU that an overlay needs between the hosts: the containers' MTU plus the VXLAN overhead.
 pub(super) fn needed_path_mtu(network: &LinkSettings, vtep: IpAddr) -> usize {
     (network.mtu + Vxlan::overhead(vtep)) as usize
 }

@@ -6,9 +6,6 @@
 //!   problem of the application.
 //! - No VXLAN packets arrive, because the host's tunnel address is wrong or a firewall drops them.
 //!
-//! Each host has two addresses that can be pinged. Its *tunnel address* (VTEP) is the underlay address at which it
-//! receives VXLAN packets. Its *gateway* is its own address inside the overlay.
-//!
 //! Checking a working path takes one ping to the other host's gateway. That ping travels inside the overlay, so it
 //! needs only the VXLAN port, and no ICMP on the underlay.
 
@@ -56,9 +53,9 @@ struct Path {
     /// The address of the other host's agent.
     agent: SocketAddr,
     vni: Vni,
-    /// The other host's tunnel address, at which it receives VXLAN packets.
+    /// The other host's tunnel address.
     vtep: IpAddr,
-    /// The path MTU that the overlay needs, in bytes: the containers' MTU plus the VXLAN overhead.
+    /// The path MTU that the overlay needs, in bytes.
     needed_mtu: usize,
     /// The other host's address in the overlay. `None` if the hosts cannot ping each other there.
     gateway: Option<Destination>,
@@ -83,7 +80,6 @@ struct Measurement {
 /// The latest measurements of the path to another host, and when the next ones are due.
 #[derive(Default)]
 struct PathState {
-    /// The name of the other host.
     host: String,
     /// Whether the other host's heartbeats arrive. If they do not, the path is not measured.
     is_alive: bool,
@@ -115,8 +111,8 @@ impl Paths {
             let own_gateways: BTreeSet<IpAddr> = network.gateways().collect();
             for host in members.others() {
                 let Some(announcement) = host.networks.get(&vni) else { continue };
-                // Choose the address to ping. Prefer the other host's gateway (its own address in the overlay). Set
-                // `gateway` to `None`, and ping the tunnel address instead, in any of these cases:
+                // Choose the address to ping. Prefer the other host's gateway. Set `gateway` to `None`, and ping the
+                // tunnel address instead, in any of these cases:
                 // - This host has no FDB entries for the other host.
                 // - This host has no gateway address of the same IP family.
                 // - Both hosts use the same gateway address.
@@ -256,8 +252,7 @@ async fn measure(
     let mut pinger = Pinger::open(sockets, gateway.unwrap_or(vtep.into()), timeout)?;
     let Some(mut round_trip) = pinger.echo(ping::SMALLEST_SIZE).await else {
         let fault = match gateway {
-            // The ping inside the overlay was lost. Ping the other host's tunnel address, too. If that ping is
-            // answered, the underlay works, and only VXLAN packets are dropped.
+            // If a ping of the tunnel address is answered, the underlay works, and only VXLAN packets are dropped.
             Some(_) if Pinger::open(sockets, vtep.into(), timeout)?.echo(ping::SMALLEST_SIZE).await.is_some() => {
                 Some(Fault::VxlanIsDropped)
             }

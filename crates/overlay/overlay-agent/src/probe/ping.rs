@@ -129,10 +129,8 @@ impl Pinger {
             if self.echo(size).await.is_some() {
                 return Some(size);
             }
-            // Give up if the host does not even answer the smallest request.
             self.echo(SMALLEST_SIZE).await?;
 
-            // `largest` is the largest size that has arrived, and `too_large` is the smallest size that has failed.
             let mut largest = self.ip_header_length() + echo::HEADER_LENGTH;
             let mut too_large = size;
             while too_large - largest > 1 {

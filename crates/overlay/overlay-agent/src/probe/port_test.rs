@@ -303,7 +303,6 @@ impl PortTester {
         let limit = self.socket.route_mtu().map_or(MAX_MTU, |mtu| mtu.min(MAX_MTU));
         largest_arrived = self.send_round(&[limit], pause).await.into_iter().fold(largest_arrived, u16::max);
 
-        // A probe can be lost by chance, so `largest_arrived + 1` counts as too large only after `MAX_LOSSES` losses.
         let mut upper = limit;
         let mut losses = 0;
         while largest_arrived < limit && losses < MAX_LOSSES {

@@ -1,7 +1,4 @@
-//! The sockets with which the agent probes its paths to other hosts. A *probe* is a ping, or a UDP packet that tests
-//! whether a host's VXLAN port is reachable.
-//!
-//! The probes use the sockets through traits, so that tests can substitute a simulated network.
+//! The sockets with which the agent probes its paths to other hosts.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -46,7 +43,7 @@ impl From<IpAddr> for Destination {
     }
 }
 
-/// Opens the probes' sockets. Tests substitute simulated sockets. Raw sockets need the capability `CAP_NET_RAW`.
+/// Opens the probes' sockets. Raw sockets need the capability `CAP_NET_RAW`.
 pub(crate) trait ProbeSockets: Send + Sync {
     /// Opens a raw ICMP socket. Unlike the kernel's ping sockets, it does not depend on `net.ipv4.ping_group_range`.
     fn open_icmp(&self, destination: Destination) -> io::Result<Box<dyn ProbeSocket>>;
@@ -72,7 +69,7 @@ pub(crate) trait ProbeSocket: Send + Sync {
     fn route_mtu(&self) -> Option<u16>;
 }
 
-/// The implementation of [`ProbeSockets`] that opens the kernel's sockets. Tests use a simulated network instead.
+/// The implementation of [`ProbeSockets`] that opens the kernel's sockets.
 pub(crate) struct KernelSockets;
 
 impl ProbeSockets for KernelSockets {
@@ -111,7 +108,6 @@ fn register(socket: Socket) -> io::Result<Box<dyn ProbeSocket>> {
 impl ProbeSocket for UdpSocket {
     async fn connect(&self, to: SocketAddr) -> io::Result<()> {
         Self::connect(self, to).await?;
-        // Discard the packets that were queued before the socket was connected.
         while self.try_recv(&mut []).is_ok() {}
         Ok(())
     }

@@ -4,8 +4,7 @@
 //! with XChaCha20-Poly1305.
 //!
 //! Most datagrams carry a gossip message, or one part of a message that is too long for one datagram. The others are
-//! *handshakes*. From a handshake, an agent learns the other agent's *session id*: a random number that identifies one
-//! agent process.
+//! handshakes, from which an agent learns the other agent's session id.
 
 use datagram_cipher::{decrypt, encrypt};
 
@@ -89,8 +88,7 @@ pub(super) struct Header {
     pub(super) to: u64,
     /// The datagram's sequence number. The sender never uses a number twice.
     pub(super) counter: u64,
-    /// The number of the gossip instance (replicated key-value store) that receives the message. Instance 0 stores the
-    /// cluster's hosts. Each overlay's containers are stored in a separate instance, numbered with the overlay's VNI.
+    /// The number of the gossip instance that receives the message: 0 for the membership, or else an overlay's VNI.
     pub(super) instance: u32,
     /// The index of this datagram among the parts of its message.
     pub(super) part: u8,

@@ -1,8 +1,7 @@
 //! The handshake that two agents exchange before their first gossip message. With it, they agree on a version of the
 //! datagram format, and detect NAT between them.
 //!
-//! The header of every datagram says into how many parts its gossip message is split. A datagram with `parts == 0` is a
-//! handshake, and its payload is a [`Hello`] in JSON.
+//! A datagram with `parts == 0` is a handshake, and its payload is a [`Hello`] in JSON.
 //!
 //! COMPAT(0.1.0-beta): that version sends handshakes with an empty payload, and ignores the payload of a handshake that
 //! it receives.

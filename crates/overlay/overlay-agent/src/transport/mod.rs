@@ -1,12 +1,11 @@
-//! Sends and receives all gossip messages, encrypted, over one UDP port. The agent runs several *instances* of the
-//! gossip library chitchat: one for the cluster's membership, and one for each network. They all pass their messages to
+//! Sends and receives all gossip messages, encrypted, over one UDP port. All gossip instances pass their messages to
 //! one task, the `Worker`, which owns the socket. The worker compresses each message, and splits it into datagrams.
 //!
 //! Each agent process chooses a random *session id* at its start. A datagram's header contains the session ids of its
 //! sender and of its receiver, and a process refuses datagrams that are not addressed to its own id. So captured
 //! datagrams cannot be replayed to a later process, and no clock is needed.
 //!
-//! Two processes learn each other's ids from *handshakes*, which are datagrams without a gossip message:
+//! Two processes learn each other's ids from handshakes:
 //!
 //! 1. A sends a datagram to B. A does not know B's current id, so the receiver's id in the header is missing or wrong.
 //! 2. B refuses the datagram, but answers with a handshake that has both ids. A learns B's id from it.
@@ -51,8 +50,7 @@ const MAX_WAITING_MESSAGES: usize = 256;
 /// The size limit of a decompressed message, in bytes. It is just above chitchat's own limit of 65,507 bytes.
 const MAX_MESSAGE_BYTES: usize = 1 << 16;
 
-/// The value of `Header::instance` that marks a message as a request for a *port test*. Such a test checks that UDP
-/// packets pass between two hosts' VXLAN ports.
+/// The value of `Header::instance` that marks a message as a request for a port test.
 ///
 /// The value cannot be mistaken for a gossip instance, whose id is 0 or a 24-bit VNI.
 const PORT_TEST: u32 = u32::MAX - 7;
@@ -128,8 +126,8 @@ impl GossipSocket {
         let _ = self.outbox.send(Outgoing::Message { to, instance, message });
     }
 
-    /// Asks another host to take part in a port test, which checks that UDP packets pass between the two hosts' VXLAN
-    /// ports. The other host then answers the test packets that have the id `test`.
+    /// Asks another host to take part in a port test. The other host then answers the test packets that have the id
+    /// `test`.
     pub(crate) fn request_port_test(&self, to: SocketAddr, test: u64) {
         self.send(to, PORT_TEST, test.to_be_bytes().into());
     }
@@ -142,8 +140,7 @@ impl GossipSocket {
     /// Sends a handshake to the agent at `to`. If that agent answers, this host knows that the agent has a valid
     /// cluster key.
     pub(crate) fn send_handshake(&self, to: SocketAddr) {
-        // Sending fails only if the task that owns the socket has ended. Ignore the error: chitchat's next call of
-        // `InstanceSocket::send` fails for the same reason, and reports the problem.
+        // Ignore the error, as in `send`.
         let _ = self.outbox.send(Outgoing::Handshake(to));
     }
 
@@ -201,9 +198,7 @@ impl Socket for InstanceSocket {
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         loop {
             let Received { from, message, bytes } = self.inbox.recv().await.context("the UDP port is closed")?;
-            // chitchat learns of other agent processes from the messages that it receives. It lists all of them in its
-            // own messages, and panics if that list exceeds one message. So drop a message that would make the list too
-            // long.
+            // Drop a message that would make the list too long, because chitchat would panic.
             if self.processes.add(&bytes) {
                 return Ok((from, message));
             }
@@ -218,7 +213,6 @@ struct Worker<D> {
     /// Where other hosts reach this process.
     address: SocketAddr,
     keys: watch::Receiver<Keys>,
-    /// This process's random session id, which protects against replayed datagrams.
     session: u64,
     /// The sequence number of the last datagram that was sent.
     counter: u64,
@@ -257,7 +251,6 @@ impl<D: Datagrams> Worker<D> {
             tokio::select! {
                 Ok(()) = self.keys.changed() => {
                     let previous = std::mem::replace(&mut keys, self.keys.borrow_and_update().clone());
-                    // If a key was removed, forget which senders are authenticated: they may have used that key.
                     if !keys.contains_all(&previous) {
                         lock(&self.statistics).note_removed_key();
                     }
@@ -316,7 +309,7 @@ impl<D: Datagrams> Worker<D> {
         self.transmit(to, Header { to: session, ..self.header() }, &hello).await;
     }
 
-    /// Returns a header with this process as the sender, for the caller to complete. `parts: 0` marks a handshake.
+    /// Returns a header with this process as the sender, for the caller to complete.
     fn header(&self) -> Header {
         Header { from: self.session, to: UNKNOWN_SESSION, counter: 0, instance: 0, part: 0, parts: 0 }
     }
@@ -336,11 +329,9 @@ impl<D: Datagrams> Worker<D> {
     async fn receive(&mut self, datagram: &[u8], from: SocketAddr) -> Result<(), Rejection> {
         let (header, payload) = self.keys.borrow().open(datagram)?;
         if header.to != self.session {
-            // The header lacks this process's current session id. Refuse the datagram, and send the id in a handshake.
-            //
-            // Send nothing if the datagram is itself a handshake that answers an earlier datagram, or two agents could
-            // answer each other forever. Such an answer has an outdated id in `header.to`, whereas a first handshake
-            // has `UNKNOWN_SESSION`.
+            // Answer with this process's session id, but send nothing if the datagram is itself a handshake that
+            // answers an earlier datagram, or two agents could answer each other forever. Such an answer has an
+            // outdated id in `header.to`, whereas a first handshake has `UNKNOWN_SESSION`.
             let is_answer = header.is_handshake() && header.to != UNKNOWN_SESSION;
             if !is_answer {
                 self.send_handshake(from, header.from).await;
@@ -349,7 +340,6 @@ impl<D: Datagrams> Worker<D> {
         }
 
         let session = self.sessions.entry(header.from).or_default();
-        // Refuse a replayed datagram, by its sequence number.
         session.accept(header.counter)?;
         let hello = if header.is_handshake() { Hello::decode(&payload) } else { None };
         let message = if header.is_handshake() { None } else { session.add(&header, payload)? };
@@ -360,12 +350,7 @@ impl<D: Datagrams> Worker<D> {
         peer.session = header.from;
         if let Some(hello) = hello {
             peer.version = hello.common_version();
-            // Detect NAT in both directions:
-            // - The peer is behind NAT if the datagram's source address differs from the peer's advertised address.
-            // - This host is behind NAT if `hello.seen` differs from this host's advertised address. `hello.seen` is
-            //   the source address with which this host's datagram arrived at the peer.
-            //
-            // Skip handshakes that arrive through WireGuard, because the tunnel hides any NAT.
+            // Detect NAT, except in handshakes that arrive through WireGuard, because the tunnel hides any NAT.
             if !is_wireguard_address(from.ip()) {
                 let mut statistics = lock(&self.statistics);
                 statistics.note_source(hello.address, from);
@@ -400,7 +385,7 @@ impl<D: Datagrams> Worker<D> {
             return Ok(());
         }
         let decoded = ChitchatMessage::deserialize(&mut message.as_slice()).map_err(|_| Rejection::Malformed)?;
-        // A full queue drops the message. A closed queue means that its instance has stopped, so remove the queue.
+        // A closed queue means that its instance has stopped, so remove the queue.
         let mut inboxes = lock(&self.inboxes);
         if let Some(inbox) = inboxes.get(&instance)
             && let Err(mpsc::error::TrySendError::Closed(_)) =

@@ -1,4 +1,4 @@
-//! Limits the number of agent processes that the gossip library chitchat knows.
+//! Limits the number of agent processes that chitchat knows.
 //!
 //! chitchat treats each start of an agent as a new member of the cluster. This module calls such a member a *process*.
 //! Most of chitchat's messages list all known processes, including the ones that have recently ended. If this list does
@@ -21,8 +21,7 @@ const TYPE_OFFSET: usize = 3;
 /// The types of the gossip messages in which the sender lists all agent processes that it knows: SYN and SYN-ACK.
 const TYPES_WITH_LIST: [u8; 2] = [0, 1];
 
-/// A copy of the member list that one instance of the gossip library chitchat includes in its messages. The members are
-/// processes rather than hosts, because chitchat treats each start of an agent as a new member.
+/// A copy of the member list that one instance of chitchat includes in its messages.
 #[derive(Default)]
 pub(super) struct ProcessList {
     processes: HashSet<ChitchatId>,
@@ -41,7 +40,7 @@ impl ProcessList {
     }
 
     /// Adds the agent processes that an incoming gossip message lists. If this list would then exceed
-    /// [`MAX_LIST_BYTES`], adds nothing and returns `false`. The caller must then drop the message.
+    /// [`MAX_LIST_BYTES`], adds nothing and returns `false`.
     #[must_use]
     pub(super) fn add(&mut self, message: &[u8]) -> bool {
         let mut new = parse(message).unwrap_or_default();

@@ -1,7 +1,7 @@
-//! Detects replayed gossip datagrams, and reassembles messages that were split into several datagrams (*parts*).
+//! Detects replayed gossip datagrams, and reassembles messages that were split into several datagrams.
 //!
-//! The agent keeps one [`Session`] for each remote agent process. The sender gives every datagram a sequence number.
-//! The *replay window* tracks which of the latest 128 numbers have arrived, so that no datagram is accepted twice.
+//! The sender gives every datagram a sequence number. The replay window tracks which of the latest 128 numbers have
+//! arrived, so that no datagram is accepted twice.
 
 use super::datagram::Header;
 use super::statistics::Rejection;
@@ -49,9 +49,8 @@ impl Session {
     /// Stores one datagram's `payload` as a part of its message. Returns the whole message once all parts have arrived.
     ///
     /// Only one message is reassembled at a time: a part of a newer message discards the incomplete one. That is safe,
-    /// because the gossip library (chitchat) on the sending host repeats lost updates later.
+    /// because chitchat on the sending host repeats lost updates later.
     pub(super) fn add(&mut self, header: &Header, payload: Vec<u8>) -> Result<Option<Vec<u8>>, Rejection> {
-        // A message is identified by the sequence number of its first part.
         let first = header.counter.checked_sub(u64::from(header.part)).ok_or(Rejection::Malformed)?;
         if header.part >= header.parts {
             return Err(Rejection::Malformed);
@@ -59,7 +58,6 @@ impl Session {
 
         let message = match &mut self.message {
             Some(message) if message.first == first => message,
-            // Ignore this part if it belongs to an older message than the one being reassembled.
             Some(message) if message.first > first => return Ok(None),
             slot => slot.insert(PartialMessage { first, parts: vec![None; usize::from(header.parts)] }),
         };

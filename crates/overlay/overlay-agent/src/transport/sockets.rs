@@ -1,6 +1,4 @@
-//! The UDP sockets through which the agent exchanges gossip with the other hosts' agents. One socket is bound to this
-//! host's underlay address. If the host has a WireGuard interface, a second socket is bound to that interface's
-//! address.
+//! The UDP sockets through which the agent exchanges gossip with the other hosts' agents.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -18,8 +16,7 @@ use crate::host::is_wireguard_address;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 
-/// Sends and receives datagrams. [`Sockets`] implements this trait with UDP sockets, and tests implement it with an
-/// in-memory network.
+/// Sends and receives datagrams.
 #[async_trait]
 pub(crate) trait Datagrams: Send + Sync + 'static {
     async fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()>;

@@ -1,7 +1,7 @@
 //! Counts the traffic on the UDP port over which the agents gossip, and notes who has sent the datagrams.
 //!
-//! The datagrams are encrypted with the cluster's key. The agent uses these statistics for its metrics, to report
-//! problems such as a host with the wrong key, and to know which hosts have a valid key.
+//! The agent uses these statistics for its metrics, to report problems such as a host with the wrong key, and to know
+//! which hosts have a valid key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -30,8 +30,7 @@ pub(crate) enum Rejection {
     Unconfirmed,
     /// The datagram has arrived before, or is much older than the newest one.
     Replayed,
-    /// Accepting the datagram would make this agent's list of known agent processes too long. The agent sends the whole
-    /// list in its gossip messages, so the list must fit into one message.
+    /// Accepting the datagram would make this agent's list of known agent processes too long.
     TooManyProcesses,
 }
 
@@ -44,7 +43,7 @@ pub(crate) struct Statistics {
     pub(crate) received: u64,
     /// Number of refused datagrams, by reason.
     pub(crate) rejected: BTreeMap<Rejection, u64>,
-    /// The time of the last refused datagram, by sender and reason. Has at most `MAX_SENDERS` entries.
+    /// The time of the last refused datagram, by sender and reason.
     pub(crate) senders: BTreeMap<(IpAddr, Rejection), Instant>,
     /// The time at which expired entries were last removed from `senders`. `None` before the first refused datagram.
     senders_pruned_at: Option<Instant>,
@@ -64,8 +63,8 @@ impl Statistics {
     /// Counts a refused datagram, and remembers its sender so that the agent can report the problem.
     pub(super) fn reject(&mut self, sender: IpAddr, rejection: Rejection) {
         *self.rejected.entry(rejection).or_default() += 1;
-        // Remove expired senders to make room for new ones. Scan the map at most once per `REPORT_TIME`, so that a
-        // flood of refused datagrams costs little CPU time.
+        // Remove expired senders at most once per `REPORT_TIME`, so that a flood of refused datagrams costs little CPU
+        // time.
         if self.senders_pruned_at.is_none_or(|time| time.elapsed() >= REPORT_TIME) {
             self.senders.retain(|_, time| time.elapsed() < REPORT_TIME);
             self.senders_pruned_at = Some(Instant::now());

@@ -1,7 +1,6 @@
 //! Creates, configures and repairs this host's WireGuard device, which carries the VXLAN packets of encrypted overlays.
 //!
-//! The device has an IPv6 address for use inside the tunnels, and the other hosts are its peers. As in WireGuard, an
-//! *endpoint* is the underlay address and UDP port at which a host receives the encrypted packets.
+//! The device has an IPv6 address for use inside the tunnels, and the other hosts are its peers.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -35,8 +34,7 @@ pub(super) struct Device {
 }
 
 impl Device {
-    /// Opens the netlink sockets, and creates the WireGuard device if it does not exist. `address` is the host's
-    /// address inside the tunnels, and `endpoint` the underlay address and port of the device.
+    /// Opens the netlink sockets, and creates the WireGuard device if it does not exist.
     pub(super) fn open(address: Ipv6Addr, endpoint: SocketAddr) -> Result<Self, KernelError> {
         let mut linux = Linux::open(None)?;
         create_if_missing(&mut linux)?;
@@ -84,7 +82,7 @@ impl Device {
 
         let addresses = self.linux.addresses(Netns::Host, link.index)?;
         // This host's address inside the tunnels is derived from its host id. If the id has changed, the device may
-        // still have an old address. Delete it.
+        // still have an old address.
         let old = addresses.iter().filter(|net| **net != self.address && is_wireguard_address(net.addr()));
         changes.extend(old.map(|net| Change::DeleteAddress(name.clone(), Address::without_dad(*net))));
         if !addresses.contains(&self.address) {

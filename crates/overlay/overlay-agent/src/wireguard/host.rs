@@ -16,14 +16,12 @@ pub(crate) struct Tunnel {
     pub(crate) public_key: PublicKey,
     /// The host's underlay address and WireGuard port. If the host is behind NAT, other hosts see a different endpoint.
     pub(crate) endpoint: SocketAddr,
-    /// The fingerprints of the host's cluster keys, the secrets that all hosts share. During a key rotation, a host has
-    /// several keys. The fingerprints let two hosts find a key that both have.
+    /// The fingerprints of the host's cluster keys.
     pub(crate) keys: Vec<Fingerprint>,
     /// The public addresses of the host's peers behind NAT. For each such peer, the map has the source address and port
     /// with which the peer's packets arrive.
     ///
-    /// Only seeds (the hosts that agents contact first) advertise this map. If every host did, the gossip would grow
-    /// quadratically with the number of hosts.
+    /// Only seeds advertise this map. If every host did, the gossip would grow quadratically with the number of hosts.
     #[serde(default, rename = "heard")]
     pub(crate) observed: BTreeMap<HostId, SocketAddr>,
     /// The id of the host's relay: another host that forwards the packets for peers that the host cannot reach
@@ -38,8 +36,8 @@ pub(crate) struct TunnelHost {
     pub(crate) id: HostId,
     pub(crate) tunnel: Tunnel,
     pub(crate) is_behind_nat: bool,
-    /// The public address of a seed (a host that agents contact first) that is behind NAT, as most cloud machines are.
-    /// This is the address by which the agent's setting `seeds` lists the host. `None` for all other hosts.
+    /// The public address of a seed that is behind NAT, as most cloud machines are. This is the address by which the
+    /// agent's setting `seeds` lists the host. `None` for all other hosts.
     pub(crate) public_address: Option<IpAddr>,
     /// Whether the other host has an encrypted network in common with this host.
     pub(crate) shares_encrypted_network: bool,

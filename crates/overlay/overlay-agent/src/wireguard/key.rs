@@ -1,7 +1,6 @@
 //! Derives WireGuard preshared keys from the cluster keys, and selects the preshared key for a pair of hosts.
 //!
-//! A cluster key is a secret in the agent's configuration that all hosts share. During a key rotation, a host has
-//! several. Each host advertises the fingerprints of its keys, so that two hosts can find a key that both have.
+//! Each host advertises the fingerprints of its keys, so that two hosts can find a key that both have.
 
 use sha2::{Digest, Sha256};
 
@@ -48,9 +47,6 @@ impl PresharedKeys {
     }
 
     /// Returns the preshared key to use with another host. `offered` holds the fingerprints of that host's keys.
-    ///
-    /// During a key rotation, two hosts have several keys in common, but must pick the same one. So both take the first
-    /// common key in one host's list, and `order` says whose list that is.
     pub(super) fn common(&self, offered: &[Fingerprint], order: KeyOrder) -> Option<[u8; KEY_SIZE]> {
         let first = match order {
             KeyOrder::ThisHost => self.0.iter().find(|(fingerprint, _)| offered.contains(fingerprint)),

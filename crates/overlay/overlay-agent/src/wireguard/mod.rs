@@ -7,7 +7,7 @@
 //! The device is never deleted, because the kernel would delete the VXLAN devices on it, too. The private key is stored
 //! only in the device, and in no file.
 //!
-//! In this module, an *endpoint* is WireGuard's term: the IP address and UDP port at which a peer is reached.
+//! In this module, an endpoint is WireGuard's term: the IP address and UDP port at which a peer is reached.
 
 mod device;
 mod host;
@@ -38,8 +38,8 @@ pub(crate) struct Tunnels {
 }
 
 impl Tunnels {
-    /// Opens the WireGuard device, and creates it if necessary. Then sends a packet to each existing peer that has a
-    /// persistent keepalive configured, so that the peer learns this host's current address at once.
+    /// Opens the WireGuard device, and creates it if necessary. Then sends a keepalive to each existing peer that has
+    /// one.
     ///
     /// `underlay` is this host's underlay address, and `port` the UDP port of the agent. The device uses `port + 1`.
     pub(crate) fn open(id: HostId, underlay: IpAddr, port: u16) -> Result<Self, KernelError> {
@@ -54,9 +54,7 @@ impl Tunnels {
     ///
     /// Returns what the other hosts need to know to reach this host, such as its public key.
     ///
-    /// A seed (`is_seed`) is a host that other hosts contact to join the cluster. On a seed, the result also lists the
-    /// public IP address and port of each connected peer that is behind NAT. Two hosts behind NAT need these addresses
-    /// to connect to each other directly.
+    /// On a seed (`is_seed`), the result also has the observed endpoints of the peers behind NAT.
     pub(crate) fn update(
         &mut self,
         hosts: &[TunnelHost],
@@ -67,8 +65,7 @@ impl Tunnels {
         let (public_key, peers) = self.device.restore()?;
         let age = self.started.elapsed();
         let this = OwnHost { id: self.id, endpoint: self.device.endpoint(), is_behind_nat, keys };
-        // Just after the agent has started, `hosts` may still be incomplete. So keep the peers that the previous agent
-        // process has added, even if they are not in `hosts`.
+        // At first, keep the peers that the previous agent process has added, even if they are not in `hosts`.
         let unknown_peers = if age < RESTART_GRACE_PERIOD { UnknownPeers::Keep } else { UnknownPeers::Remove };
         let plan = self.planner.plan(&this, hosts, &peers, unknown_peers, age);
         self.device.change_peers(plan.changes, &peers)?;

@@ -1,12 +1,10 @@
 //! Plans the WireGuard peer for each other host: its preshared key, its endpoint, and whether a third host must relay.
 //!
-//! In this module, an endpoint is a peer's UDP address, as in wg(8). A host can have several possible endpoints, and
-//! the planner tries them in turn until a handshake succeeds.
+//! A host can have several possible endpoints, and the planner tries them in turn until a handshake succeeds.
 //!
-//! The *seeds* are the hosts that every agent contacts first. They also help hosts behind NAT, which do not know their
-//! own public endpoints. When such a host sends packets to a seed, their source shows the public endpoint. The seed
-//! advertises this *observed* endpoint to the cluster, so that other hosts can try it. If two hosts behind NAT still
-//! cannot connect directly, a seed relays their packets.
+//! The seeds help hosts behind NAT, which do not know their own public endpoints. When such a host sends packets to a
+//! seed, their source shows the public endpoint. The seed advertises this *observed* endpoint to the cluster, so that
+//! other hosts can try it. If two hosts behind NAT still cannot connect directly, a seed relays their packets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddr};
@@ -91,12 +89,8 @@ impl Planner {
         self.attempts.retain(|id, _| hosts.iter().any(|host| host.id == *id));
 
         for host in hosts {
-            // The preshared key is derived from the cluster key. During a key rotation, each host has a list of cluster
-            // keys, and both ends of a connection must pick the same key. So both use the list of the host with the
-            // lower id, and take the first key in it that they have in common.
             let order = if this.id < host.id { KeyOrder::ThisHost } else { KeyOrder::OtherHost };
-            // Skip a host that shares no cluster key with this host, for example after a key rotation. Its WireGuard
-            // peer is then removed below.
+            // Skip a host that shares no cluster key with this host, for example after a key rotation.
             let Some(key) = this.keys.common(&host.tunnel.keys, order) else { continue };
             let peer = peers.get(&host.tunnel.public_key);
             let keepalive = if needs_connection(this, host) { KEEPALIVE } else { 0 };
@@ -116,8 +110,6 @@ impl Planner {
             }
         }
 
-        // Remove the peers that are not wanted. With `UnknownPeers::Keep`, spare the peers that belong to no known
-        // host.
         let stale = peers.keys().filter(|key| {
             let is_kept =
                 unknown_peers == UnknownPeers::Keep && !hosts.iter().any(|host| host.tunnel.public_key == **key);
@@ -132,8 +124,8 @@ impl Planner {
         plan
     }
 
-    /// Chooses the endpoint (UDP address) to set for the WireGuard peer of `host`. Returns `None` to keep the peer's
-    /// current endpoint.
+    /// Chooses the endpoint to set for the WireGuard peer of `host`. Returns `None` to keep the peer's current
+    /// endpoint.
     ///
     /// Tries the [`candidate_endpoints`] of `host` in turn, and moves on to the next candidate if `host` does not
     /// answer in time. Starts with the first candidate if `host` is new, or if its candidates have changed.
@@ -149,7 +141,6 @@ impl Planner {
         let no_attempts = ConnectionAttempts { endpoints: endpoints.clone(), count: 0, time: None };
         let attempts = self.attempts.entry(host.id).or_insert_with(|| no_attempts.clone());
         let has_changed = attempts.endpoints != endpoints;
-        // Restart the count of attempts if the host's possible endpoints have changed, or if the host is connected.
         if has_changed || is_connected(peer) {
             *attempts = no_attempts;
         }
@@ -159,8 +150,6 @@ impl Planner {
             return None;
         }
 
-        // Set an endpoint if the peer has none, or if the candidates have changed. Otherwise, try the next candidate
-        // only if the connection is needed and the last attempt has timed out.
         let is_new = peer.is_none_or(|peer| peer.endpoint.is_none());
         let is_due = attempts.time.is_none_or(|time| now.saturating_sub(time) >= ATTEMPT_TIMEOUT);
         if !(is_new || has_changed || (needs_connection(this, host) && is_due)) {
@@ -176,9 +165,8 @@ impl Planner {
     /// Chooses a host that relays the packets between this host and `host`. Returns `None` unless both are behind NAT
     /// and no endpoint of `host` has answered.
     ///
-    /// The relay is a seed (a host that agents contact first) that is connected to both hosts. A seed's map `observed`
-    /// lists its connections to hosts behind NAT. If several seeds qualify, the one with the lowest id is chosen, so
-    /// that both hosts choose the same relay.
+    /// The relay is a seed that is connected to both hosts. If several seeds qualify, the one with the lowest id is
+    /// chosen, so that both hosts choose the same relay.
     fn find_relay(
         &self,
         this: &OwnHost<'_>,
@@ -220,10 +208,9 @@ fn is_connected(peer: Option<&Peer>) -> bool {
     peer.is_some_and(|peer| peer.handshake.is_some_and(|age| age < SESSION_TIMEOUT))
 }
 
-/// Returns the endpoints (UDP addresses) at which `host` may be reachable, in the order in which to try them:
+/// Returns the endpoints at which `host` may be reachable, in the order in which to try them:
 ///
-/// 1. If `host` is a seed behind NAT: the public address under which the setting `seeds` lists it. A seed is a host
-///    that agents contact first.
+/// 1. If `host` is a seed behind NAT: the public address under which the setting `seeds` lists it.
 /// 2. If `host` is behind NAT: the public endpoints from which the seeds receive its packets.
 /// 3. The endpoint that `host` itself advertises. If `host` is behind NAT, this endpoint works only within its LAN.
 fn candidate_endpoints(this: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHost]) -> Vec<SocketAddr> {
@@ -244,9 +231,6 @@ fn candidate_endpoints(this: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHos
 
 /// Returns the public endpoint of each host that is behind NAT and has a WireGuard connection to this host. That
 /// endpoint is the source address and port of the host's packets, as they arrive here.
-///
-/// A seed (a host that agents contact first) advertises the result, so that two hosts behind NAT can connect to each
-/// other directly.
 pub(super) fn observed(hosts: &[TunnelHost], peers: &BTreeMap<PublicKey, Peer>) -> BTreeMap<HostId, SocketAddr> {
     let endpoints = hosts.iter().filter(|host| host.is_behind_nat).filter_map(|host| {
         let peer = peers.get(&host.tunnel.public_key).filter(|peer| is_connected(Some(peer)))?;

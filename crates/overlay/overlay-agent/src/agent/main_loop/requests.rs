@@ -1,13 +1,4 @@
 //! Answers the requests that the plugin `vxlan-overlay` and the command `cnm` send to the agent's Unix socket.
-//!
-//! During ADD, CHECK and STATUS, the plugin asks the agent whether a container may join an overlay (`AdmitRequest`).
-//! The agent then checks that the plugin's settings agree with the cluster's.
-//!
-//! A *host subnet* is a range of an overlay's subnet from which only one host assigns addresses. A host reserves such a
-//! range by announcing a *claim* to the cluster.
-//!
-//! In an overlay with `ingress`, every host publishes the containers' ports and load-balances the connections (the
-//! *routing mesh*). *Draining* a container stops the mesh from sending new connections to it.
 
 use std::time::Duration;
 
@@ -26,9 +17,9 @@ use crate::problem::Problem;
 /// How long the agent delays its response to a request to leave the cluster, so that the other hosts learn of the
 /// departure first. If the announcement is lost, gossip has time to repeat it twice.
 const LEAVE_TIME: Duration = Duration::from_millis(1500);
-/// How long the agent delays its response to `cnm drain`, which takes a container out of load balancing. In this time,
-/// all hosts stop sending new connections to that container, and TCP handshakes that have already begun can finish. The
-/// agent extends the delay according to the round-trip time to the most distant host.
+/// How long the agent delays its response to `cnm drain`. In this time, all hosts stop sending new connections to that
+/// container, and TCP handshakes that have already begun can finish. The agent extends the delay according to the
+/// round-trip time to the most distant host.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 /// The longest time for which the agent delays its response to `cnm drain`. That command times out after five
 /// seconds, so the delay must be shorter.
@@ -65,9 +56,7 @@ impl Agent<'_> {
             Request::Tunnel { vni } => Response::Tunnel { address: members.default_tunnel_address(*vni) },
             Request::Define(network) => {
                 self.cluster.define_network(network.clone());
-                // Reserve the new network's host subnets now, so that the first ADD does not have to wait for them. The
-                // reservation needs the plugin's `AdmitRequest`. The plugin has sent one just before, when
-                // `cnm network create` called STATUS, and `admit` has stored it in `last_status_request`.
+                // Reserve the new network's host subnets now, so that the first ADD does not have to wait for them.
                 if let Some(request) = self.last_status_request.take_if(|request| request.vni == network.vni) {
                     self.cluster.claim_in_advance(&request);
                     // Write the reservation's state file at once, because the user may remove the network before any
@@ -96,8 +85,7 @@ impl Agent<'_> {
 
     /// Returns the cluster's settings for the overlay `name`.
     ///
-    /// The response's field `binding` says whether `cnm network create` on this host must use these settings. It is
-    /// false in two cases:
+    /// The response's field `binding` is false in two cases:
     ///
     /// - The cluster has no settings for `name`.
     /// - This host may change the cluster's settings. It may do so if it has or had the overlay, and its own settings
@@ -114,7 +102,6 @@ impl Agent<'_> {
             Request::Remove { host } => examine::Plan::for_addresses(members, self.cluster.addresses_of(host)),
             _ => examine::Plan::new(members),
         };
-        // Unlike `Status`, `Examine` also tests the other hosts' VXLAN ports.
         if matches!(pending.request, Request::Examine {}) {
             plan.add_port_tests(members, &self.dataplane.local);
         }
@@ -177,9 +164,7 @@ impl Agent<'_> {
 
         let admission = self.cluster.admit(request, arrived_at.elapsed()).await;
         if let Admission::Accepted(host_subnets) = &admission {
-            // Store the request if it comes from the plugin's STATUS or CHECK (`claim` is false). `cnm network create`
-            // calls STATUS, and then sends `Request::Define`. The handler of `Define` uses the stored request to
-            // reserve host subnets, so that the network's first ADD does not have to wait for them.
+            // Store the request if it comes from the plugin's STATUS or CHECK (`claim` is false).
             //
             // Do not store it if the configuration sets the host subnets explicitly (`fixed_subnets`). Such subnets are
             // not reserved in advance.
@@ -191,13 +176,12 @@ impl Agent<'_> {
         admission
     }
 
-    /// Reserves address ranges (host subnets) for containers that were connected before the agent's first start. ADD
-    /// normally asks the agent to reserve a range, but for these containers there was no agent to ask.
+    /// Reserves host subnets for containers that were connected before the agent's first start. ADD normally asks the
+    /// agent to reserve a range, but for these containers there was no agent to ask.
     ///
-    /// Handles only the overlays that have a routing mesh (the option `ingress`), because the mesh does not work
-    /// without the reservation. Returns whether any overlay needed a reservation.
+    /// Handles only the overlays that have the option `ingress`, because the routing mesh does not work without the
+    /// reservation. Returns whether any overlay needed a reservation.
     pub(super) fn claim_existing_ingress_networks(&mut self) -> bool {
-        // Do nothing until the agent has read this host's containers from the kernel, which `is_published` indicates.
         if !self.cluster.is_published() {
             return false;
         }
@@ -213,7 +197,6 @@ impl Agent<'_> {
     }
 
     fn prepare_for_add(&mut self, request: &AdmitRequest, host_subnets: Option<&HostSubnets>) {
-        // Save the host subnets and the tunnel address, so that a later ADD can read them if the agent is not running.
         self.state.save_claims(&self.cluster);
         self.state.save_admission(request, host_subnets);
 

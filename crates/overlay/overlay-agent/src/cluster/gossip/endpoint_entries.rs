@@ -1,10 +1,10 @@
-//! Encodes endpoints as gossip entries (key-value pairs), and decodes them. An endpoint is a container's interface with
-//! its addresses, DNS names and published ports. Normally it is one entry, whose key is its MAC address.
+//! Encodes endpoints as gossip entries, and decodes them. Normally an endpoint is one entry, whose key is its MAC
+//! address.
 //!
-//! The gossip library chitchat cannot send a value that is larger than one message, and such a value also blocks all
-//! later values from the same host. So an endpoint with thousands of names or ports is split into several entries. The
-//! first entry has the usual key. The others have the keys `MAC continued 1`, `MAC continued 2` and so on. Agents
-//! before 0.2.0 ignore these extra keys.
+//! chitchat cannot send a value that is larger than one message (65,507 bytes), and such a value also blocks all later
+//! values from the same host. So an endpoint with thousands of names or ports is split into several entries. The first
+//! entry has the usual key. The others have the keys `MAC continued 1`, `MAC continued 2` and so on. Agents before
+//! 0.2.0 ignore these extra keys.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +14,11 @@ use model::Mac;
 use crate::cluster::announcements::{EndpointAnnouncement, Endpoints, decode, encode};
 use crate::networks::EndpointDetails;
 
-/// The maximum size of an endpoint's JSON, in bytes. A larger endpoint is split into several gossip entries, because an
-/// entry must fit into one gossip message of 65,507 bytes.
+/// The maximum size of an endpoint's JSON, in bytes.
 const MAX_BYTES: usize = 60_000;
-/// When a large endpoint is split into several gossip entries, each entry gets at most this many DNS names. They take
-/// up to 16 kB.
+/// The maximum number of DNS names in each entry of a split endpoint. They take up to 16 kB.
 const NAMES_PER_ENTRY: usize = 64;
-/// When a large endpoint is split into several gossip entries, each entry gets at most this many published ports. They
-/// take up to 16 kB.
+/// The maximum number of published ports in each entry of a split endpoint. They take up to 16 kB.
 const PORTS_PER_ENTRY: usize = 128;
 
 /// Returns the gossip key for one part of an endpoint. Parts are numbered from 0, and only a very large endpoint has
@@ -38,8 +35,6 @@ pub(in crate::cluster) fn mac_of_key(key: &str) -> Option<Mac> {
 /// Encodes a host's endpoints in one network as key-value pairs for gossip.
 pub(in crate::cluster) fn encode_endpoints(endpoints: &Endpoints) -> BTreeMap<String, String> {
     let mut entries = BTreeMap::new();
-    // `encode` serializes each announcement as JSON. Its first argument is a prefix for the keys, and none is needed
-    // here.
     for ((mac, announcement), (whole_key, whole)) in endpoints.iter().zip(encode("", endpoints)) {
         if whole.len() <= MAX_BYTES {
             entries.insert(whole_key, whole);

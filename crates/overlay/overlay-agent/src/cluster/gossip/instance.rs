@@ -1,4 +1,4 @@
-//! A gossip instance: one key-value store that the library chitchat replicates between the hosts.
+//! Runs a gossip instance.
 //!
 //! An agent runs several instances: one for the cluster's membership, and one per network for its endpoints. Each agent
 //! process is a chitchat "node". A node writes only its own "state", a set of key-value pairs ("entries"), and receives
@@ -26,8 +26,8 @@ pub(in crate::cluster) const MEMBERSHIP_INSTANCE: u32 = 0;
 const MEMBERSHIP_INTERVAL: Duration = Duration::from_millis(500);
 /// How often agents gossip about a network's endpoints. Changes are sent at once, so this only repairs lost messages.
 const NETWORK_INTERVAL: Duration = Duration::from_secs(2);
-/// How long chitchat, the gossip library, keeps deleted entries and dead nodes. A node is an agent process, and is dead
-/// when its heartbeats have stopped. If a host returns after this period, its whole state is sent again.
+/// How long chitchat keeps deleted entries and dead nodes. A node is dead when its heartbeats have stopped. If a host
+/// returns after this period, its whole state is sent again.
 ///
 /// The period is short because every restart of an agent leaves a dead node behind. For the first half of the period,
 /// chitchat still includes that node in the node list with which each gossip exchange begins. With a long period, many
@@ -57,7 +57,8 @@ pub(in crate::cluster) enum Written {
     Changes(Vec<u8>),
 }
 
-/// One key-value store that is replicated by gossip. Dropping the value stops the gossip.
+/// A gossip instance: one key-value store that the library chitchat replicates between the hosts. Dropping the value
+/// stops the gossip.
 pub(in crate::cluster) struct Instance {
     chitchat: ChitchatHandle,
     /// The UDP socket that all instances share.
@@ -73,8 +74,7 @@ pub(in crate::cluster) struct Instance {
 impl Instance {
     /// Starts a gossip instance.
     ///
-    /// `number` selects what the instance replicates: [`MEMBERSHIP_INSTANCE`] for the cluster's membership, or a
-    /// network's VNI for the endpoints of that network. `changed` is notified when another host has written entries.
+    /// `changed` is notified when another host has written entries.
     pub(in crate::cluster) async fn start(
         socket: &GossipSocket,
         number: u32,
@@ -174,8 +174,7 @@ impl Instance {
     }
 }
 
-/// Replaces the entries in this host's `state` with `new`, and ends the update with [`COMMIT_MARKER`]. Returns how the
-/// changes must be sent to the other hosts.
+/// Replaces the entries in this host's `state` with `new`, and ends the update with [`COMMIT_MARKER`].
 fn replace_entries(state: &mut NodeState, new: &BTreeMap<String, String>) -> Written {
     let version = state.max_version();
     let stale: Vec<String> =
@@ -201,7 +200,7 @@ pub(in crate::cluster) fn is_complete(state: &NodeState) -> bool {
     state.get_versioned(COMMIT_MARKER).is_some_and(|end| !end.is_deleted() && end.version == state.max_version())
 }
 
-/// Whether a host is still joining: it waits for the other hosts' gossip entries before it writes its own.
+/// Whether a host is still joining.
 pub(in crate::cluster) fn is_joining(state: &NodeState) -> bool {
     state.contains_key(JOINING)
 }

@@ -1,5 +1,4 @@
-//! Exchanges the hosts' state, such as their networks and containers, between the agents. The gossip library chitchat
-//! replicates that state as key-value pairs.
+//! Exchanges the hosts' state, such as their networks and containers, between the agents.
 
 pub(super) mod endpoint_entries;
 pub(super) mod instance;

@@ -1,9 +1,9 @@
 //! Encodes the message that sends this host's changes directly to all other hosts, without a full gossip exchange.
 //!
-//! A full exchange of the gossip library chitchat (SYN, SYN-ACK, ACK) also transfers lists of all hosts. Announcing one
-//! new container to 300 hosts in that way takes 850 kB. The ACK, however, carries only changes (a "delta"), and
-//! chitchat accepts an ACK without the preceding messages. So this module encodes an ACK itself. A host that has missed
-//! an earlier change ignores the ACK, and catches up in its next regular exchange.
+//! A full exchange of chitchat (SYN, SYN-ACK, ACK) also transfers lists of all hosts. Announcing one new container to
+//! 300 hosts in that way takes 850 kB. The ACK, however, carries only changes (a "delta"), and chitchat accepts an ACK
+//! without the preceding messages. So this module encodes an ACK itself. A host that has missed an earlier change
+//! ignores the ACK, and catches up in its next regular exchange.
 
 use chitchat::{NodeState, Serializable};
 

@@ -1,17 +1,15 @@
-//! Keeps decoded copies (*replicas*) of what the other hosts advertise by gossip, and tracks their heartbeats.
+//! Keeps decoded copies (replicas) of what the other hosts advertise by gossip, and tracks their heartbeats.
 //!
-//! The gossip library chitchat replicates *states*, which are sets of key-value pairs. Each agent process writes one
-//! state that describes its host and the host's networks. For each network, it writes a further state with the host's
-//! endpoints (containers).
+//! Each agent process writes one gossip state that describes its host and the host's networks. For each network, it
+//! writes a further state with the host's endpoints.
 //!
-//! A restarted agent writes new states, while other hosts still have the old ones. Two numbers tell them apart. The
-//! *generation* is a random number that changes with each restart. The *epoch* is a restart counter, so it shows which
-//! agent process is the newest.
+//! A restarted agent writes new states, while other hosts still have the old ones. Their generation and epoch tell them
+//! apart.
 //!
-//! An update of a state can arrive in several parts. The state is *complete* when all pairs of its latest update have
+//! An update of a state can arrive in several parts. The state is complete when all pairs of its latest update have
 //! arrived. Only complete states are copied, so the agent never acts on half an update.
 //!
-//! A *heartbeat* is an increase of a counter in a host's state. It arrives directly, or is relayed by other hosts.
+//! A heartbeat is an increase of a counter in a host's state. It arrives directly, or is relayed by other hosts.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -29,7 +27,7 @@ use crate::cluster::announcements::{
 };
 use crate::networks::Vni;
 
-/// A host counts as alive for this long after its last heartbeat has arrived, directly or relayed by other hosts.
+/// A host counts as alive for this long after its last heartbeat has arrived.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1300);
 /// A host is reported as unreachable after this time without a heartbeat. It is longer than [`HEARTBEAT_TIMEOUT`], so
 /// that a busy host or a restarting agent causes no false alarm.
@@ -43,7 +41,7 @@ const STEADY_AFTER: Duration = Duration::from_secs(1);
 const RELAYED_FOR: Duration = Duration::from_secs(3);
 
 /// This agent's copies of the other hosts' gossip states, and the arrival times of these hosts' heartbeats. A copy is
-/// updated only from a state that has arrived completely. It is kept even while its host is unreachable.
+/// kept even while its host is unreachable.
 ///
 /// When an agent restarts, the copy from its old process is used until the new process has advertised its complete
 /// state. So the containers on that host stay reachable during the restart.
@@ -101,7 +99,7 @@ impl Clock {
     }
 }
 
-/// The arrival times of one host's heartbeats, whether direct or relayed. The times are readings of `Clock`.
+/// The arrival times of one host's heartbeats. The times are readings of `Clock`.
 #[derive(Default)]
 struct HeartbeatHistory {
     last_heartbeat: Duration,
@@ -110,8 +108,7 @@ struct HeartbeatHistory {
     alive_since: Option<Duration>,
     /// The highest heartbeat counter from each agent process on the host, by the process's generation.
     heartbeats: HashMap<u64, Heartbeat>,
-    /// Whether [`Replicas::forget`] has removed the copy of the host's state. The state is not copied again until the
-    /// host's next heartbeat resets this flag.
+    /// Whether [`Replicas::forget`] has removed the copy of the host's state.
     forgotten: bool,
 }
 
@@ -158,7 +155,7 @@ impl Replicas {
         self.hosts.get(&address).map(|replica| &replica.host)
     }
 
-    /// Returns the time since the last heartbeat of the host at `address` arrived, directly or relayed.
+    /// Returns the time since the last heartbeat of the host at `address` arrived.
     pub(in crate::cluster) fn heartbeat_age(&self, address: SocketAddr) -> Duration {
         self.histories.get(&address).map_or(Duration::MAX, |history| self.clock.now - history.last_heartbeat)
     }
@@ -187,10 +184,7 @@ impl Replicas {
     }
 
     /// Whether heartbeats from `address` have kept arriving for at least [`RELAYED_FOR`]. If so, an agent is really
-    /// running there: other hosts relay the heartbeats of an exited agent only for that long.
-    ///
-    /// Callers use this if a host at another address has this host's id. If the result is true, that host is a clone of
-    /// this machine. If it is false, the heartbeats may be old ones that this host sent before its address changed.
+    /// running there.
     pub(in crate::cluster) fn outlives_relay_delay(&self, address: SocketAddr) -> bool {
         let Some(history) = self.histories.get(&address) else { return false };
         self.is_alive(address)
@@ -219,7 +213,7 @@ impl Replicas {
         self.has_all_states = states.len() > 1;
 
         // After an agent's restart, chitchat has several states for one address. Select the state with the highest
-        // epoch (restart counter), and then the latest heartbeat.
+        // epoch, and then the latest heartbeat.
         let mut newest: BTreeMap<SocketAddr, ((u64, Duration), &ChitchatId, &NodeState)> = BTreeMap::new();
         for (id, state) in states.iter().filter(|(id, _)| id.generation_id != own_generation) {
             let address = id.gossip_advertise_addr;
@@ -231,9 +225,8 @@ impl Replicas {
                 continue;
             }
 
-            // The epoch (the agent's restart counter) is in the state's `HostAnnouncement`. Decode that announcement
-            // only if the state has changed and has fully arrived. Otherwise, take it from `copy`, the stored copy of
-            // the same agent process's state.
+            // The epoch is in the state's `HostAnnouncement`. Decode that announcement only if the state has changed
+            // and has fully arrived. Otherwise, take it from `copy`, the stored copy of the same agent process's state.
             let copy = self.hosts.get(&address).filter(|replica| replica.source.generation == id.generation_id);
             let is_new = copy.is_none_or(|replica| replica.source.version != state.max_version());
             let new_announcement =
@@ -318,7 +311,6 @@ impl Replicas {
             let is_alive = self.is_alive(address);
             let Some(replica) = self.hosts.get_mut(&address) else { continue };
             let Some(network) = replica.host.networks.get(&vni) else { continue };
-            // Look up the gossip state that holds the host's endpoints in this network.
             let id = ChitchatId::new(address.to_string(), network.generation, address);
             let state = states.get(&id);
             let Some(state) = state.filter(|state| is_complete(state)) else {

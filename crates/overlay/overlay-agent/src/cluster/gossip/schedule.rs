@@ -1,8 +1,7 @@
-//! The timers that decide when the agent reads and writes the gossip state: the key-value pairs in which each host
-//! advertises itself, its networks and its containers.
+//! The timers that decide when the agent reads and writes the gossip state.
 //!
-//! A *write* updates this host's pairs, and sends the changes to the other hosts. Writes are spaced out, so that one
-//! message carries several changes. Only a container's new address is sent almost at once.
+//! A *write* updates this host's key-value pairs, and sends the changes to the other hosts. Writes are spaced out, so
+//! that one message carries several changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +17,6 @@ pub(in crate::cluster) const CHECK_INTERVAL: Duration = Duration::from_millis(20
 /// from what the running hosts advertise. At the same interval, the agent tries to contact hosts that are down.
 pub(in crate::cluster) const REMEMBER_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum pause between two gossip messages with this host's changes.
-///
-/// A message with a container's new address is an exception. The pause before it is only [`ADDRESS_INTERVAL`], and the
-/// pause after it is only [`CHAINED_PLUGINS_DELAY`].
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// The minimum pause before a gossip message that announces a new container address. The pause is short, because the
 /// container's packets get no answer until the other hosts know the address.
@@ -92,8 +88,8 @@ impl Schedule {
         self.wake.notify_one();
     }
 
-    /// Postpones sending this host's changes, so that the message can include the names and ports that chained CNI
-    /// plugins are about to add to a container. Does nothing if earlier changes are already waiting to be sent.
+    /// Postpones sending this host's changes by [`CHAINED_PLUGINS_DELAY`]. Does nothing if earlier changes are already
+    /// waiting to be sent.
     pub(in crate::cluster) fn wait_for_chained_plugins(&mut self) {
         if !self.needs_write {
             self.next_write = self.next_write.max(Instant::now() + CHAINED_PLUGINS_DELAY);

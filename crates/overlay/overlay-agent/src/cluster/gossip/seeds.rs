@@ -1,8 +1,4 @@
-//! Contacts the *seeds*: the hosts that the agent's configuration lists by name or address. From a seed, this host
-//! learns of all other hosts in the cluster.
-//!
-//! A background task contacts each seed once a second for as long as no heartbeats arrive from that seed. Meanwhile it
-//! also repeats the DNS lookup of the seed's name, at growing intervals.
+//! Contacts the seeds. From a seed, this host learns of all other hosts in the cluster.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -35,8 +31,6 @@ pub(in crate::cluster) struct Seeds {
 impl Seeds {
     /// Starts a task that contacts the seeds, except a seed at `own_address`. Dropping the returned value stops the
     /// task.
-    ///
-    /// `membership` is the gossip instance through which the agents exchange the list of hosts and their heartbeats.
     pub(in crate::cluster) fn contact(names: Vec<String>, own_address: SocketAddr, membership: Arc<Instance>) -> Self {
         let names = watch::Sender::new(names);
         let (sender, addresses) = watch::channel(Addresses::new());

@@ -1,9 +1,8 @@
-//! Chooses this host's host subnets: the ranges of an overlay's subnet from which only this host assigns addresses.
+//! Chooses the host subnets of this host.
 //!
 //! For example, an overlay has the subnet 10.94.0.0/16, and its setting `host_prefixes` divides that subnet into /24
-//! ranges. This host may then get 10.94.7.0/24. A host "claims" such a range by announcing it to the other hosts. It
-//! waits a second for competing claims, and then starts to use the range. `Claim::subnets` has that start time
-//! (`since`) for each host subnet, or `None` while the host still waits.
+//! ranges. This host may then get 10.94.7.0/24. It claims that range, waits a second for competing claims, and then
+//! starts to use the range.
 //!
 //! If two hosts claim the same host subnet, the earlier start time wins. If both still wait, the lower host id wins.
 //! The loser claims the next free host subnet. So two hosts can use the same range only during a network partition.
@@ -39,7 +38,7 @@ const RENEWAL_SECONDS: u64 = 3600;
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Claims {
     pub(in crate::cluster) networks: BTreeMap<Vni, OwnClaim>,
-    /// When this host announced each host subnet that it does not use yet. It may use the subnet `CLAIM_TIME` later.
+    /// When this host announced each host subnet that it does not use yet.
     announced: HashMap<(Vni, IpNet), Instant>,
 }
 
@@ -69,8 +68,8 @@ struct Rank {
     address: SocketAddr,
 }
 
-/// The error when this host needs an address range (host subnet) in an overlay, but all ranges are taken. The field is
-/// the overlay's subnet that has no range left.
+/// The error when this host needs a host subnet in an overlay, but all are taken. The field is the overlay's subnet
+/// that has no range left.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cluster) struct Exhausted(pub(in crate::cluster) IpNet);
 
@@ -84,7 +83,7 @@ pub(in crate::cluster) enum Settled {
     /// This host was already using the host subnet `subnet`, but another host has a better claim to it. Containers on
     /// the two hosts may therefore have the same addresses.
     ///
-    /// This host gives `subnet` up. `replacement` is the host subnet that it claims instead, or `None` if none is free.
+    /// `replacement` is the host subnet that this host claims instead, or `None` if none is free.
     Lost { network: String, subnet: IpNet, replacement: Option<IpNet> },
 }
 
@@ -123,11 +122,9 @@ impl Claims {
         &mut own_claim.claim
     }
 
-    /// Reserves address ranges (host subnets) for this host's containers in an overlay. Returns whether this host's
-    /// claim has changed.
+    /// Reserves host subnets for this host's containers in an overlay. Returns whether this host's claim has changed.
     ///
-    /// An overlay can have several subnets, for example one per IP family. If this host is running out of free
-    /// addresses in one of them, it claims one more range there.
+    /// If this host is running out of free addresses in one of the overlay's subnets, it claims one more range there.
     ///
     /// Also claims the host subnets that the network's configuration sets explicitly (`--ip-range`). This host uses
     /// these at once, without waiting for competing claims.
@@ -143,7 +140,6 @@ impl Claims {
         let claim = self.define(network, competition.unix_time);
 
         let fixed = request.fixed_subnets();
-        // Release the host subnets that do not fit the configuration any more.
         claim.subnets.retain(|host_subnet, _| {
             let enclosing = request.host_prefixes.iter().find(|(subnet, _)| subnet.contains(host_subnet));
             enclosing.is_some_and(|(_, prefix)| *prefix == host_subnet.prefix_len()) || fixed.contains(host_subnet)
@@ -174,8 +170,8 @@ impl Claims {
                 continue;
             }
 
-            // Take the first free host subnet. The last bits of this host's VXLAN source address (`request.local`)
-            // select where the search starts: in 10.94.0.0/16, the host 192.0.2.7 tries 10.94.7.0/24 first.
+            // Take the first free host subnet. The last bits of this host's tunnel address (`request.local`) select
+            // where the search starts: in 10.94.0.0/16, the host 192.0.2.7 tries 10.94.7.0/24 first.
             let preferred = preferred_host_subnet(subnet, prefix, request.local);
             let mut candidates = [preferred].into_iter().chain(other_host_subnets(subnet, preferred));
             match candidates.find(|host_subnet| competition.is_free(claim, subnet, *host_subnet)) {
@@ -199,10 +195,6 @@ impl Claims {
     }
 
     /// Compares this host's claims on host subnets with the other hosts' claims, and returns the outcomes.
-    ///
-    /// If two hosts claim the same host subnet, the host with the lower `Rank` wins: normally the one that began to use
-    /// the subnet first. If this host loses, it claims a replacement. It starts to use a newly claimed host subnet if
-    /// it has not lost the subnet within `CLAIM_TIME`.
     pub(in crate::cluster) fn settle(&mut self, competition: &Competition<'_>, now: Instant) -> Vec<Settled> {
         let mut settled = Vec::new();
         for (&vni, OwnClaim { claim, .. }) in &mut self.networks {
@@ -261,21 +253,19 @@ impl Claims {
         has_expired
     }
 
-    /// Lowers the priority of this host's claims on address ranges (host subnets). Returns whether any claim has
-    /// changed.
+    /// Lowers the priority of this host's claims. Returns whether any claim has changed.
     ///
     /// Call this when this host learns that it was removed from the cluster. Since the removal, other hosts may have
     /// begun to use its ranges, and they should keep them.
     ///
-    /// In a conflict, the host with the earlier start time keeps the range. So this method moves this host's start
-    /// times forward to `unix_time`, or slightly later, in each network that has a start time before `removed_at`.
+    /// This method moves this host's start times forward to `unix_time`, or slightly later, in each network that has a
+    /// start time before `removed_at`.
     pub(in crate::cluster) fn demote(&mut self, removed_at: u64, unix_time: u64) -> bool {
         let mut is_changed = false;
         for OwnClaim { claim, .. } in self.networks.values_mut() {
             if claim.subnets.values().flatten().any(|since| *since < removed_at) {
                 // Preserve the order of the host subnets, by giving them the start times `unix_time`, `unix_time + 1`
-                // and so on. The order matters because the gateway address comes from the host subnet with the earliest
-                // start time.
+                // and so on (see `next_start_time`).
                 let in_use = claim.subnets_in_use().into_iter().zip(unix_time..);
                 claim.subnets.extend(in_use.map(|(subnet, since)| (subnet, Some(since))));
                 is_changed = true;
@@ -284,8 +274,8 @@ impl Claims {
         is_changed
     }
 
-    /// Returns this host's address ranges (host subnets) and gateway addresses in a network. Returns `None` if this
-    /// host uses no range there.
+    /// Returns the host subnets and gateway addresses of this host in a network. Returns `None` if this host uses no
+    /// range there.
     pub(in crate::cluster) fn host_subnets(&self, vni: Vni, usage: &Usage<'_>, own_id: HostId) -> Option<HostSubnets> {
         let claim = self.get(vni)?;
         let in_use = claim.subnets_in_use();
@@ -312,8 +302,8 @@ impl Claims {
 
     /// Whether this host has a free address for one more container, in each of the overlay's subnets.
     ///
-    /// The address must be in a range (host subnet) that this host already uses. A newly claimed range does not count
-    /// until the wait for competing claims is over.
+    /// The address must be in a host subnet that this host already uses. A newly claimed range does not count until the
+    /// wait for competing claims is over.
     pub(in crate::cluster) fn has_free_address(&self, vni: Vni, usage: &Usage<'_>) -> bool {
         let Some(claim) = self.get(vni) else { return false };
         let in_use = claim.subnets_in_use();
@@ -345,15 +335,14 @@ impl Claims {
 }
 
 impl Competition<'_> {
-    /// Returns this host's rank in a conflict over a host subnet; the host with the lowest rank gets the subnet.
-    /// `since` is the Unix time at which this host started to use the subnet, or `None` if it does not use the subnet
-    /// yet.
+    /// Returns this host's rank for a host subnet that it has used `since` that Unix time, or does not use yet
+    /// (`None`).
     fn own_rank(&self, since: Option<u64>) -> Rank {
         Rank { since: since.unwrap_or(u64::MAX), id: self.own_id, address: self.own_address }
     }
 
-    /// Returns a [`Rank`] for each other host that claims addresses in `host_subnet`. The host with the lowest rank
-    /// wins a conflict. `subnet` is the overlay's subnet that contains `host_subnet`.
+    /// Returns a [`Rank`] for each other host that claims addresses in `host_subnet`. `subnet` is the overlay's subnet
+    /// that contains `host_subnet`.
     fn rival_ranks(&self, vni: Vni, subnet: IpNet, host_subnet: IpNet) -> impl Iterator<Item = Rank> {
         self.rivals.iter().filter_map(move |host| {
             let Some(claim) = host.claims.get(&vni).filter(|claim| !claim.subnets.is_empty()) else {
@@ -377,8 +366,7 @@ impl Competition<'_> {
             && self.rival_ranks(claim.network.vni, subnet, host_subnet).next().is_none()
     }
 
-    /// Returns the start time (Unix time) for a host subnet that this host is about to use. Normally, this is the
-    /// current time.
+    /// Returns the start time (Unix time) for a host subnet that this host is about to use.
     ///
     /// The result is always later than all start times in `claim`. This keeps the gateway address stable, because that
     /// address comes from the host subnet with the earliest start time.

@@ -1,14 +1,7 @@
 //! Computes a host's range of ingress addresses, for the routing mesh.
 //!
-//! In the routing mesh, a host forwards connections for a published port to containers on other hosts. The replies must
-//! return through the forwarding host, which has to undo its DNAT. To achieve that without SNAT, the forwarding host
-//! does not DNAT to the container's real address. It uses an *ingress address*: a stand-in for the container, from a
-//! range that only this host uses. The container's replies have the ingress address as their source, so the container's
-//! host can tell which host must get them.
-//!
-//! All ranges are parts of 240.0.0.0/4, and the ranges of two hosts must not overlap. Each host already has a unique
-//! *host subnet*: the part of the overlay's subnet from which it assigns addresses to its containers. So the host takes
-//! the range with the same position (*index*) as its host subnet.
+//! All ranges are parts of 240.0.0.0/4, and the ranges of two hosts must not overlap. So the host takes the range with
+//! the same position (index) as its host subnet, which is unique.
 //!
 //! For example, the overlay's subnet 10.94.0.0/16 is split into 256 host subnets of size /24. Then 240.0.0.0/4 is also
 //! split into 256 ranges, of size /12. The host subnet 10.94.7.0/24 has the index 7, so its host gets the range with
@@ -21,17 +14,13 @@ use model::{Family, ingress_addresses};
 
 use crate::cluster::announcements::Claim;
 
-/// The maximum number of bits for a host's number (its *index*) in an ingress address.
+/// The maximum number of bits for a host's index in an ingress address.
 ///
-/// An ingress address is the stand-in address to which a host forwards connections for a remote container. It consists
-/// of the 4-bit prefix 240.0.0.0/4, the forwarding host's index, and at least 8 bits that identify the container.
+/// Such an address consists of the 4-bit prefix 240.0.0.0/4, the forwarding host's index, and at least 8 bits that
+/// identify the container.
 const MAX_INDEX_BITS: u8 = 20;
 
-/// Returns a host's IPv4 range of ingress addresses. The routing mesh on that host uses them as stand-ins for the
-/// containers of other hosts.
-///
-/// `claim` is the host's reservation of a *host subnet*, a part of the overlay's subnet. The position of that part
-/// within the overlay's subnet determines the range.
+/// Returns a host's IPv4 range of ingress addresses.
 ///
 /// Returns `None` in these cases:
 ///
@@ -43,8 +32,7 @@ pub(in crate::cluster) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
         return None;
     }
 
-    // `index_bits` is the number of bits needed to number the host subnets. For example, a /16 that is split into host
-    // subnets of size /24 needs 8 bits.
+    // `index_bits` is the number of bits needed to number the host subnets.
     //
     // A network can have several subnets, such as one for IPv4 and one for IPv6, and all hosts must choose the same one
     // here. Choose the subnet that needs the fewest bits, because that leaves the most bits for containers.
@@ -54,8 +42,6 @@ pub(in crate::cluster) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
     let host_subnet = claim.subnets_in_use().into_iter().find(|host_subnet| subnet.contains(host_subnet))?;
 
     let IpNet::V4(range) = ingress_addresses(Family::V4) else { return None };
-    // Build the host's range by appending the host subnet's number (`index`) to the prefix 240.0.0.0/4. For example,
-    // the index 7 in 8 bits gives 240.112.0.0/12. The remaining bits of an address identify a container.
     let length = range.prefix_len() + index_bits;
     let index = prefix_bits(host_subnet) & ((1 << index_bits) - 1);
     Ipv4Net::new(Ipv4Addr::from_bits(range.network().to_bits() | index << (32 - length)), length).ok()

@@ -1,5 +1,4 @@
-//! Counts a network's used and free addresses, so that the agent knows when this host needs a further host subnet. A
-//! host subnet is the range of an overlay's subnet from which one host assigns addresses.
+//! Counts a network's used and free addresses, so that the agent knows when this host needs a further host subnet.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -59,12 +58,11 @@ impl Usage<'_> {
             }
         };
 
-        // Remove this host's own addresses, because `ClusterAddresses::Index` contains them, too.
         addresses.retain(|address| !self.local_addresses().any(|local| local == *address));
         addresses
     }
 
-    /// Counts the free addresses in a host subnet. An address is free if no endpoint on any host uses it.
+    /// Counts the free addresses in a host subnet.
     pub(in crate::cluster) fn count_free(&self, subnet: IpNet) -> u128 {
         let local = self.local_addresses().filter(|address| subnet.contains(address)).count();
         capacity(subnet).saturating_sub((local + self.remote_addresses(subnet).len()) as u128)
