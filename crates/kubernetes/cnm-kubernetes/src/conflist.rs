@@ -1,5 +1,5 @@
 //! Parses and edits the JSON of a CNI configuration list (conflist) and of its saved results, so that other modules
-//! need not know the keys. The main plugin is the first in the list.
+//! need not know the keys.
 //!
 //! Other programs edit these files, so a file may be incomplete or invalid. This module therefore works on the raw
 //! JSON, unlike [`cni_runtime::views`], which needs a successfully parsed network. Also unlike `cni_runtime::views`,
@@ -10,8 +10,7 @@ use ipnet::IpNet;
 use pod_routes::{NETWORK, OverlaySettings};
 use serde_json::{Map, Value};
 
-/// The only keys that [`merge`] may delete from the installed CNI configuration. Such a key is deleted if it is absent
-/// from the configuration that cnm has just generated.
+/// The only keys that [`merge`] may delete from the installed CNI configuration.
 ///
 /// Each entry is a JSON pointer and a key. For example, `("/plugins/0", "mtu")` is the first plugin's key `mtu`.
 ///

@@ -1,5 +1,4 @@
-//! Starts and stops the child processes of `cnm-kubernetes`, such as `overlay-agent`. Also logs the errors of retried
-//! operations without repeating the same message.
+//! Starts and stops the child processes of `cnm-kubernetes`, such as `overlay-agent`.
 
 use std::time::Duration;
 
@@ -40,8 +39,6 @@ impl Daemon {
     }
 
     /// Sends SIGHUP, so that a running daemon reads its configuration again.
-    ///
-    /// If the daemon has only just started, first waits until it has had time to install its handler for SIGHUP.
     pub async fn reload(&self) {
         sleep_until(self.started + START_TIME).await;
         self.signal(Signal::SIGHUP);

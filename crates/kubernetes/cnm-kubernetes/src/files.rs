@@ -2,8 +2,7 @@
 //!
 //! `/run/pod` is a volume of the daemon's pod, and survives the restart of a container.
 //!
-//! Some files are used only in the mode `overlay`, the pod network of clusters that were installed with cnm 0.2.0. In
-//! that mode, the pod also runs the daemon `overlay-agent`.
+//! Some files are used only in the mode `overlay`, the pod network of clusters that were installed with cnm 0.2.0.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;

@@ -19,11 +19,7 @@ use system::file::{self, Access};
 use crate::conflist::{self, parse_overlay_settings};
 use crate::files::{self, INSTALLED_CONFLIST};
 
-/// The directory of the *stamp*, an empty file that marks the node's CNI configuration as current. The configuration
-/// passes the stamp's path to `host-local` as `resolvConf`, so `host-local` fails if the stamp is missing.
-///
-/// `kubeadm reset` keeps the CNI configuration with the old `podCIDRs`, but deletes this directory. As a result, no pod
-/// gets an address from the outdated `podCIDRs`.
+/// The directory of the stamp.
 const STAMP_DIRECTORY: &str = "/var/lib/kubelet/cnm";
 
 /// Writes the settings in `wanted` to the node's CNI configuration file. Keeps the keys and plugins that other programs
@@ -33,11 +29,7 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     let resolv_conf = conflist::resolv_conf(&installed);
     let has_foreign_resolv_conf = resolv_conf.is_some_and(|path| !path.starts_with(STAMP_DIRECTORY));
 
-    // Make this configuration stop working after a `kubeadm reset`, because its podCIDR may then be outdated. To do so,
-    // point `host-local`'s `resolvConf` at the *stamp*, an empty file that the reset deletes. `host-local` fails if
-    // that file is missing.
-    //
-    // Skip this step in any of these cases:
+    // Point `resolvConf` at the stamp, except in these cases:
     // - Somebody else has already set `resolvConf`.
     // - COMPAT(0.3.0): `STAMP_DIRECTORY` is missing. The manifests of 0.3.0 and earlier do not mount it.
     // - COMPAT(0.3.0): the network is an overlay. After a rollback to 0.3.0, that release would mistake the added
@@ -59,8 +51,7 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     files::write(INSTALLED_CONFLIST, &format!("{merged:#}\n"), Access::Public)
 }
 
-/// Deletes the node's CNI configuration and its stamp. The stamp is an empty file without which `host-local` fails,
-/// because the configuration sets `resolvConf` to its path.
+/// Deletes the node's CNI configuration and its stamp.
 ///
 /// Multus may keep a copy of the configuration. Deleting the stamp ensures that pods get no addresses through that
 /// copy.
@@ -81,8 +72,7 @@ pub fn check_stamp_directory() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the file name of the *stamp*, the empty file that must exist before `host-local` assigns addresses from
-/// `subnets` (the node's `podCIDRs`).
+/// Returns the file name of the stamp for `subnets` (the node's `podCIDRs`).
 ///
 /// The name is a message to the user: while the file is missing, pods fail to start with an error that quotes the name.
 fn stamp_name(subnets: &[&str]) -> String {

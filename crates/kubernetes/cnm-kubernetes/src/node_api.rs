@@ -14,8 +14,7 @@ pub enum NodeEvent {
     CaughtUp,
 }
 
-/// Whether a node's pods reach the rest of the cluster. They count as cut off if the node has a *critical* problem,
-/// which is a problem that makes cnm's pod unready.
+/// Whether a node's pods reach the rest of the cluster. They count as cut off if the node has a critical problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Connectivity {
     /// The node has no critical problem.
@@ -27,7 +26,7 @@ pub enum Connectivity {
 /// A change of this node's object in the API.
 #[derive(Debug)]
 pub struct NodePatch<'a> {
-    /// The new value of cnm's annotation, from which the other nodes learn how to reach this node.
+    /// The new value of cnm's annotation.
     pub advertisement: &'a Advertisement,
     /// Whether to clear the condition `NetworkUnavailable`, which a cloud or an earlier pod network has set.
     pub clears_network_unavailable: bool,

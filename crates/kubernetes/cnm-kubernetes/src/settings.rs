@@ -1,9 +1,8 @@
 //! Parses the pod network's settings: the environment variables in the DaemonSet's manifest.
 //!
-//! Each node also publishes the settings that it uses, in its Node annotation `cnm.dev/pod-network`. The code calls
-//! this annotation the node's *advertisement*. If the manifest omits `MODE` or `NETWORK_POLICY`, the advertisements
-//! show what the cluster has used so far. That way, an omitted variable does not turn off encryption or
-//! NetworkPolicies.
+//! Each node also publishes the settings that it uses, in its Node annotation `cnm.dev/pod-network`. If the manifest
+//! omits `MODE` or `NETWORK_POLICY`, these annotations show what the cluster has used so far. That way, an omitted
+//! variable does not turn off encryption or NetworkPolicies.
 
 use std::net::SocketAddr;
 
@@ -24,7 +23,7 @@ pub struct Settings {
     pub node: String,
     /// `POD_NAME`: the name of cnm's pod, to which the daemon attaches its Kubernetes Events.
     pub pod_name: String,
-    /// `POD_UID`: the UID of cnm's pod, to which the daemon attaches its Kubernetes Events.
+    /// `POD_UID`: the UID of cnm's pod.
     pub pod_uid: String,
     /// `NETWORK_POLICY`: whether NetworkPolicies are enforced.
     pub network_policy: Option<bool>,
@@ -136,7 +135,6 @@ impl Settings {
     /// - `ENCRYPTED` is true.
     #[must_use]
     pub fn mode_among(&self, nodes: &Nodes) -> Mode {
-        // `advertisement` is the parsed annotation `cnm.dev/pod-network`, in which a node publishes its settings.
         let mode_of = |name| Some(nodes.get(name)?.advertisement.as_ref()?.mode);
         let is_encrypted = match mode_of(&self.node) {
             Some(own) => own == Mode::Wireguard,
@@ -147,8 +145,7 @@ impl Settings {
 
     /// Decides whether this node enforces NetworkPolicies. If `NETWORK_POLICY` is set, it decides.
     ///
-    /// Without that variable, the node follows what the cluster has done so far. Each node stores in its Node
-    /// annotation `cnm.dev/pod-network` whether it enforces policies:
+    /// Without that variable, the node follows what the cluster has done so far, according to the nodes' annotations:
     ///
     /// - If this node has the annotation, it keeps the setting that is stored there.
     /// - If only other nodes have the annotation, this node enforces policies if any of them does.

@@ -8,8 +8,6 @@
 //!
 //! The rules filter only new connections. So when a pod's address is reused, its conntrack entries must be deleted, or
 //! the new pod would inherit connections that were allowed for the old pod.
-//!
-//! A *sandbox* is the network namespace of a pod on this node. The enforcer identifies it by the pod's host-side veth.
 
 mod report;
 
@@ -124,8 +122,6 @@ impl Enforcer {
     }
 
     /// Sets whether policies are enforced, and updates the addresses of the cluster's nodes.
-    ///
-    /// `gateways` maps each node's gateway address (the first address of its `podCIDR`) to the node's own addresses.
     pub fn configure(&mut self, enforcement: Enforcement, gateways: BTreeMap<IpAddr, Vec<IpAddr>>) {
         self.needs_scan |= self.enforcement != enforcement;
         self.enforcement = enforcement;
@@ -210,7 +206,6 @@ impl Enforcer {
             self.forget_pods();
         }
         match self.enforcement {
-            // Change no rule until the API has listed all policies.
             Enforcement::On if self.listed_kinds.contains(&Kind::Policy) => {}
             // Clean up after enforcement has been switched off. `configure` sets `needs_scan` when that happens.
             Enforcement::Off | Enforcement::Unsupported if self.needs_scan => {
@@ -220,8 +215,8 @@ impl Enforcer {
             _ => return Ok(()),
         }
 
-        // Write a file for each namespace that has a policy. The CNI plugin reads these files during ADD. If writing
-        // fails, for example on a full disk, still update the firewall rules, and return the error afterwards.
+        // If writing the list of namespaces fails, for example on a full disk, still update the firewall rules, and
+        // return the error afterwards.
         let mut written = Ok(());
         if self.needs_scan {
             let namespaces = self.cluster.namespaces_with_policies().map(String::as_str).collect();
@@ -245,8 +240,6 @@ impl Enforcer {
         }
         self.cluster.set_sandboxes(BTreeMap::new());
         self.cluster.released.clear();
-        // `translator` caches the firewall rules that it has computed. Update it, so that it drops the pods' rules,
-        // too.
         self.translator.update(&mut self.cluster);
         self.initial_conntrack_addresses = None;
         self.pod_with_foreign_plugin = None;
@@ -266,8 +259,7 @@ impl Enforcer {
             self.pod_with_foreign_plugin = scan.with_foreign_plugin;
         }
         // Deleting conntrack entries scans the whole conntrack table, so a deleted pod's entries normally stay until
-        // the periodic `inspect`. But if a new pod already has the same address, delete them at once, or the new pod
-        // would inherit the old connections.
+        // the periodic `inspect`. But if a new pod already has the same address, delete them at once.
         let has_reused_address = self.cluster.has_reused_address();
         let changes = self.translator.update(&mut self.cluster);
         let has_new_filters = changes.have_filters_changed || !self.table.is_written();
@@ -281,8 +273,7 @@ impl Enforcer {
         Ok(())
     }
 
-    /// Deletes the conntrack entries of the addresses that pods have given up (`cluster.released`), so that a new pod
-    /// with such an address inherits no connections.
+    /// Deletes the conntrack entries of the addresses that pods have given up (`cluster.released`).
     fn delete_old_connections(&mut self) -> anyhow::Result<()> {
         if !self.cluster.released.is_empty() {
             Conntrack::open()?.delete_connections_of(&self.cluster.released)?;
@@ -355,8 +346,7 @@ impl Enforcer {
              node's directory again",
         )?;
         ensure!(self.cluster.has_pod(&sandbox.pod), "the API has not reported this pod to cnm yet");
-        // The CNI plugin sends the verb `ADMIT` during ADD, once the new pod has its addresses. Delete the conntrack
-        // entries that an earlier pod with the same addresses has left, so that the new pod does not inherit them.
+        // The CNI plugin sends the verb `ADMIT` during ADD, once the new pod has its addresses.
         if verb == ADMIT {
             self.delete_inherited_connections(&sandbox.addresses.clone())?;
         }
@@ -370,8 +360,6 @@ impl Enforcer {
             Some(addresses) => addresses,
             None => self.initial_conntrack_addresses.insert(Conntrack::open()?.addresses()?),
         };
-        // An address that was in the initial conntrack table may have belonged to a pod that this process never saw.
-        // Add it to `cluster.released`, the addresses whose conntrack entries are to be deleted.
         for address in addresses {
             let had_connections = initial_conntrack_addresses.remove(address);
             if had_connections {

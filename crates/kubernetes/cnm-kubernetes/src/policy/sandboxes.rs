@@ -26,8 +26,6 @@ pub(super) struct Sandboxes {
 }
 
 /// Lists this node's pods with their interfaces and addresses.
-///
-/// `cluster` holds the pods that the Kubernetes API has reported. It also holds the result of the previous call.
 pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
     let mut addresses_by_link: BTreeMap<u32, Vec<IpAddr>> = BTreeMap::new();
     for route in RoutingTable::open()?.main_routes()? {
@@ -68,7 +66,6 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
         sandboxes.by_link.insert(link.name, Sandbox { pod: pod.clone(), addresses });
     }
 
-    // Delete the files of pods that are gone: they have no addresses on this node, and the API does not list them.
     for (link, sandbox) in &sandboxes.by_link {
         if sandbox.addresses.is_empty() && !cluster.has_pod(&sandbox.pod) {
             delete_abandoned_pod_file(link)?;

@@ -18,8 +18,7 @@ use system::programs;
 
 use super::ping::{NO_PADDING, ping_all};
 
-/// The maximum number of pods that send a ping in one check. If none of them gets a reply, `cnm trace` examines the
-/// node's firewall.
+/// The maximum number of pods that send a ping in one check.
 const SAMPLE_SIZE: usize = 4;
 /// The pause between two runs of `cnm trace` while the pods' pings keep failing. Each run adds and deletes nftables
 /// tables, so it should be rare.
@@ -51,7 +50,6 @@ impl Forwarding {
     /// `other_node` is the address of another node that has answered this node's own pings. If it is given, the pods
     /// ping that address. Otherwise, each pod pings the next pod in the list.
     pub(crate) fn check(&mut self, pods: &[&PodAddress], other_node: Option<IpAddr>) {
-        // Skip the pings if there is no destination: this node has only one pod, and no other node is reachable.
         let attempts = if pods.len() == 1 && other_node.is_none() { 0 } else { pods.len().min(SAMPLE_SIZE) };
         let mut failed = None;
         for _ in 0..attempts {

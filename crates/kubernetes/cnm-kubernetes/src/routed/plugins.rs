@@ -28,12 +28,10 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> a
     let generated_types = plugin_types(configuration);
     let mut problems = Vec::new();
 
-    // Check that the binary of the configuration's first plugin, `ptp`, is still cnm's.
     if let Some(driver) =
         generated_types.first().filter(|name| runtime.has_plugin(name) && !runtime.is_own_plugin(name))
     {
-        // With another `ptp`, packets for other nodes' pods can take the default route after a boot. In the mode
-        // `wireguard`, this is critical, because the packets would bypass the encryption.
+        // In the mode `wireguard`, another `ptp` is critical, because the packets would bypass the encryption.
         let severity = if advertisement.mode == Mode::Wireguard { Severity::Critical } else { Severity::Warning };
         let msg = format!(
             "another program has replaced the plugin {driver} on this node; after a reboot, this node may send \
@@ -42,8 +40,7 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> a
         problems.push(Problem::new(severity, msg, "delete cnm's pod on this node; the new pod installs the plugins"));
     }
 
-    // Check that each plugin that another program has added to the configuration has a binary in /opt/cni/bin. A
-    // missing binary is only a warning, because the runtime may find it in another directory.
+    // A missing binary is only a warning, because the runtime may find it in another directory.
     for name in plugin_types(&files::read_installed_conflist()?.unwrap_or_default()) {
         if !generated_types.contains(&name) && !runtime.has_plugin(name) {
             let msg = format!(

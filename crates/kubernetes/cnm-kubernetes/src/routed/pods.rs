@@ -1,7 +1,7 @@
 //! Applies a changed MTU to running pods, and frees the addresses of pods whose sandbox was deleted without DEL.
 //!
 //! cnm's daemon on each node does this periodically, by calling `Pods::visit`. It finds the pods in the runtime's CNI
-//! cache, which has the configuration and the result of each ADD. A pod's *sandbox* is its network namespace.
+//! cache, which has the configuration and the result of each ADD.
 
 use anyhow::Context;
 use cni_runtime::cache::SavedResult;
@@ -22,10 +22,10 @@ use super::saved_mtu::with_mtu;
 /// The pods of this node.
 #[derive(Default)]
 pub(crate) struct Pods {
-    /// The attachments whose sandbox was gone at the last call of `visit`.
+    /// The saved results whose sandbox was gone at the last call of `visit`.
     ///
-    /// `visit` does not free their addresses at once, because the runtime may be about to call DEL. If an attachment
-    /// still exists at the next call, `visit` runs DEL itself.
+    /// `visit` does not free their addresses at once, because the runtime may be about to call DEL. If a result still
+    /// exists at the next call, `visit` runs DEL itself.
     without_sandbox: Vec<SavedResult>,
     /// The addresses of the running pods whose MTU the last call of `visit` has checked or corrected.
     pub(crate) running: Vec<PodAddress>,
@@ -109,7 +109,6 @@ impl Pods {
 /// The alternative, draining the node so that its pods are recreated with the new MTU, would miss some pods:
 /// `kubectl drain` does not evict DaemonSet pods.
 fn set_mtu(runtime: &Runtime, saved: &SavedResult, netns: &str, mtu: u32) -> anyhow::Result<()> {
-    // `with_mtu` returns the updated cache entry, or `None` if there is nothing to change.
     let Some(changed) = with_mtu(saved, mtu)? else { return Ok(()) };
 
     // `cnm repair` resets a pod's MTU to the value in the CNI cache. Hold the sandbox's lock until the cache is

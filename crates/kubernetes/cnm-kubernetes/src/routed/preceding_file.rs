@@ -22,9 +22,8 @@ use crate::files::{self, INSTALLED_CONFLIST};
 
 const COPY_ADVICE: &str = "on this node, restart the pod that writes that file (for example, the Multus pod)";
 
-/// Checks whether another file in `/etc/cni/net.d` sorts before cnm's file, so that the runtime uses it for new pods.
-/// Returns a problem if that file connects pods to another network, or embeds an outdated copy of cnm's
-/// `configuration`.
+/// Returns a problem if a file that sorts before cnm's file connects pods to another network, or embeds an outdated
+/// copy of cnm's `configuration`.
 pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> {
     let own_file = Path::new(INSTALLED_CONFLIST);
     let Some(file) = first_file(&own_file.with_file_name(""))?.filter(|file| file != own_file) else { return Ok(None) };
@@ -37,9 +36,9 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
     };
     let content: Value = serde_json::from_str(&text).unwrap_or_default();
 
-    // Find out whether the other file delegates to cnm's network. The best evidence is a running pod that was set up
-    // with that file: either the pod is in cnm's network or it is not. Without such a pod, guess from the file's text.
-    // A delegating file, such as Multus's, contains the name of cnm's network or the path of cnm's file.
+    // The best evidence that the other file delegates to cnm's network is a running pod that was set up with that file:
+    // either the pod is in cnm's network or it is not. Without such a pod, guess from the file's text. A delegating
+    // file, such as Multus's, contains the name of cnm's network or the path of cnm's file.
     let text = content.to_string();
     let mentions_cnm = text.contains(&format!("\"{NETWORK}\"")) || text.contains("/10-cnm.conflist\"");
     let delegates_to_cnm = match examine_recent_pods(&file, conflist::network_name(&content).unwrap_or_default())? {
@@ -57,8 +56,8 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
     }
 
     let Some(copy) = conflist::find_copy(&content) else { return Ok(None) };
-    // The other file embeds a copy of cnm's configuration. To see whether the copy is up to date, merge cnm's current
-    // values into it and check that nothing changes. This tolerates additional keys in the copy.
+    // To see whether the embedded copy is up to date, merge cnm's current values into it and check that nothing
+    // changes. This tolerates additional keys in the copy.
     let mut updated = conflist::merge(copy, configuration);
     // Ignore a different `cniVersion`: Multus has an option that changes this key when it copies cnm's configuration.
     conflist::copy_cni_version(copy, &mut updated);
@@ -80,8 +79,8 @@ enum RecentPods {
     NoneRunning,
 }
 
-/// Checks whether the pods that the runtime has set up with the CNI configuration in `file` have an interface in cnm's
-/// network. Considers only the running pods that have started since the file was last changed.
+/// Checks whether the recent pods that the runtime has set up with the CNI configuration in `file` have an interface in
+/// cnm's network.
 ///
 /// `network` is the network name in `file`.
 fn examine_recent_pods(file: &Path, network: &str) -> anyhow::Result<RecentPods> {
@@ -96,7 +95,6 @@ fn examine_recent_pods(file: &Path, network: &str) -> anyhow::Result<RecentPods>
     let delegated = cache.read_network(NETWORK)?.saved_results;
     let mut recent_pods = RecentPods::NoneRunning;
     for pod in cache.read_network(network)?.saved_results {
-        // Skip a pod that was set up before the file last changed, or whose network namespace is gone.
         if cache.saved_at(&pod) < changed_at || !Path::new(&pod.netns).exists() {
             continue;
         }

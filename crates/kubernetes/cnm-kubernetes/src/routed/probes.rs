@@ -1,10 +1,10 @@
 //! Finds out whether the pods of other nodes can be reached, by pinging those nodes.
 //!
-//! Each node has a *gateway address*: the first address of its `podCIDR`. A ping from this node's gateway address to
-//! another node's gateway address takes the same path as pods' packets. The pings are as large as the pods' MTU, so
-//! they also reveal a path whose MTU is too small.
+//! A ping from this node's gateway address (the first address of its `podCIDR`) to another node's gateway address takes
+//! the same path as pods' packets. The pings are as large as the pods' MTU, so they also reveal a path whose MTU is too
+//! small.
 //!
-//! The daemon sends one *round* of pings in each iteration of its reconciliation loop. A round pings the next few nodes
+//! The daemon sends one round of pings in each iteration of its reconciliation loop. A round pings the next few nodes
 //! in turn (the *sample*), and also the addresses that have not replied in the previous round.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,12 +22,12 @@ use super::ping::{NO_PADDING, ping_all};
 
 /// How many nodes are pinged in each reconciliation round. Successive rounds cycle through all nodes.
 const SAMPLE_SIZE: usize = 16;
-/// An address that has missed a ping is pinged again in the next round. This is the maximum number of such addresses.
+/// The maximum number of addresses that are pinged again in the next round, because they have missed a ping.
 const MAX_REPEATED_TARGETS: usize = 64;
 /// After this number of rounds without a reply, a node counts as unreachable.
 const UNREACHABLE_AFTER_MISSES: u8 = 4;
 
-/// An address to ping: the first address of another node's `podCIDR`, which is the gateway of that node's pods.
+/// An address to ping: another node's gateway address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct ProbeTarget {
     node: String,
@@ -65,13 +65,10 @@ impl Probes {
     /// Runs one round of pings, and returns the problems that the pings reveal. Blocks for less than two seconds per
     /// address family.
     ///
-    /// `wiring` has this node's `podCIDRs`, and its routes to the other nodes.
-    ///
     /// # Errors
     /// If the process lacks the capability `NET_RAW`.
     pub(crate) fn run(&mut self, wiring: &Wiring, nodes: &Nodes) -> io::Result<Vec<Problem>> {
         let sample = self.next_sample(wiring, nodes);
-        // Forget a target if its node is deleted or not `Ready`, or if its address or transport has changed.
         self.misses.retain(|target, _| targets_of(&target.node, wiring, nodes).contains(target));
         let gateways = BTreeSet::from_iter(sample.iter().chain(self.misses.keys()).map(|target| target.gateway));
 
@@ -192,8 +189,7 @@ fn targets_of(name: &str, wiring: &Wiring, nodes: &Nodes) -> Vec<ProbeTarget> {
 
 /// Returns the severity of unanswered pings: `Critical` if most of the pinged nodes have not replied, else `Error`.
 ///
-/// A critical problem makes cnm's pod unready. If a single missing reply were critical, one broken node would make
-/// cnm's pods on all other nodes unready.
+/// If a single missing reply were critical, one broken node would make cnm's pods on all other nodes unready.
 fn severity(pinged: &[&ProbeTarget], replied: &BTreeSet<IpAddr>) -> Severity {
     let replies = pinged.iter().filter(|target| replied.contains(&target.gateway)).count();
     if replies * 2 < pinged.len() { Severity::Critical } else { Severity::Error }

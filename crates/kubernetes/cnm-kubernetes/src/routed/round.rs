@@ -1,14 +1,5 @@
 //! One iteration ("round") of the reconciliation loop in cnm's Kubernetes daemon. A round corrects the routes, writes
 //! the CNI configuration, pings the other nodes, and updates cnm's annotation on this node's Node object.
-//!
-//! The terms in this file:
-//! - A *routed node* runs in the mode `vxlan`, `direct` or `wireguard`. It has a route to each other node's podCIDR,
-//!   and `Router` maintains these routes. (The remaining mode, `overlay`, puts all pods into one overlay network.)
-//! - A node's *advertisement* is the content of cnm's annotation: the node's mode, and the data that other nodes need
-//!   to reach the node.
-//! - The *wiring* is `Router`'s summary of what it has configured in the kernel, such as the pods' MTU and the path to
-//!   each other node. It is `None` until `Router::synchronize` has succeeded with the current nodes and settings.
-//! - A *critical* problem makes cnm's pod unready.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -63,7 +54,6 @@ pub struct RoutedNode {
     enforcement: Enforcement,
     /// Whether the daemon has received the first complete list of nodes from the Kubernetes API.
     has_nodes: bool,
-    /// Whether `run_round` has written the node's CNI configuration.
     has_network: bool,
     /// Set while the watch of the nodes is behind the Kubernetes API.
     outage: Option<Outage>,
@@ -72,17 +62,15 @@ pub struct RoutedNode {
     pods: Pods,
     /// The periodic check of the pods, the plugin binaries and the firewall.
     pod_visit: PeriodicStep,
-    /// Pings the other nodes, to find out whether their pods can be reached.
     probes: Probes,
-    /// One check for IPv4 and one for IPv6. Each tests whether this node's firewall forwards the pods' packets.
+    /// One check for IPv4 and one for IPv6.
     forwarding: [Forwarding; 2],
 }
 
 impl RoutedNode {
     /// Creates the daemon's state. Nothing in the kernel changes before the first `run_round`.
     pub fn new(settings: Settings) -> anyhow::Result<Self> {
-        // The daemon keeps a list on disk that tells the CNI plugin which Kubernetes namespaces have NetworkPolicies.
-        // Mark that list as outdated, because the policies may have changed while no daemon was running.
+        // The policies may have changed while no daemon was running.
         policies::mark_outdated()
             .context("cannot mark the saved list of namespaces that have NetworkPolicies as outdated")?;
         Ok(Self {
@@ -207,9 +195,8 @@ impl RoutedNode {
 
         let start = Instant::now();
         if self.router.wiring().is_none() || start >= self.route_comparison.due {
-            // COMPAT(0.3.0): let the router know which podCIDRs this node already uses. `synchronize` normally refuses
-            // a podCIDR that lies inside the subnet of the node's LAN. But 0.3.0 accepted such a podCIDR. So if the
-            // installed CNI configuration already has that podCIDR, `synchronize` merely warns.
+            // COMPAT(0.3.0): let the router know which podCIDRs this node already uses (see
+            // `Router::set_installed_pod_cidrs`).
             let installed = files::read_installed_conflist()?.unwrap_or_default();
             self.router.set_installed_pod_cidrs(valid_subnets(&installed).unwrap_or_default());
             let outcome = self.router.synchronize();
@@ -245,7 +232,6 @@ impl RoutedNode {
             self.pod_visit = PeriodicStep { problems, due: Instant::now() + PODS_INTERVAL };
         }
 
-        // Check whether another CNI configuration file sorts before cnm's file, and so takes precedence.
         let mut problems = Vec::from_iter(preceding_file::examine(&configuration)?);
         problems.extend_from_slice(&self.route_comparison.problems);
         problems.extend_from_slice(&self.pod_visit.problems);
@@ -257,7 +243,6 @@ impl RoutedNode {
     fn check_forwarding(&mut self) -> Vec<Problem> {
         for (check, family) in self.forwarding.iter_mut().zip(Family::BOTH) {
             let pods = Vec::from_iter(self.pods.running.iter().filter(|pod| Family::of(pod.address) == family));
-            // The second argument is an address for the pods to ping: another node that is known to be reachable.
             check.check(&pods, self.probes.reachable.iter().copied().find(|address| Family::of(*address) == family));
         }
         self.forwarding.iter().filter_map(|check| check.problem.clone()).collect()

@@ -12,8 +12,8 @@ use crate::conflist;
 /// How many interfaces in a saved CNI result get the new MTU: the two ends of the veth pair, which `ptp` lists first.
 const VETH_ENDS: usize = 2;
 
-/// Returns a copy of the attachment whose saved configuration and result have the MTU `mtu`. Returns `None` if the MTU
-/// is already correct, or if the pod's plugin is not `ptp`.
+/// Returns a copy of `saved` whose configuration and result have the MTU `mtu`. Returns `None` if the MTU is already
+/// correct, or if the pod's plugin is not `ptp`.
 pub(super) fn with_mtu(saved: &SavedResult, mtu: u32) -> serde_json::Result<Option<SavedResult>> {
     let mut config: Value = serde_json::from_slice(&saved.config)?;
     let Some(plugin) = conflist::main_plugin_mut(&mut config) else { return Ok(None) };

@@ -1,5 +1,4 @@
-//! Builds a node's CNI configuration for the mode `overlay`, in which all pods share one `vxlan-overlay` network. Each
-//! node assigns addresses only from its own `podCIDR`.
+//! Builds a node's CNI configuration for the mode `overlay`. Each node assigns addresses only from its own `podCIDR`.
 //!
 //! COMPAT(0.2.0): this mode exists for the clusters that were installed with that release.
 

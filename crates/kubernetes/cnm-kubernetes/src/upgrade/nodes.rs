@@ -1,7 +1,6 @@
 //! Derives the configuration of `overlay-agent` from the Kubernetes nodes, and recognises hosts whose node was deleted.
 //!
-//! In the mode `overlay`, every node runs an agent. The agents call the nodes *hosts*. An agent's configuration lists a
-//! few *seeds*: the hosts that the agent contacts first, to learn about all other hosts.
+//! The agents call the nodes *hosts*.
 //!
 //! COMPAT(0.2.0): the mode `overlay` exists for the clusters that were installed with that release.
 
@@ -12,8 +11,8 @@ use anyhow::Context;
 use pod_routes::{Node, Nodes};
 use serde_json::json;
 
-/// The number of nodes in each of the two groups of seeds. Seeds are the nodes that an `overlay-agent` contacts first.
-/// With the nodes sorted by name, one group starts at the first node, and the other starts after the agent's own node.
+/// The number of nodes in each of the two groups of seeds. With the nodes sorted by name, one group starts at the first
+/// node, and the other starts after the agent's own node.
 const SEEDS_PER_GROUP: usize = 3;
 
 /// Returns the content of `overlay-agent.toml` for the node `name`. `key` is the cluster's secret key, and `metrics` is
@@ -35,8 +34,7 @@ pub fn agent_configuration(nodes: &Nodes, name: &str, key: &str, metrics: Socket
     Ok(format!("address = \"{address}\"\nname = {name}\nseeds = {seeds}\nkey = {key}\nmetrics = \"{metrics}\"\n"))
 }
 
-/// Returns the seeds of the node `name`: the addresses that its agent contacts first. `node_address` is that node's own
-/// address.
+/// Returns the seeds of the node `name`. `node_address` is that node's own address.
 ///
 /// With the nodes sorted by name, the seeds are:
 ///

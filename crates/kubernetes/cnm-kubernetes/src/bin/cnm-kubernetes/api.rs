@@ -1,6 +1,4 @@
 //! Watches the Node objects in the Kubernetes API, and patches this node's object.
-//!
-//! Each node publishes an annotation on its Node object, from which the other nodes learn how to reach its pods.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -18,8 +16,7 @@ use kube::{Api, Client, Config, ResourceExt};
 use pod_routes::{Node, Nodes, TUNNEL_ADDRESS_ANNOTATION};
 use serde_json::{Value, json};
 
-/// The name of the annotation that tells other nodes how to reach a node's pods: for example through VXLAN, and at
-/// which UDP port. Its value is a [`pod_routes::Advertisement`] as JSON.
+/// The name of the annotation whose value is a [`pod_routes::Advertisement`] as JSON.
 const ANNOTATION: &str = "cnm.dev/pod-network";
 /// The page size for listing nodes. Node objects are large, so small pages limit the memory usage.
 const PAGE_SIZE: u32 = 50;

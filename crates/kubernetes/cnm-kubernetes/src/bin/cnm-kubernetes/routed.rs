@@ -1,9 +1,7 @@
-//! The reconciliation loop of `cnm-kubernetes` in the routed modes (`vxlan`, `direct` and `wireguard`), in which each
-//! node has routes to the other nodes' pods.
+//! The reconciliation loop of `cnm-kubernetes` in the routed modes (`vxlan`, `direct` and `wireguard`).
 //!
-//! The loop watches the Node objects, and applies most changes at once. Every two seconds, it also runs a *round*,
-//! which reconciles this node's pod network and reports the node's problems. A separate thread enforces the
-//! NetworkPolicies. Pods still start and stay reachable while the loop is not running.
+//! The loop watches the Node objects, and applies most changes at once. Every two seconds, it also runs a round. A
+//! separate thread enforces the NetworkPolicies. Pods still start and stay reachable while the loop is not running.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -26,7 +24,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::api;
 use crate::policy::{NodeState, PolicyThread};
 
-/// The pause between two rounds. A round is a full reconciliation of this node's pod network.
+/// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// How long to wait when a Node event requires a full reconciliation. The delay lets one reconciliation handle a burst
 /// of events.
@@ -42,8 +40,6 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
         })
         .unwrap_or_default();
     let mut node = RoutedNode::new(settings.clone())?;
-    // This child process restores the pods' rules if another program deletes them. It is started once the node has its
-    // CNI configuration.
     let mut repairer = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
     let policies = PolicyThread::start(settings)?;
     let watch_nodes = || api::parse_nodes(policies.read_claims_from(api::watch_node_objects(client, None)));
@@ -58,8 +54,6 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
             error = repairer.failure() => return Err(error),
             Some(event) = events.next() => {
                 let lists_all_nodes = matches!(event, Ok(NodeEvent::All(_)));
-                // `handle` applies most Node events to the kernel at once. The other events need a full reconciliation
-                // (a round), so start the next one early.
                 if node.handle(event) == Update::NeedsFullSync {
                     next_round = next_round.min(Instant::now() + SETTLING_TIME);
                 }
@@ -71,10 +65,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
             () = sleep_until(next_round) => {}
         }
 
-        // The time `next_round` has come. The rest of the loop body is one round: a full reconciliation.
         policies.configure(node_state(&node));
-        // `/var/lib/kubelet/cnm` is bind-mounted from the node into this container. Exit if the directory was deleted
-        // on the node, because only a restart of the container renews the mount.
         network_file::check_stamp_directory()?;
         let mut problems = node.run_round(async |patch| api::patch_node(client, &settings.node, patch).await).await;
         if node.has_network()
@@ -124,7 +115,6 @@ impl Reporter {
                 log::warn(problem);
             }
         }
-        // The node counts as connected if it has no problem that is more severe than a warning.
         let is_connected = problems.iter().all(Problem::is_warning);
         if is_connected && !self.was_connected {
             log::info("this node is connected");

@@ -5,7 +5,7 @@ use network_policy::ObjectName;
 
 use super::{Enforcement, Enforcer};
 
-/// The state of the enforcement, for `cnm status` and the metrics.
+/// The state of the enforcement.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
     /// What keeps policies from being enforced.
@@ -35,7 +35,7 @@ impl Enforcer {
         Some(Problem::warning(msg, advice))
     }
 
-    /// Returns the problems and counters of the policy enforcement, for `cnm status` and the metrics.
+    /// Returns the problems and counters of the policy enforcement.
     pub fn report(&mut self) -> Report {
         let policies = self.cluster.policy_count();
         if self.enforcement != Enforcement::On {

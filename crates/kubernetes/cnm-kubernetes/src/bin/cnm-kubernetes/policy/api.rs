@@ -48,7 +48,7 @@ pub(super) fn watch(client: &Client, kind: Kind) -> Events {
     let page_size = (kind != Kind::Policy).then_some(PAGE_SIZE);
     let api = Api::<DynamicObject>::all_with(client.clone(), &resource);
 
-    // The names in the current list. With them, the receiver can forget all other objects.
+    // With the names in the current list, the receiver can forget all other objects.
     let mut listed = BTreeSet::new();
     let translate = move |event: ApiEvent<DynamicObject>| {
         let event = match event {

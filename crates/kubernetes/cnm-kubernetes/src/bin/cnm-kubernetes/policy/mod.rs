@@ -1,4 +1,4 @@
-//! The thread that enforces NetworkPolicies in `cnm-kubernetes`, the daemon on each node.
+//! The thread that enforces NetworkPolicies in `cnm-kubernetes`.
 //!
 //! The daemon's main loop maintains the routes, and often waits for pings and locks. A changed policy or a starting pod
 //! must not be delayed by that, so policies have a thread of their own.
@@ -52,7 +52,7 @@ const MAX_SILENCE: Duration = Duration::from_secs(120);
 pub(crate) struct NodeState {
     /// Whether this node enforces NetworkPolicies.
     pub(crate) enforcement: Enforcement,
-    /// Maps each node's gateway address (the first address of its `podCIDR`) to the node's own addresses.
+    /// Maps each node's gateway address to the node's own addresses.
     ///
     /// When a node sends packets to pods on other nodes, their source is the gateway address. So a policy that allows
     /// one of the node's own addresses must allow the gateway address as well.
@@ -111,7 +111,6 @@ impl PolicyThread {
     /// If the thread has ended or hangs.
     pub(crate) fn report(&self) -> anyhow::Result<Report> {
         let (report, time) = self.report.borrow().clone();
-        // `has_changed` fails if the thread has ended, because that closes the channel.
         let is_alive = self.report.has_changed().is_ok() && time.elapsed() < MAX_SILENCE;
         ensure!(
             is_alive,
@@ -147,7 +146,6 @@ async fn run(
             wanted_claims.send_replace(wanted);
         }
 
-        // Watch pods and namespaces only while there is a policy to enforce.
         if !enforcer.needs_pods() {
             pods_and_namespaces.clear();
         } else if pods_and_namespaces.is_empty() {

@@ -1,7 +1,6 @@
 //! Runs `overlay-agent`, and generates its configuration from the Kubernetes nodes and the Secret with the cluster key.
 //!
-//! This is the command `cnm-kubernetes agent`, which runs only in the mode `overlay`. `overlay-agent` is the daemon
-//! that exchanges the pods' addresses with the other nodes. The cluster key is the shared secret of all agents.
+//! This is the command `cnm-kubernetes agent`, which runs only in the mode `overlay`.
 
 use std::time::Duration;
 
@@ -29,8 +28,6 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
     drop_capabilities().context("drop capabilities")?;
-    // Watch the Kubernetes nodes, and the Secret with the cluster key. When a node is deleted, the spawned task makes
-    // `overlay-agent` forget that host.
     let mut objects = objects::follow(api::connect()?);
     tokio::spawn(stale_hosts::forget_continually(objects.clone()));
 
@@ -85,8 +82,7 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
         );
     };
 
-    // Read the overlay's settings from the environment variables alone. `None` says that there is no existing overlay
-    // whose settings could serve as defaults.
+    // Read the overlay's settings from the environment variables alone.
     let overlay = settings
         .overlay(None)
         .context("POD_SUBNETS is not set; set it to the cluster's --cluster-cidr in cnm's DaemonSet")?;
@@ -99,13 +95,9 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
         files::write(files::UNCHECKED_AGENT_CONFIG, &new_config, Access::Private)?;
         let checked = run_command("overlay-agent", &["--check", "--config", files::UNCHECKED_AGENT_CONFIG]).await;
         checked.context("the cluster key in cnm's Secret is invalid and is ignored (put the previous key back)")?;
-        // Keep a copy of the cluster key. If the Kubernetes Secret becomes empty, it is restored from this copy.
         files::write(files::KEY, &key, Access::Private)?;
         files::write(files::AGENT_CONFIG, &new_config, Access::Private)?;
     }
-    // This process lacks the privileges to install the CNI configuration on the node. So it writes the configuration to
-    // `DESIRED_CONFLIST`. A more privileged `cnm-kubernetes` process (the module `upgrade::network`) polls that file,
-    // and installs the configuration.
     files::write(files::DESIRED_CONFLIST, &format!("{network:#}\n"), Access::Private)?;
 
     if old_config.lines().next() != new_config.lines().next() {
@@ -115,6 +107,5 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
     } else if old_config != new_config {
         agent.reload().await;
     }
-    // This does nothing if the agent is already running.
     agent.start()
 }

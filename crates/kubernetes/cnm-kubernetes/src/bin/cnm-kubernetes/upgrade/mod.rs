@@ -1,8 +1,7 @@
 //! Decides whether this node uses the mode `overlay`, and runs that mode.
 //!
-//! In the mode `overlay`, all pods share one VXLAN network. The other modes (`vxlan`, `direct` and `wireguard`) are
-//! called *routed*, because each node has routes to the other nodes' pods. The variable `MODE` in cnm's manifest
-//! selects a mode. If it is unset, a cluster keeps its current kind of pod network.
+//! The variable `MODE` in cnm's manifest selects a mode. If it is unset, a cluster keeps its current kind of pod
+//! network.
 //!
 //! The mode `overlay` runs as two processes with different privileges:
 //! - The child process `cnm-kubernetes agent` (module `agent`) watches the Kubernetes API, runs the daemon
@@ -63,21 +62,18 @@ async fn find_overlay_settings(settings: &Settings, client: &Client) -> anyhow::
         return Ok(None);
     }
     let installed = files::read_installed_conflist()?;
-    // If the node's installed CNI configuration is for the mode `overlay`, stay in that mode.
     if let Some(current) = installed.as_ref().and_then(parse_overlay_settings) {
         return Ok(settings.overlay(Some(current)));
     }
-    // Any other installed configuration belongs to a routed mode (`vxlan`, `direct` or `wireguard`). The node stays
-    // routed unless `MODE` selects the overlay.
+    // Any other installed configuration belongs to a routed mode. The node stays routed unless `MODE` selects the
+    // overlay.
     if settings.mode.is_none() && installed.is_some() {
         return Ok(None);
     }
-    // If the manifest sets both `MODE` and `POD_SUBNETS`, no settings are needed from other nodes.
     if settings.mode == Some(Mode::Overlay) && !settings.subnets.is_empty() {
         return Ok(settings.overlay(None));
     }
 
-    // Retry until the API answers.
     let mut failure = LastFailure::default();
     loop {
         let asked = timeout(LIST_TIMEOUT, ask_cluster(settings, client)).await.context("the API does not answer");
@@ -89,8 +85,7 @@ async fn find_overlay_settings(settings: &Settings, client: &Client) -> anyhow::
     }
 }
 
-/// Reads the overlay's settings from the nodes' annotations. Returns `None` if the cluster uses another mode (`vxlan`,
-/// `direct` or `wireguard`).
+/// Reads the overlay's settings from the nodes' annotations. Returns `None` if the cluster uses another mode.
 async fn ask_cluster(settings: &Settings, client: &Client) -> anyhow::Result<Option<OverlaySettings>> {
     // Only the mode `overlay` writes a cluster key to cnm's Secret. If there is no key, the cluster uses another mode.
     if settings.mode.is_none() && !objects::has_key(client).await? {
@@ -104,8 +99,7 @@ async fn ask_cluster(settings: &Settings, client: &Client) -> anyhow::Result<Opt
 
 /// Runs the mode `overlay` until SIGTERM.
 ///
-/// Starts the child process `cnm-kubernetes agent`, which generates the CNI configuration. The parent process installs
-/// that configuration on the node, and runs `cnm repair --watch`.
+/// The parent process installs the CNI configuration on the node, and runs `cnm repair --watch`.
 pub(crate) async fn run(settings: &Settings, overlay: OverlaySettings, client: Client) -> anyhow::Result<()> {
     log::info(
         "this cluster uses the mode `overlay`, as in cnm 0.2.0; to switch to another mode, set MODE in cnm's manifest",

@@ -1,7 +1,6 @@
 //! Installs the overlay's CNI configuration on the node, and runs `cnm repair --watch`.
 //!
-//! In the mode `overlay`, all pods of the cluster share one VXLAN network. This file is the main loop of cnm's daemon
-//! in that mode. The daemon relies on three other processes:
+//! This file is the main loop of cnm's daemon in the mode `overlay`. The daemon relies on three other processes:
 //! - The *configurator*, started as `cnm-kubernetes agent`, generates the CNI configuration. It is a separate process
 //!   so that it can run with fewer privileges.
 //! - `overlay-agent`, the configurator's child, exchanges the pods' addresses with the other nodes.
@@ -24,8 +23,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the node's CNI configuration up to date, until SIGTERM arrives.
 ///
-/// The process `cnm-kubernetes agent` writes each new configuration to `files::DESIRED_CONFLIST`, and this function
-/// installs it from there. `configurator` is the handle of that process, or `None` if it runs in another container.
+/// The configurator writes each new configuration to `files::DESIRED_CONFLIST`, and this function installs it from
+/// there.
 pub(crate) async fn run(configurator: Option<Daemon>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
     // COMPAT(0.2.0): that release's DaemonSet runs the configurator in another container, so `configurator` is `None`.
@@ -52,11 +51,10 @@ pub(crate) async fn run(configurator: Option<Daemon>) -> anyhow::Result<()> {
         } else if conflist == applied_conflist
             && let Some(text) = &conflist
         {
-            // The configuration has not changed. Install it again, in case another program has deleted or broken the
-            // node's CNI configuration file.
+            // Install the unchanged configuration again, in case another program has deleted or broken the node's CNI
+            // configuration file.
             failure.ok_or_log(network_file::install(serde_json::from_str(text)?));
         }
-        // Report to kubelet's readiness probe why the node is not ready, or `None` if it is ready.
         let waiting_reason = (!has_overlay_agent || applied_conflist.is_none())
             .then_some("overlay-agent does not run; see the log of cnm's pod");
         files::report_readiness(failure.message().or(waiting_reason))?;

@@ -22,7 +22,7 @@ use crate::api;
 /// The name of the Kubernetes Secret that stores the cluster key of `overlay-agent`. The Secret is in the namespace of
 /// cnm's pod.
 const SECRET: &str = "cnm";
-/// The data field of the Kubernetes Secret that stores the cluster key of `overlay-agent`.
+/// The data field of the Kubernetes Secret that stores the cluster key.
 const KEY_FIELD: &str = "key";
 /// The pause before another attempt to write the cluster key to the Secret.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
@@ -55,7 +55,6 @@ async fn follow_nodes(client: Client, objects: watch::Sender<Objects>) {
     let reduce = |Node { addresses, pod_cidrs, .. }| Node { addresses, pod_cidrs, ..Node::default() };
     while let Some(event) = events.next().await {
         let Some(event) = failure.ok_or_log(event) else { continue };
-        // The closure returns whether to notify the receivers.
         objects.send_if_modified(|Objects { nodes, .. }| match (event, nodes) {
             (NodeEvent::All(all), nodes) => {
                 *nodes = Some(all.into_iter().map(|(name, node)| (name, reduce(node))).collect());
@@ -65,7 +64,6 @@ async fn follow_nodes(client: Client, objects: watch::Sender<Objects>) {
                 Some(node) => nodes.insert(name, node.clone()) != Some(node),
                 None => nodes.remove(&name).is_some(),
             },
-            // Ignore a change of a single node until the list of all nodes has arrived.
             (NodeEvent::One(..), None) => false,
             (NodeEvent::CaughtUp, _) => false,
         });
@@ -106,7 +104,6 @@ async fn follow_key(api: Api<core::Secret>, objects: watch::Sender<Objects>) {
             continue;
         }
 
-        // Retry until the write succeeds.
         while failure.ok_or_log(fill_secret(&api, &secret).await).is_none() {
             tokio::time::sleep(RETRY_PAUSE).await;
         }

@@ -22,13 +22,13 @@ use tokio::time::{Instant, timeout};
 
 use super::objects::Objects;
 
-/// The short pause between two searches for deleted nodes in `overlay-agent`'s list of hosts. It is used in two cases:
+/// The short pause between two searches for deleted nodes. It is used in two cases:
 ///
 /// - A deleted node is still in the list.
 /// - This process has started, or the nodes have changed, within the last `SETTLING_TIME`.
 const SHORT_PAUSE: Duration = Duration::from_secs(1);
-/// The normal pause between two searches for deleted nodes in `overlay-agent`'s list of hosts. It is long, because each
-/// search requests the agent's status, and that makes the agent ping all hosts.
+/// The normal pause between two searches for deleted nodes. It is long, because each search requests the agent's
+/// status, and that makes the agent ping all hosts.
 const LONG_PAUSE: Duration = Duration::from_secs(60);
 /// How long the search for deleted nodes is repeated at short intervals. The period begins when this process starts,
 /// and again whenever the nodes change.
@@ -55,7 +55,6 @@ pub(crate) async fn forget_continually(mut objects: watch::Receiver<Objects>) {
             Ok(Ok(())) => settled_at = Instant::now() + SETTLING_TIME,
             // The channel is closed, because the watches of the API have ended.
             Ok(Err(_)) => return,
-            // The pause has ended without a change.
             Err(_) => {}
         }
     }
@@ -70,7 +69,6 @@ async fn remove_stale_hosts(nodes: &Nodes) -> anyhow::Result<bool> {
     let status: Status = serde_json::from_value(ask_agent(&Request::Status {}).await?)?;
     let mut all_removed = true;
     for host in status.hosts.iter().filter(|host| is_stale(nodes, host)) {
-        // `alive` means that a heartbeat from the host's agent has arrived recently.
         if !host.alive && ask_agent(&Request::Remove { host: host.name.clone() }).await?.get("error").is_none() {
             log::info(format!(
                 "removed host {} at {} from the overlay: its node is deleted",
