@@ -1,4 +1,4 @@
-//! Defines claims, by which a node tells the other nodes the addresses of its new pods.
+//! Defines [`Claim`].
 //!
 //! kubelet reports a pod's addresses only after it has started all containers and run their `postStart` hooks. Until
 //! then, the policies on other nodes would refuse the pod.

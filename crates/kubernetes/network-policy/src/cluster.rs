@@ -1,11 +1,8 @@
 //! Caches what a node needs to enforce NetworkPolicies: the policies, pods and namespaces from the Kubernetes API, and
-//! the sandboxes (network namespaces) of the node's own pods.
+//! the sandboxes of the node's own pods.
 //!
 //! `Translator` computes the firewall rules from this cache. The cache records what has changed since the rules were
 //! last computed, so that only those parts are computed again.
-//!
-//! The cache also has each node's *gateway address*, the first address of its `podCIDR`. A node sends from that address
-//! to the pods of other nodes, so an `ipBlock` that allows the node must allow its gateway address, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -28,7 +25,7 @@ pub enum Kind {
     Pod,
 }
 
-/// The network namespace of a pod on this node.
+/// A pod on this node, with the addresses that it really has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sandbox {
     /// The pod for which the runtime has created the sandbox.
@@ -55,8 +52,8 @@ pub struct Cluster {
     pub(crate) sandboxes: BTreeMap<String, Sandbox>,
     /// For each IP address of a sandbox on this node, the pod to which the sandbox belongs.
     pub(crate) local_addresses: BTreeMap<IpAddr, PodId>,
-    /// One entry for each `podCIDR` of each node. The key is the gateway address: the first address of the `podCIDR`.
-    /// The value lists the node's own IP addresses of the same family, as its kubelet reports them.
+    /// One entry for each `podCIDR` of each node: the gateway address, and the node's own IP addresses of the same
+    /// family, as its kubelet reports them.
     pub(crate) gateways: BTreeMap<IpAddr, Vec<IpAddr>>,
     /// The claims of the nodes that have any, by the node's name.
     claims: BTreeMap<String, NodeClaims>,
@@ -67,8 +64,8 @@ pub struct Cluster {
     label_sets: BTreeSet<Arc<Labels>>,
     /// The addresses whose pod, labels or node may have changed since the last `Translator::update`.
     pub(crate) changed_addresses: BTreeSet<IpAddr>,
-    /// Whether `Translator::update` must recompute the *filters*: the firewall rules for each pod of this node. Set
-    /// when a policy changes, and when a pod or sandbox of this node changes.
+    /// Whether `Translator::update` must recompute the filters. Set when a policy changes, and when a pod or sandbox of
+    /// this node changes.
     pub(crate) needs_new_filters: bool,
     /// The addresses that pods have given up, and that may still have conntrack entries. A new pod with such an address
     /// would inherit the connections that were allowed for the old pod. `Enforcer` therefore deletes these entries, and
@@ -91,7 +88,6 @@ impl Cluster {
             Kind::Pod => self.set_pod(name, object.and_then(|object| Pod::parse(object, &self.this_node))),
         }
 
-        // Remove the namespace's entry from the cache if nothing is left in it.
         let key = if kind == Kind::Namespace { &name.name } else { &name.namespace };
         let namespace = &self.namespaces[key];
         if namespace.labels.is_none() && namespace.policies.is_empty() && namespace.pods.is_empty() {
@@ -155,9 +151,8 @@ impl Cluster {
                 self.changed_addresses.extend(sandboxes.flat_map(|sandbox| &sandbox.addresses));
             }
         }
-        // This change may take an address away from a pod. Such an address must be added to `released`, so that its
-        // conntrack entries get deleted. To detect this, compare each address's holder before and after the change.
-        // Only the pods of other nodes are examined here; `set_sandboxes` releases the addresses of local pods.
+        // To find the addresses for `released`, compare each address's holder before and after the change. Only the
+        // pods of other nodes are examined here; `set_sandboxes` releases the addresses of local pods.
         let remote_pods = old.as_deref().into_iter().chain(&new).filter(|pod| !pod.is_on_this_node);
         let addresses = remote_pods.flat_map(Pod::all_addresses);
         let holders = Vec::from_iter(addresses.filter_map(|address| Some((address, self.holder(address)?.id.clone()))));
@@ -184,8 +179,7 @@ impl Cluster {
                 self.pods_by_address.remove(&address);
             }
         }
-        // Pods with equal labels share one copy in `label_sets`. Delete that copy if only `label_sets` and this pod
-        // refer to it.
+        // Delete the shared copy of the labels if only `label_sets` and this pod refer to it.
         if Arc::strong_count(&pod.labels) == 2 {
             self.label_sets.remove(&pod.labels);
         }
@@ -264,16 +258,14 @@ impl Cluster {
         self.sandboxes = sandboxes;
     }
 
-    /// Replaces the addresses of the cluster's nodes. In `gateways`, each key is a node's gateway address: the first
-    /// address of its `podCIDR`. The value lists the node's own IP addresses, as its kubelet reports them.
+    /// Replaces the addresses of the cluster's nodes. See [`Cluster::gateways()`].
     pub fn set_gateways(&mut self, gateways: BTreeMap<IpAddr, Vec<IpAddr>>) {
         let all = self.gateways.keys().chain(gateways.keys());
         self.changed_addresses.extend(all.filter(|gateway| self.gateways.get(gateway) != gateways.get(gateway)));
         self.gateways = gateways;
     }
 
-    /// Returns one entry for each `podCIDR` of each node. The key is the gateway address: the first address of the
-    /// `podCIDR`. The value lists the node's own IP addresses of the same family.
+    /// Returns the own IP addresses of each node, by the node's gateway address of the same family.
     #[must_use]
     pub const fn gateways(&self) -> &BTreeMap<IpAddr, Vec<IpAddr>> {
         &self.gateways

@@ -1,5 +1,4 @@
-//! Defines groups. A *group* is a set of addresses that a rule of a NetworkPolicy refers to. Its members change with
-//! the cluster's pods and nodes.
+//! Defines [`Group`].
 //!
 //! For example, `from: [podSelector: {matchLabels: {app: web}}]` refers to a group. That group has the addresses of the
 //! pods in the policy's namespace that have the label `app: web`. In the kernel, a group is an nftables set, and a

@@ -1,8 +1,8 @@
 //! Parses one NetworkPolicy into permits. A `Permit` allows the connections that meet all of its conditions, such as
 //! "from pods with the label `app=web`" and "to TCP port 80".
 //!
-//! The result does not depend on which pods exist. A selector is kept as a `Group`, the definition of an address set,
-//! and `Translator` finds the addresses later.
+//! The result does not depend on which pods exist. A selector is kept as a `Group`, and `Translator` finds the
+//! addresses later.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -28,8 +28,7 @@ pub(crate) struct Policy {
     pub(crate) selected_pods: PodSelector,
     /// What the policy allows, for each direction in which it isolates its pods.
     pub(crate) permits: BTreeMap<Direction, Vec<Permit>>,
-    /// The definitions of the address sets that the conditions in `permits` refer to. For example, the condition "from
-    /// pods with the label `app=web`" maps to the `Group` that has this label selector.
+    /// The groups that the conditions in `permits` refer to.
     pub(crate) groups: BTreeMap<Condition, Group>,
     /// A message for each part of the policy that cannot be parsed. Such a part allows nothing.
     pub(crate) errors: Vec<String>,
@@ -56,7 +55,7 @@ enum Ports {
 }
 
 impl Policy {
-    /// Parses the `spec` of a NetworkPolicy. An invalid part allows nothing, and is reported in `errors`.
+    /// Parses the `spec` of a NetworkPolicy.
     pub(crate) fn parse(name: &ObjectName, spec: &Value) -> Self {
         let mut policy = Self { full_name: format!("{}/{}", name.namespace, name.name), ..Self::default() };
         policy.selected_pods.namespace = Some(name.namespace.clone());
@@ -117,14 +116,14 @@ impl Policy {
         Ok(())
     }
 
-    /// Stores the definition of an address set in `groups`, and returns the condition that matches the set.
+    /// Stores `group` in `groups`, and returns the condition that matches it.
     fn add_group(&mut self, group: Group) -> Condition {
         let condition = group.condition();
         self.groups.insert(condition.clone(), group);
         condition
     }
 
-    /// Parses the `from` list of an ingress rule, or the `to` list of an egress rule. An empty list allows every peer.
+    /// Parses the `from` list of an ingress rule, or the `to` list of an egress rule.
     fn parse_peers(&self, direction: Direction, rule: &Value) -> anyhow::Result<Vec<PolicyPeer>> {
         let entries = items(&rule[if direction == Direction::Ingress { "from" } else { "to" }]);
         if entries.len() == 0 {
@@ -155,8 +154,6 @@ impl Policy {
             let blocks = ranges::merge(blocks);
             peers.push(PolicyPeer::Ranges(blocks.clone()));
             if direction == Direction::Ingress {
-                // When a node connects to a pod on another node, the source is the node's gateway address: the first
-                // address of its `podCIDR`. So if an `ipBlock` allows a node's address, also allow its gateway address.
                 peers.push(PolicyPeer::Group(Group::Gateways(blocks)));
             }
         }
@@ -179,7 +176,7 @@ fn directions(spec: &Value) -> Vec<Direction> {
     directions
 }
 
-/// Parses the `ports` list of a rule. An empty list allows every port.
+/// Parses the `ports` list of a rule.
 fn parse_ports(list: &Value) -> anyhow::Result<Vec<Ports>> {
     if items(list).len() == 0 {
         return Ok(vec![Ports::Any]);

@@ -1,10 +1,7 @@
 //! Computes the firewall ruleset that enforces the cluster's NetworkPolicies on this node, and updates it after
 //! changes.
 //!
-//! The ruleset has two parts:
 //! - A *filter* lists what the policies allow for a local pod in one direction, ingress or egress.
-//! - A *group* is a set of addresses, such as the addresses of all pods with the label `app=web`. A filter refers to a
-//!   group by a `Condition`, like "the peer is in this group".
 //!
 //! A group's *members* are pairs of an address and a port. The port is 0, except in the group for a named port like
 //! `http`, where it is the number that the pod gives to that name.
@@ -28,8 +25,7 @@ use crate::policy::Policy;
 #[derive(Debug, Default)]
 pub struct Translator {
     ruleset: Ruleset,
-    /// For each address set in `ruleset.members`, the definition of which addresses belong in it, such as "pods with
-    /// the label `app=web`".
+    /// The group of each address set in `ruleset.members`.
     groups: BTreeMap<Condition, Group>,
 }
 
@@ -83,8 +79,7 @@ impl Translator {
         }
     }
 
-    /// Rebuilds `ruleset.filters`, which say what each local pod may send and receive. The caller must clear that map
-    /// first.
+    /// Rebuilds `ruleset.filters`. The caller must clear that map first.
     ///
     /// Also adds the address sets that the new filters need to `ruleset.members`, and deletes the unused sets.
     fn update_filters(&mut self, cluster: &Cluster) {
@@ -92,7 +87,6 @@ impl Translator {
         // Pods that are selected by the same policies share a filter. The key of `shared` is the direction and the
         // policies' names. The value is these policies and the pods' host-side interface names.
         let mut shared: BTreeMap<_, (Vec<&Policy>, BTreeSet<String>)> = BTreeMap::new();
-        // `sandboxes` has the pods of this node, by the name of each pod's interface on the host.
         for (link, sandbox) in &cluster.sandboxes {
             let Some(namespace) = cluster.namespaces.get(&sandbox.pod.name.namespace) else { continue };
             let pod = cluster.find_pod(&sandbox.pod);
@@ -152,11 +146,7 @@ struct AddressInfo<'a> {
     address: IpAddr,
     pod: Option<&'a Pod>,
     namespace_labels: Option<&'a Labels>,
-    /// The IP addresses that a node's kubelet reports, if `address` is that node's gateway address (the first address
-    /// of its `podCIDR`). Otherwise empty.
-    ///
-    /// To allow a node, operators write the node's IP address into an `ipBlock`. But the node's packets to the pods of
-    /// other nodes have the gateway address as their source, so the gateway address must be allowed too.
+    /// The IP addresses that a node's kubelet reports, if `address` is that node's gateway address. Otherwise empty.
     node_addresses: &'a [IpAddr],
 }
 
@@ -168,8 +158,7 @@ impl<'a> AddressInfo<'a> {
         Self { address, pod, namespace_labels, node_addresses }
     }
 
-    /// Returns the entries that this address contributes to the set `group`, as pairs of address and port. The port is
-    /// 0 unless the group stands for a named port.
+    /// Returns the entries that this address contributes to the set `group`, as pairs of address and port.
     fn members_in(&self, group: &Group) -> Vec<Member> {
         let is_member = match group {
             Group::Pods(selector) => self.selected_pod(selector).is_some(),
