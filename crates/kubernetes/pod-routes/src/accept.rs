@@ -13,8 +13,7 @@ use model::{AttachmentId, Change, HostLock, Intent, Kernel, Link, LinkName, Lock
 use crate::device::{self, OWNER, VXLAN_DEVICE, WIREGUARD_DEVICE};
 use crate::pod_subnets::common_supernet;
 
-/// The prefix of the tunnel device's link alias, as in `pods in 10.244.0.0/22`. The alias stores the pod subnets for
-/// which cnm has added accept rules to other programs' firewalls.
+/// The prefix of the tunnel device's link alias, as in `pods in 10.244.0.0/22`.
 const ALIAS_PREFIX: &str = "pods in ";
 /// The longest alias of a link: `IFALIASZ` without the final NUL.
 const MAX_ALIAS_BYTES: usize = 255;
@@ -49,8 +48,7 @@ pub(crate) fn aggregate(pod_cidrs: impl Iterator<Item = IpNet>) -> Vec<IpNet> {
 /// Adds accept rules for the pod `subnets` to other programs' firewalls, and deletes the rules for previous pod
 /// subnets.
 ///
-/// The link alias (`ip link set … alias`) of the device `tunnel` stores the subnets of the installed rules. If the
-/// alias differs from `subnets`, the installed rules are deleted first.
+/// If the alias of the device `tunnel` differs from `subnets`, the installed rules are deleted first.
 ///
 /// Returns the number of changes for the metrics: 1 if the rules had to be written, and 0 otherwise.
 pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) -> anyhow::Result<usize> {

@@ -33,8 +33,7 @@ pub fn configuration(pod_cidrs: &[IpNet], mtu: u32) -> Value {
 /// [`configuration`].
 ///
 /// The file lists the cluster's pod subnets, and `ptp` adds a fallback `unreachable` route for each of them on the
-/// node. This matters after a boot, when a pod may start before the daemon `cnm-kubernetes` has added the routes to
-/// other nodes. Without the fallback routes, packets to other nodes' pods would take the node's default route.
+/// node. The module `pod_subnets` explains why.
 pub(crate) fn with_unreachable_subnets(mut list: Value, subnets_file: &str) -> Value {
     list["plugins"][0]["unreachableSubnetsFile"] = subnets_file.into();
     list

@@ -1,9 +1,7 @@
-//! Creates and configures the VXLAN or WireGuard device (the *tunnel device*) that carries pods' packets to other
+//! Creates and configures the VXLAN or WireGuard device (the tunnel device) that carries pods' packets to other
 //! Kubernetes nodes. Also finds the uplink, by which the tunnel's packets leave this node.
 //!
-//! The node's [`Mode`] selects the device: `wireguard` uses a WireGuard device, and `vxlan` and `direct` use a VXLAN
-//! device. The device has the node's gateway addresses (the first address of each `podCIDR`), so that other nodes can
-//! ping this node even while it has no pods.
+//! The device has the node's gateway addresses, so that other nodes can ping this node even while it has no pods.
 
 use std::fs::File;
 use std::io::Read;
@@ -85,9 +83,7 @@ impl Uplink {
     /// `assigned` lists all addresses of the host, each with the index of its link.
     pub(crate) fn find(kernel: &mut Linux, node: &Node, assigned: &[(u32, IpNet)]) -> anyhow::Result<Self> {
         let mut assigned = assigned.to_vec();
-        // Consider only the addresses that the Node object lists.
         assigned.retain(|(_, net)| node.all_addresses().any(|address| address == net.addr()));
-        // The operator can annotate the Node with the address at which the other nodes reach its tunnel.
         let source = match node.annotated_address() {
             None => node.addresses[0],
             Some(annotated) if assigned.iter().any(|(_, net)| net.addr() == annotated) => annotated,
@@ -208,8 +204,8 @@ pub(crate) fn configure_wireguard(port: u16) -> anyhow::Result<PublicKey> {
 
 /// Configures the tunnel device `link`, and returns the number of changes made.
 ///
-/// Sets the MTU, brings the device up, and gives it the node's gateway addresses: the first address of each subnet in
-/// `pod_cidrs`. A VXLAN device also gets the MAC address `mac`.
+/// Sets the MTU, brings the device up, and gives it the node's gateway addresses. A VXLAN device also gets the MAC
+/// address `mac`.
 pub(crate) fn configure(
     kernel: &mut Linux,
     link: &Link,

@@ -1,14 +1,8 @@
 //! Computes and installs the routes, neighbours, FDB entries and WireGuard peers that lead to the pods of other
-//! Kubernetes nodes. These nodes are called *peers*.
+//! Kubernetes nodes.
 //!
-//! A peer's *gateway address* is the first address of its `podCIDR`. With VXLAN, three entries lead to a peer:
-//!
-//! 1. A route to the peer's `podCIDR`, whose next hop is the peer's gateway address.
-//! 2. A neighbour entry, which maps the gateway address to the MAC address of the peer's VXLAN device.
-//! 3. An FDB entry, which maps that MAC address to the peer's underlay address.
-//!
-//! With WireGuard, the route leads to the WireGuard device, and the `podCIDR` is an allowed IP of the peer's key. In
-//! the mode `direct`, a peer on the same link needs no tunnel: the route's next hop is the peer's own address.
+//! A peer's *gateway address* is the first address of its `podCIDR`. The crate's documentation shows the entries for
+//! one peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -31,7 +25,7 @@ const UNREACHABLE_METRIC: u32 = METRIC + 1;
 /// The link index of a route that leaves by no link, such as `unreachable` or `blackhole`.
 pub(crate) const NO_LINK: u32 = 0;
 
-/// Whether cnm has created this route of the main table. cnm recognises its routes by their metric.
+/// Whether cnm has created this route of the main table.
 fn is_cnm_route(route: &Route) -> bool {
     let own_metric = if route.link == NO_LINK { UNREACHABLE_METRIC } else { METRIC };
     route.priority == own_metric
@@ -87,8 +81,8 @@ impl PodRoute {
         match self.next_hop {
             NextHop::Unreachable => Route { link: NO_LINK, priority: UNREACHABLE_METRIC, ..route },
             NextHop::Link(link) => Route { link, ..route },
-            // In a route through the VXLAN device, the gateway is the first address of the other node's `podCIDR`. That
-            // address is in no subnet of the device, so the kernel accepts the route only with `onlink`.
+            // In a route through the VXLAN device, the gateway is the peer's gateway address. That address is in no
+            // subnet of the device, so the kernel accepts the route only with `onlink`.
             NextHop::Gateway { address, link } => {
                 Route { link, onlink: link == tunnel, priority: METRIC, ..Route::new(self.subnet, Some(address)) }
             }
@@ -107,7 +101,7 @@ struct WireguardPeer {
 #[derive(Debug, Default)]
 pub(crate) struct Entries {
     routes: BTreeSet<PodRoute>,
-    /// The neighbour entries of the VXLAN device: the MAC address for the first IP address of each node's `podCIDR`.
+    /// The neighbour entries of the VXLAN device: the MAC address for each peer's gateway address.
     neighbours: BTreeMap<IpAddr, Mac>,
     /// The FDB: maps the MAC address of each node's VXLAN device to that node's underlay address.
     fdb: BTreeMap<[u8; 6], IpAddr>,

@@ -5,9 +5,8 @@
 //!
 //! # The entries for one peer
 //!
-//! A *peer* is another node that runs cnm. Suppose that the peer node2 has the address 192.0.2.2 and the `podCIDR`
-//! 10.244.2.0/24. In the mode `vxlan`, every other node has three kernel entries for node2. A packet to the pod
-//! 10.244.2.7 uses them in this order:
+//! Suppose that the peer node2 has the address 192.0.2.2 and the `podCIDR` 10.244.2.0/24. In the mode `vxlan`, every
+//! other node has three kernel entries for node2. A packet to the pod 10.244.2.7 uses them in this order:
 //!
 //! ```text
 //! route      10.244.2.0/24 via 10.244.2.1 dev vxpods onlink    the next hop is node2's gateway address
@@ -21,7 +20,7 @@
 //! In the mode `direct`, a peer on the same link gets the route `10.244.2.0/24 via 192.0.2.2 dev eth0` instead.
 //!
 //! In the mode `wireguard`, the route is `10.244.2.0/24 dev wgpods`, and node2 is a WireGuard peer with that subnet as
-//! its allowed IPs. An `unreachable` route with a higher metric stops the packets if the device is deleted.
+//! its allowed IPs.
 
 #![forbid(unsafe_code)]
 

@@ -1,7 +1,4 @@
 //! The fields and annotations of a Kubernetes Node object that cnm uses.
-//!
-//! Each node publishes its settings for pod traffic (an [`Advertisement`]) in an annotation on its Node object. The
-//! other nodes read the annotation to learn how to reach that node's pods.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -54,9 +51,7 @@ pub struct Advertisement {
     /// The UDP port of the node's tunnel. `None`: the default port of the mode.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// Whether the node enforces NetworkPolicies. A new node reads this field of the existing nodes, and enforces
-    /// policies if any of them does. The environment variable `NETWORK_POLICY` in cnm's DaemonSet overrides that
-    /// choice.
+    /// Whether the node enforces NetworkPolicies.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub network_policy: bool,
     /// In the mode `overlay`: the settings that a new node needs to join.

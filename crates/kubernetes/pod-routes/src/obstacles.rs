@@ -1,9 +1,4 @@
-//! Reports why this Kubernetes node cannot reach the pods of other nodes (its *peers*).
-//!
-//! There are two kinds of causes:
-//!
-//! - This node and a peer have conflicting settings, such as their addresses or tunnel modes.
-//! - Another program's route overrides cnm's route to a peer's pods.
+//! Reports why this Kubernetes node cannot reach the pods of other nodes.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +11,8 @@ use crate::entries::{NO_LINK, overrides_pod_route};
 use crate::node::{Node, TUNNEL_ADDRESS_ANNOTATION};
 use crate::peer::Peer;
 
-/// Reports the other nodes (`peers`) that this node cannot reach, for example because their addresses or tunnel modes
-/// conflict with this node's.
+/// Reports the `peers` that this node cannot reach, for example because their addresses or tunnel modes conflict with
+/// this node's.
 ///
 /// Returns at most one problem per severity. The problem describes the first affected node, and counts the others.
 pub(crate) fn unreachable_peers(peers: &BTreeMap<String, Peer>) -> Vec<Problem> {
@@ -32,8 +27,7 @@ pub(crate) fn unreachable_peers(peers: &BTreeMap<String, Peer>) -> Vec<Problem> 
     problems
 }
 
-/// Returns a problem if this node's annotation `cnm.dev/tunnel-address` has an invalid value. The annotation chooses
-/// the address at which the node receives tunnel packets, and all nodes ignore an invalid value.
+/// Returns a problem if this node's annotation `cnm.dev/tunnel-address` has an invalid value.
 pub(crate) fn invalid_tunnel_address(local: &Node) -> Option<Problem> {
     let value = local.tunnel_address.as_ref()?;
     if local.annotated_address().is_some() {

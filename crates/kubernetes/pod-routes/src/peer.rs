@@ -1,12 +1,4 @@
-//! Chooses how this Kubernetes node reaches the pods of another node, a *peer*: through a tunnel, or by a direct route.
-//!
-//! Each node describes itself in an annotation on its Node object, its *advertisement*. The advertisement has the
-//! node's mode, and the data that this mode needs, such as a WireGuard key. The modes are:
-//!
-//! - `vxlan` and `wireguard`: pod traffic goes through a tunnel of that kind.
-//! - `direct`: pod traffic is routed without a tunnel to nodes on the same link, and through VXLAN to all other nodes.
-//! - `overlay`: all pods are bridged into one overlay network. This crate does not implement that mode, so it treats
-//!   such a peer as unreachable.
+//! Chooses how this Kubernetes node reaches the pods of a peer: through a tunnel, or by a direct route.
 //!
 //! Two nodes must choose the same path to each other. Otherwise, a reply would arrive on a different interface than the
 //! one that has sent the request, and a strict `rp_filter` would drop it.
@@ -50,13 +42,12 @@ pub struct Peer {
     /// Why the peer cannot be reached, or `None` if it can.
     ///
     /// If the cause may be this node's own configuration, for example if both nodes have the same address, the problem
-    /// has the severity "critical". Such a problem makes cnm's pod on this node unready.
+    /// has the severity "critical".
     pub(crate) obstacle: Option<Problem>,
 }
 
 /// Derives the MAC address of a node's VXLAN device from the node's name.
 pub(crate) fn vxlan_mac(node: &str) -> Mac {
-    // Use the first six bytes of the name's hash.
     let [octets @ .., _, _] = u64::from_str_radix(&OwnerTag::short_hash(node), 16).unwrap_or_default().to_be_bytes();
     Mac::local(octets)
 }
@@ -205,8 +196,7 @@ fn find_port_conflict(local: &Advertisement, name: &str, remote: &Advertisement)
     if local.mode == Mode::Wireguard || local.tunnel_port() == remote.tunnel_port() {
         return None;
     }
-    // Use the severity "error", not "critical". The ports always differ during a rolling update that changes the port.
-    // A critical problem would make cnm's pod unready, and so halt that update.
+    // Not critical, because the ports differ during a rolling update, like the modes in `find_mode_conflict`.
     Some(Problem::error(
         format!("node {name} has the VXLAN port {}, but this node has {}", remote.tunnel_port(), local.tunnel_port()),
         "that node's pods are unreachable until cnm's pods on both nodes have the same VXLAN_PORT",

@@ -22,8 +22,7 @@ use crate::device;
 use crate::node::{Node, Nodes};
 use crate::underlay::Underlay;
 
-/// The file that lists the subnets of the cluster's pods. After a boot, a pod may start before `cnm-kubernetes` has
-/// added the subnets' `unreachable` routes. The plugin `ptp` then adds the routes from this file.
+/// The file that lists the subnets of the cluster's pods.
 pub(crate) const FILE: &str = "/var/lib/cni/cnm-pod-subnets";
 /// Neighbouring IPv4 `podCIDRs` are merged into one subnet with one `unreachable` route, but never into a subnet larger
 /// than a /16. The route also blocks the gaps between the `podCIDRs`, and larger gaps could contain the addresses of
@@ -42,8 +41,8 @@ pub(crate) fn is_pod_subnet_route(route: &Route) -> bool {
 /// `previous` is the result of the last call. Its subnets are kept, so that the `podCIDRs` of deleted nodes stay
 /// covered. `underlay` has the LANs and addresses that the nodes themselves use.
 pub(crate) fn plan(local: &Node, nodes: &Nodes, underlay: &Underlay, previous: Vec<IpNet>) -> Vec<IpNet> {
-    // Start with the subnets that were computed last time (`previous`). But start afresh if they do not contain this
-    // node's podCIDR, because the node may have joined another cluster since.
+    // Start afresh if the previous subnets do not contain this node's podCIDR, because the node may have joined another
+    // cluster since.
     let is_same_cluster = previous.iter().any(|subnet| subnet.contains(&local.pod_cidrs[0]));
     let mut subnets = if is_same_cluster { previous } else { Vec::new() };
     // Remove any subnet that overlaps the nodes' own LANs or addresses (`underlay`), because its `unreachable` route
@@ -131,7 +130,7 @@ pub(crate) fn synchronize(kernel: &mut Linux, subnets: &[IpNet], main_routes: &[
     Ok(added + device::apply(kernel, &deletions)?)
 }
 
-/// Reads the subnets that [`save`] has written. They include the `podCIDRs` of deleted nodes.
+/// Reads the subnets that [`save`] has written.
 pub(crate) fn load() -> io::Result<Vec<IpNet>> {
     let content = match fs::read(FILE) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),

@@ -3,8 +3,6 @@
 //!
 //! The daemon `cnm-kubernetes` writes the list, and the CNI plugin reads it during ADD. A pod in a listed namespace
 //! must not start before the daemon has written the pod's firewall rules.
-//!
-//! The directory also contains a marker file while the list is up to date.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -16,8 +14,7 @@ use model::pod_admission::{NAMESPACES, NETWORK};
 use netfilter::policy_table::PolicyTable;
 use system::file::{self, Access, Durability};
 
-/// The name of the marker file that exists while the list of namespaces with NetworkPolicies is up to date. No
-/// Kubernetes namespace can have this name.
+/// The name of the marker file that exists while the list is up to date. No Kubernetes namespace can have this name.
 const COMPLETE: &str = ".complete";
 /// An empty file that exists while this node should have rules for NetworkPolicies. Its modification time is when the
 /// daemon has last seen these rules in the kernel.

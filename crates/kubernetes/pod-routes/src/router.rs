@@ -2,16 +2,6 @@
 //!
 //! The daemon `cnm-kubernetes` calls `Router::update` when one Node object changes, and `Router::synchronize`
 //! periodically to compare everything with the kernel.
-//!
-//! The terms in this file:
-//! - `local` is this node, and a *peer* is another node that runs cnm.
-//! - The *underlay* is the network between the nodes, and the *uplink* is this node's interface in it.
-//! - *Entries* are the routes, neighbours, FDB entries, WireGuard peers and nftables set elements that are needed to
-//!   reach other nodes.
-//! - An *advertisement* is the content of cnm's annotation on a Node, which says how to reach that node.
-//! - The *wiring* is the outcome of a synchronization: this node's advertisement, its MTU, and its path to each peer.
-//! - *Pod subnets* are a few large subnets that cover the `podCIDRs` of all nodes. Each has an `unreachable` route, so
-//!   that a packet for a pod does not take the default route while the route to the pod's node is missing.
 
 use std::collections::BTreeMap;
 
@@ -72,9 +62,7 @@ pub struct Router {
     nodes: Nodes,
     /// The pod network's nftables table, which masquerades pods' packets and filters the senders of VXLAN packets.
     table: PodTable,
-    /// A few large subnets that cover the `podCIDRs` of all current and former nodes. Each subnet has an `unreachable`
-    /// route. If the route to a pod's node is missing, packets for that pod are thus rejected instead of taking the
-    /// default route.
+    /// The pod subnets, which cover the `podCIDRs` of all current and former nodes.
     pod_subnets: Vec<IpNet>,
     /// The `podCIDRs` in the CNI configuration that is installed on this node.
     installed_pod_cidrs: Vec<IpNet>,
@@ -111,9 +99,8 @@ impl Router {
 
     /// Records which `podCIDRs` are in the CNI configuration that is already installed on this node.
     ///
-    /// COMPAT(0.3.0): that release accepted a `podCIDR` inside the subnet of the nodes' LAN, which
-    /// [`Router::synchronize`] normally refuses. An upgraded node must keep working. So if the installed configuration
-    /// already has such a `podCIDR`, `synchronize` only warns.
+    /// COMPAT(0.3.0): [`Router::synchronize`] only warns if such a `podCIDR` lies inside the subnet of the nodes' LAN,
+    /// which that release accepted.
     pub fn set_installed_pod_cidrs(&mut self, pod_cidrs: Vec<IpNet>) {
         self.installed_pod_cidrs = pod_cidrs;
     }
@@ -197,8 +184,7 @@ impl Router {
         let old_peer = wiring.peers.remove(name);
         // Two cases need a full synchronization:
         // - The peer is or was unreachable (it has an `obstacle`). Only `synchronize` updates the reported problems.
-        // - The peer shares a kernel entry with another peer. Updating this peer alone could delete an entry that the
-        //   other peer still needs.
+        // - The peer shares a kernel entry with another peer.
         for peer in old_peer.iter().chain(&new_peer) {
             if peer.obstacle.is_some() || wiring.peers.values().any(|other| other.shares_entry_with(peer)) {
                 return Ok(Update::NeedsFullSync);
@@ -289,8 +275,8 @@ impl Router {
         Ok(problems)
     }
 
-    /// Recomputes `self.pod_subnets`, which cover the `podCIDRs` of all nodes. Updates their `unreachable` routes in
-    /// the kernel, and saves the subnets to a file.
+    /// Recomputes `self.pod_subnets`. Updates their `unreachable` routes in the kernel, and saves the subnets to a
+    /// file.
     fn synchronize_pod_subnets(
         &mut self,
         kernel: &mut Linux,
@@ -313,8 +299,7 @@ impl Router {
         if self.settings.port() != mode.default_port() {
             advertisement.port = Some(self.settings.port());
         }
-        // An annotation on the Node can set the address to which other nodes send tunnel packets. If that is not the
-        // node's source address, assume that NAT translates between the two.
+        // If the annotated tunnel address is not the node's source address, assume that NAT translates between the two.
         let is_behind_nat = local.annotated_address().is_some_and(|address| address != uplink.source);
         match mode {
             // In the mode `direct`, each node advertises its uplink's addresses, and two nodes bypass the tunnel if

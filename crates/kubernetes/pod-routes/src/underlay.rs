@@ -1,7 +1,7 @@
 //! Finds the addresses that pods cannot have, because the nodes' own networks use them.
 //!
-//! These networks are the underlay. For example, a node in the LAN 10.244.0.0/24 cannot use the same subnet as its
-//! `podCIDR`: its pods would get the addresses of other machines.
+//! For example, a node in the LAN 10.244.0.0/24 cannot use the same subnet as its `podCIDR`: its pods would get the
+//! addresses of other machines.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,8 +19,6 @@ use crate::node::{Node, Nodes};
 const ADVICE: &str = "give the cluster a --cluster-cidr (kubeadm init --pod-network-cidr) outside the nodes' networks";
 
 /// An overlap of this node's `podCIDR` with a network that the nodes themselves use, such as their LAN.
-///
-/// cnm refuses to start using such a `podCIDR`. If the node already uses the `podCIDR`, cnm only reports the overlap.
 #[derive(Debug)]
 pub struct PodCidrOverlap {
     pub(crate) pod_cidr: IpNet,
@@ -32,8 +30,7 @@ impl PodCidrOverlap {
         format!("this node's podCIDR {} overlaps {}, which the nodes themselves use", self.pod_cidr, self.network)
     }
 
-    /// COMPAT(0.3.0): returns the warning for a `podCIDR` that lies inside a larger LAN subnet. cnm keeps accepting
-    /// such a `podCIDR` if it is already in the node's CNI configuration.
+    /// COMPAT(0.3.0): returns the warning for a `podCIDR` that lies inside a larger LAN subnet.
     fn to_warning(&self) -> Problem {
         Problem::warning(
             self.message(),
@@ -75,8 +72,8 @@ impl Underlay {
         for (_, address) in assigned {
             // Skip /32 and /128 addresses, as on tunnels, the pods' interfaces and kube-proxy's IPVS device.
             let has_subnet = address.prefix_len() < address.max_prefix_len();
-            // Skip the pods' gateway address, which is the first address of a podCIDR. The bridge of an earlier pod
-            // network, such as flannel's cni0, may still have it. The podCIDR would then be mistaken for a LAN.
+            // Skip the pods' gateway address. The bridge of an earlier pod network, such as flannel's cni0, may still
+            // have it. The podCIDR would then be mistaken for a LAN.
             let is_pod_gateway = local.pod_cidrs.iter().any(|subnet| first_address(*subnet) == Some(address.addr()));
             if has_subnet && !is_pod_gateway {
                 networks.push(address.trunc());
@@ -106,8 +103,7 @@ impl Underlay {
 /// because the node takes the `podCIDR`'s first address as the pods' gateway, and a router may already have that
 /// address.
 ///
-/// Returns a `Problem` for each overlapping `podCIDR` that the node already uses. The caller can then continue, so that
-/// running pods stay connected.
+/// Returns a `Problem` for each overlapping `podCIDR` that the node already uses.
 ///
 /// `installed` lists the `podCIDRs` in the node's existing CNI configuration file.
 ///
@@ -133,7 +129,7 @@ pub(crate) fn check_pod_cidrs(
             continue;
         }
         // Refuse the `podCIDR` unless the node already uses it. The node does so if cnm's VXLAN or WireGuard device has
-        // the pods' gateway address, which is the first address of the `podCIDR`.
+        // the pods' gateway address.
         if !device::has_gateway(kernel, pod_cidr)? {
             return Err(overlap.into());
         }

@@ -1,7 +1,5 @@
-//! Describes how this Kubernetes node is connected to the cluster: the other nodes (its *peers*), its CNI
-//! configuration, and what its firewall rules depend on.
-//!
-//! This node routes each `podCIDR` of a peer either directly or through a tunnel (VXLAN or WireGuard).
+//! Describes how this Kubernetes node is connected to the cluster: its peers, its CNI configuration, and what its
+//! firewall rules depend on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,8 +50,7 @@ pub(crate) struct FirewallInputs {
     pub(crate) direct_masks: BTreeSet<IpNet>,
     /// Whether any peer is reached through the tunnel.
     pub(crate) has_tunnel: bool,
-    /// A few large subnets that together cover the `podCIDRs` of all nodes. cnm adds accept rules for these subnets to
-    /// the host's other firewalls, so that those firewalls let the pods' packets through.
+    /// A few large subnets that together cover the `podCIDRs` of all nodes, for the accept rules.
     pub(crate) accepted_subnets: Vec<IpNet>,
 }
 
