@@ -1,7 +1,6 @@
 //! Manages the WireGuard device that carries the packets of encrypted overlay networks between the cluster's hosts.
 //!
-//! The agent keeps the device's peers in sync with the list of hosts. If this host cannot use WireGuard, the agent
-//! refuses to connect containers to encrypted networks.
+//! If this host cannot use WireGuard, the agent refuses to connect containers to encrypted networks.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -40,10 +39,10 @@ impl Encryption {
         Self { tunnels, addresses: OwnAddresses { underlay, tunnel, is_behind_nat }, error: None }
     }
 
-    /// Creates the state of a host without WireGuard.
+    /// Creates the state of a host without a WireGuard device.
     #[cfg(test)]
-    pub(crate) fn unavailable(underlay: SocketAddr) -> Self {
-        Self { tunnels: Err("the kernel has no WireGuard".into()), addresses: underlay.into(), error: None }
+    pub(crate) fn without_device(addresses: OwnAddresses) -> Self {
+        Self { tunnels: Err("the kernel has no WireGuard".into()), addresses, error: None }
     }
 
     /// Makes the WireGuard peers match the cluster's hosts. Also advertises to the other hosts how they reach this host

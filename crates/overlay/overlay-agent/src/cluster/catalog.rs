@@ -1,10 +1,5 @@
-//! The catalog: the replicated list of the cluster's overlays.
-//!
-//! An overlay's settings are stored in two places:
-//!
-//! - The catalog has one entry for each overlay. The entry holds the overlay's *definition*: the subnets and options
-//!   that must be the same on all hosts. If the overlay was removed, the entry records the removal instead.
-//! - Each host on which the overlay was created keeps the settings that it was created with: the host's *copy*.
+//! The catalog: the replicated list of the cluster's overlays. It has one entry for each overlay. In addition, each
+//! host on which an overlay was created keeps the settings that it was created with: the host's *copy*.
 //!
 //! Every host stores the whole catalog and may change any entry, so two hosts can change an entry without seeing each
 //! other's change. The entry with the higher `revision` then wins. Each kind of `Edit` adds a different amount to the
@@ -17,7 +12,7 @@
 //! A definition should disappear when `network rm` deletes the last copy. But a host cannot know whether its copy was
 //! the last, so removal works like this:
 //!
-//! 1. Every `network rm` records a removal in the catalog. The removal requires all hosts to give up their copies.
+//! 1. Every `network rm` writes a removal to the catalog. The removal requires all hosts to give up their copies.
 //! 2. The hosts that may still need the network are *exempt* from that requirement. The removal lists them.
 //! 3. If an exempt host does have the network, it undoes the removal with a `Join`.
 //!
@@ -42,13 +37,13 @@ const DETECTION_TIME: u64 = 2;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog(pub(super) BTreeMap<String, Entry>);
 
-/// The catalog's entry for one network. It holds either the network's definition, or the record of its removal.
+/// The catalog's entry for one network. It holds either the network's definition, or its removal.
 ///
 /// When two hosts have different entries for a network, the greater entry wins. The derived `Ord` compares the fields
 /// from top to bottom, so do not reorder them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Entry {
-    /// The entry's version number. Of two entries for the same network, the one with the higher revision wins.
+    /// The entry's version number.
     ///
     /// Each edit raises the revision, except on a host that is outside any cluster (see `edit_catalog`). Such a host
     /// writes revision 0. If it later joins a cluster, the cluster's entries therefore win.
@@ -63,7 +58,7 @@ pub(super) struct Entry {
     pub(super) removal: Option<Removal>,
 }
 
-/// The record that a network was removed from the cluster.
+/// A network's removal from the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Removal {
     /// The definition that the cluster had until the removal.
@@ -111,7 +106,7 @@ impl Entry {
         self.network.as_ref().or(self.removal.as_ref().map(|removal| &removal.network))
     }
 
-    /// Whether this entry records a removal that forces `host` to give up the network. `network` holds the settings
+    /// Whether this entry is a removal that forces `host` to give up the network. `network` holds the settings
     /// with which that host has created the network.
     ///
     /// The host keeps its network in these cases:
@@ -126,7 +121,6 @@ impl Entry {
             return network.is_from_command() && created <= *removed_at;
         }
 
-        // An exempt host may keep the network for 30 days. It must undo the removal within that time.
         // COMPAT(0.3.0): that release cannot undo a removal, so the 30 days do not apply to its hosts. They would
         // otherwise lose a network that they still use. Their networks have no `created` time.
         let is_in_time = network.created.is_none() || unix_time() < removed_at + CLAIM_LIFETIME_SECONDS;
@@ -174,7 +168,7 @@ impl Catalog {
         }
     }
 
-    /// Merges other hosts' catalogs into this one. Keeps at most `MAX_REMOVALS` entries of removed networks.
+    /// Merges other hosts' catalogs into this one.
     pub(super) fn merge<'a>(&mut self, catalogs: impl Iterator<Item = &'a Self>) {
         for (name, entry) in catalogs.flat_map(|other| &other.0) {
             let own_entry = self.0.entry(name.clone()).or_default();
@@ -199,7 +193,6 @@ impl Catalog {
         // A removal has revision 0 if the host that removed the network knew no other host. Forget such removals, so
         // that they do not affect the networks of a cluster that the host joins later.
         self.0.retain(|_, entry| entry.network.is_some() || entry.revision > 0);
-        // Keep only the newest removals.
         // COMPAT(0.3.0): an entry from that release has no `written` time, but its revision is the Unix time.
         let removals = self.0.iter().filter(|(_, entry)| entry.network.is_none());
         let newest_first: BTreeSet<_> =

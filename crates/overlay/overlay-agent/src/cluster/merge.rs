@@ -1,9 +1,8 @@
 //! Works out on which host each endpoint of an overlay is, and reports conflicts between hosts.
 //!
-//! An *endpoint* is a container's interface or a host's gateway in the overlay. Each host (`Member`) advertises its
-//! endpoints and network settings by gossip. Two hosts can advertise the same MAC or IP address, for example after a
-//! container has moved. The address then belongs to the *newest* endpoint, which is the one with the highest sequence
-//! number. [`number_endpoints`] assigns these numbers.
+//! Each host (`Member`) advertises its endpoints and network settings by gossip. Two hosts can advertise the same MAC
+//! or IP address, for example after a container has moved. The address then belongs to the newest endpoint, which is
+//! the one with the highest sequence number. [`number_endpoints`] assigns these numbers.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::Hash;
@@ -11,10 +10,10 @@ use std::net::IpAddr;
 
 use model::Mac;
 
+use super::announcements::{EndpointAnnouncement, Endpoints, Member, NetworkAnnouncement};
 use super::decision::difference_problem;
 use super::problems::duplicate_vtep_problem;
-use super::records::{EndpointRecord, Endpoints, Member, NetworkRecord};
-use crate::networks::{Endpoint, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
+use crate::networks::{EndpointDetails, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
 use crate::problem::{Problem, network_problem};
 
 /// This host's view of one overlay, combined from the endpoints and settings that each host advertises.
@@ -28,7 +27,7 @@ pub(super) struct Merged {
 
 /// Combines all hosts' endpoints in the overlay with this VNI. `this_host` is the host on which the agent runs, and
 /// `local` is what that host advertises about the overlay.
-pub(super) fn merge(vni: Vni, local: &NetworkRecord, this_host: &Member, other_hosts: &[&Member]) -> Merged {
+pub(super) fn merge(vni: Vni, local: &NetworkAnnouncement, this_host: &Member, other_hosts: &[&Member]) -> Merged {
     let name = &local.definition.name;
     let mut problems = Vec::new();
     let mut remote = RemoteNetwork::default();
@@ -40,8 +39,7 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this_host: &Member, other_h
         let Some(network) = host.networks.get(&vni) else { continue };
         let Some(settings) = host.definition_of(&network.definition.name) else { continue };
         // Leave a host out of the overlay if its settings conflict with the local ones, or if it has the same tunnel
-        // address (VTEP) as this host. No packets are sent to a host that is left out, and the firewall drops its
-        // packets.
+        // address as this host. No packets are sent to a host that is left out, and the firewall drops its packets.
         if let Some(difference) = own_settings.conflict(&settings.network) {
             // If both hosts call the network by the same name, the module `decision` reports their conflicting
             // settings. So report only the other case here: two networks with different names use the same VNI.
@@ -61,45 +59,46 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this_host: &Member, other_h
 
     // Resolve duplicates in favour of the newest endpoint. An older endpoint with the same IP address loses only that
     // address. An older endpoint with the same MAC address is omitted entirely.
-    for advertised @ AdvertisedEndpoint { host, mac, record } in &owners.endpoints {
-        let addresses = record.endpoint.addresses.iter().copied();
+    for advertised @ AdvertisedEndpoint { host, mac, announcement } in &owners.endpoints {
+        let addresses = announcement.endpoint.addresses.iter().copied();
         let addresses: BTreeSet<IpAddr> =
             addresses.filter(|address| owners.addresses[address].is(advertised)).collect();
         let has_mac = owners.macs[mac].is(advertised);
-        if !has_mac || addresses != record.endpoint.addresses {
+        if !has_mac || addresses != announcement.endpoint.addresses {
             problems.push(owners.duplicate_address_problem(vni, name, this_host, advertised));
         }
         if has_mac && host.address != this_host.address {
-            let endpoint = Endpoint { addresses, ..record.endpoint.clone() };
+            let endpoint = EndpointDetails { addresses, ..announcement.endpoint.clone() };
             remote.endpoints.insert(*mac, RemoteEndpoint { vtep: host.networks[&vni].vtep, endpoint });
         }
     }
 
-    // Check whether all addresses are unique. `owners.macs` and `owners.addresses` have one entry per distinct address,
-    // so a duplicate leaves them with fewer entries than the number of advertised addresses.
-    let count: usize = owners.endpoints.iter().map(|advertised| advertised.record.endpoint.addresses.len()).sum();
+    // `owners.macs` and `owners.addresses` have one entry per distinct address, so a duplicate leaves them with fewer
+    // entries than the number of advertised addresses.
+    let count: usize = owners.endpoints.iter().map(|advertised| advertised.announcement.endpoint.addresses.len()).sum();
     let is_unique = owners.macs.len() == owners.endpoints.len() && owners.addresses.len() == count;
     Merged { remote, addresses: is_unique.then(|| owners.addresses.into_keys().collect()), problems }
 }
 
-/// An endpoint (a container's interface or a host's gateway in the overlay), with the host that advertises it.
+/// An endpoint, with the host that advertises it.
 #[derive(Clone, Copy)]
 struct AdvertisedEndpoint<'a> {
     host: &'a Member,
     mac: Mac,
-    record: &'a EndpointRecord,
+    announcement: &'a EndpointAnnouncement,
 }
 
 impl AdvertisedEndpoint<'_> {
     fn is(&self, endpoint: &Self) -> bool {
-        std::ptr::eq(self.record, endpoint.record)
+        std::ptr::eq(self.announcement, endpoint.announcement)
     }
 
-    /// Unless a newer endpoint (with a higher sequence number) owns `address`, stores this endpoint as the owner.
+    /// Unless a newer endpoint owns `address`, stores this endpoint as the owner.
     fn insert_if_newest<K: Eq + Hash>(self, owners: &mut HashMap<K, Self>, address: K) {
         let owner = owners.entry(address).or_insert(self);
         // If the sequence numbers are equal, the host's address and then the MAC address break the tie.
-        if (self.record.sequence, self.host.address, self.mac) > (owner.record.sequence, owner.host.address, owner.mac)
+        if (self.announcement.sequence, self.host.address, self.mac)
+            > (owner.announcement.sequence, owner.host.address, owner.mac)
         {
             *owner = self;
         }
@@ -116,10 +115,10 @@ struct Owners<'a> {
 
 impl<'a> Owners<'a> {
     fn add(&mut self, host: &'a Member, vni: Vni) {
-        for (&mac, record) in host.endpoints.get(&vni).into_iter().flatten() {
-            let advertised = AdvertisedEndpoint { host, mac, record };
+        for (&mac, announcement) in host.endpoints.get(&vni).into_iter().flatten() {
+            let advertised = AdvertisedEndpoint { host, mac, announcement };
             advertised.insert_if_newest(&mut self.macs, mac);
-            record
+            announcement
                 .endpoint
                 .addresses
                 .iter()
@@ -137,26 +136,24 @@ impl<'a> Owners<'a> {
         this_host: &Member,
         loser: &AdvertisedEndpoint<'a>,
     ) -> Problem {
-        let endpoint = &loser.record.endpoint;
+        let endpoint = &loser.announcement.endpoint;
         let lost_ip = endpoint.addresses.iter().find(|address| !self.addresses[address].is(loser));
         let (address, winner) = match lost_ip {
             Some(ip) => (ip.to_string(), self.addresses[ip]),
             None => (loser.mac.to_string(), self.macs[&loser.mac]),
         };
 
-        // In a container's endpoint, `names` begins with the container id. In a host's gateway endpoint, `names` is
-        // empty.
         let id = endpoint.names.first().map_or("the gateway", |id| id.get(..12).unwrap_or(id));
         let loser_host = host_label(loser.host, this_host);
         let winner_host = host_label(winner.host, this_host);
-        let winner_name = winner.record.endpoint.short_name();
+        let winner_name = winner.announcement.endpoint.short_name();
         let what = format!(
             "address conflict: {id} on {loser_host} has lost its address {address} to {winner_name} on {winner_host}"
         );
 
         // Two gateways can have the same address after a network partition. While the hosts could not reach each other,
-        // both may have reserved the same host subnet (the address range for a host's containers). Afterwards, one of
-        // them loses the reservation, but keeps using its gateway address.
+        // both may have reserved the same host subnet. Afterwards, one of them loses the reservation, but keeps using
+        // its gateway address.
         //
         // Find that host: none of the subnets that it has reserved (`claims`) contains the disputed address.
         let host_without_subnet = [loser.host, winner.host].into_iter().find(|host| {
@@ -164,7 +161,7 @@ impl<'a> Owners<'a> {
             claim.is_some_and(|(claim, ip)| !claim.subnets.keys().any(|subnet| subnet.contains(ip)))
         });
         let advice = match host_without_subnet {
-            Some(host) if endpoint.is_gateway() && winner.record.endpoint.is_gateway() => format!(
+            Some(host) if endpoint.is_gateway() && winner.announcement.endpoint.is_gateway() => format!(
                 "both hosts took the same part of the network as their host subnet (the address range for a host's \
                  containers) while they could not reach each other. On {}, stop all containers of the network, and \
                  start them again. If the network has `ingress`, also recreate the network while they are stopped",
@@ -177,16 +174,15 @@ impl<'a> Owners<'a> {
         };
 
         let other_host = if loser.host.address == this_host.address { winner.host } else { loser.host };
-        network_problem(vni, network, &other_host.record.name, &what, advice)
+        network_problem(vni, network, &other_host.announcement.name, &what, advice)
     }
 }
 
 fn host_label<'a>(host: &'a Member, this_host: &Member) -> &'a str {
-    if host.address == this_host.address { "this host" } else { &host.record.name }
+    if host.address == this_host.address { "this host" } else { &host.announcement.name }
 }
 
-/// Assigns a sequence number ([`EndpointRecord::sequence`]) to each local endpoint. If two endpoints have the same
-/// address, the endpoint with the higher number gets the packets.
+/// Assigns a sequence number ([`EndpointAnnouncement::sequence`]) to each local endpoint.
 ///
 /// `previous` holds the endpoints that this host has already advertised. They keep their numbers, even across a restart
 /// of the agent.
@@ -197,14 +193,14 @@ pub(super) fn number_endpoints(local: &LocalNetwork, previous: &[&Endpoints], re
     let mut numbered = Endpoints::new();
     for (mac, endpoint) in &local.endpoints {
         let same = previous.iter().filter_map(|endpoints| endpoints.get(mac));
-        let same = same.filter(|record| record.endpoint.addresses == endpoint.addresses);
-        let sequence = same.map(|record| record.sequence).max().unwrap_or_else(|| {
-            let conflicts = remote.iter().copied().flatten().filter(|(remote_mac, record)| {
-                *remote_mac == mac || !record.endpoint.addresses.is_disjoint(&endpoint.addresses)
+        let same = same.filter(|announcement| announcement.endpoint.addresses == endpoint.addresses);
+        let sequence = same.map(|announcement| announcement.sequence).max().unwrap_or_else(|| {
+            let conflicts = remote.iter().copied().flatten().filter(|(remote_mac, announcement)| {
+                *remote_mac == mac || !announcement.endpoint.addresses.is_disjoint(&endpoint.addresses)
             });
-            conflicts.map(|(_, record)| record.sequence).max().unwrap_or(0) + 1
+            conflicts.map(|(_, announcement)| announcement.sequence).max().unwrap_or(0) + 1
         });
-        numbered.insert(*mac, EndpointRecord { sequence, endpoint: endpoint.clone() });
+        numbered.insert(*mac, EndpointAnnouncement { sequence, endpoint: endpoint.clone() });
     }
     numbered
 }

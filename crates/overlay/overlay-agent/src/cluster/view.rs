@@ -1,5 +1,4 @@
-//! Merges the endpoints (container interfaces) of all hosts into the *view*, from which the agent writes the kernel's
-//! FDB and neighbour entries.
+//! Merges the endpoints of all hosts into the [`View`].
 //!
 //! A change of a few endpoints is normally applied to the view directly. If the change causes a conflict, such as two
 //! endpoints with the same address, the view is marked as outdated instead. It is then rebuilt from the endpoints of
@@ -8,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::IpAddr;
 
+use super::announcements::{ChangedEndpoints, Endpoints, Member, changed_endpoints};
 use super::members::Members;
 use super::merge::merge;
-use super::records::{ChangedEndpoints, Endpoints, Member, changed_endpoints};
 use crate::networks::{EndpointChanges, LocalNetwork, RemoteEndpoint, RemoteNetworks, Vni};
 use crate::problem::Problem;
 
@@ -20,11 +19,12 @@ pub enum Changes {
     /// Anything may have changed, so the kernel entries and DNS names of all remote containers must be updated.
     #[default]
     All,
-    /// Only these endpoints (container interfaces) on other hosts have changed.
+    /// Only these endpoints on other hosts have changed.
     Endpoints(EndpointChanges),
 }
 
-/// The endpoints (container interfaces) that the hosts advertise, merged for each network of this host.
+/// The endpoints that the hosts advertise, merged for each network of this host. The agent writes the kernel's FDB and
+/// neighbour entries from it.
 #[derive(Default)]
 pub(super) struct View {
     /// The endpoints on the other hosts, by network.
@@ -36,8 +36,7 @@ pub(super) struct View {
     pub(super) addresses: BTreeMap<Vni, HashSet<IpAddr>>,
     /// The problems that [`View::rebuild`] has found while merging the hosts' endpoints.
     pub(super) problems: BTreeSet<Problem>,
-    /// The changes in the cluster that the agent's main loop has not handled yet. The main loop takes them from here,
-    /// and updates the kernel's FDB and neighbour entries and the containers' DNS names.
+    /// The changes in the cluster that the agent's main loop has not handled yet.
     pub(super) changes: Changes,
     /// Whether a change could not be applied incrementally, so that [`View::rebuild`] must be called.
     pub(super) is_outdated: bool,
@@ -75,7 +74,6 @@ impl View {
             return false;
         }
 
-        // `changed` maps each MAC address to the endpoint's previous record, which is `None` for a new endpoint.
         let is_mac_taken = changed.iter().any(|(mac, previous)| {
             local.endpoints.contains_key(mac) || (previous.is_none() && remote.endpoints.contains_key(mac))
         });
@@ -85,13 +83,13 @@ impl View {
 
         for mac in changed.keys() {
             let previous = match endpoints.get(mac) {
-                Some(record) => {
-                    remote.endpoints.insert(*mac, RemoteEndpoint { vtep, endpoint: record.endpoint.clone() })
+                Some(announcement) => {
+                    remote.endpoints.insert(*mac, RemoteEndpoint { vtep, endpoint: announcement.endpoint.clone() })
                 }
                 None => remote.endpoints.remove(mac),
             };
-            // Record the endpoint's previous state for the main loop. If the endpoint changes again before the main
-            // loop fetches `changes`, keep the first recorded state, because it is the last one that the loop has seen.
+            // Save the endpoint's previous state for the main loop. If the endpoint changes again before the main
+            // loop fetches `changes`, keep the first saved state, because it is the last one that the loop has seen.
             if let Changes::Endpoints(changes) = &mut self.changes {
                 changes.entry((vni, *mac)).or_insert(previous);
             }
@@ -100,7 +98,7 @@ impl View {
     }
 
     /// Updates the set of IP addresses in use after this host's endpoints in a network have changed from `old` to
-    /// `new`. If two endpoints of the network have the same MAC or IP address, sets `is_outdated` to request a rebuild.
+    /// `new`.
     pub(super) fn apply_local(&mut self, vni: Vni, old: &Endpoints, new: &Endpoints) {
         let changed = changed_endpoints(old, new);
         let is_unique = self.remote.get(&vni).zip(self.addresses.get_mut(&vni)).is_some_and(|(remote, addresses)| {
@@ -113,9 +111,10 @@ impl View {
 /// Removes the changed endpoints' old IP addresses from `addresses`, and inserts their new ones. Returns `false` if
 /// another endpoint already has one of the new addresses.
 fn replace_addresses(changed: &ChangedEndpoints, new: &Endpoints, addresses: &mut HashSet<IpAddr>) -> bool {
-    for address in changed.values().flatten().flat_map(|record| &record.endpoint.addresses) {
+    for address in changed.values().flatten().flat_map(|announcement| &announcement.endpoint.addresses) {
         addresses.remove(address);
     }
-    let mut added = changed.keys().filter_map(|mac| new.get(mac)).flat_map(|record| &record.endpoint.addresses);
+    let mut added =
+        changed.keys().filter_map(|mac| new.get(mac)).flat_map(|announcement| &announcement.endpoint.addresses);
     added.all(|address| addresses.insert(*address))
 }

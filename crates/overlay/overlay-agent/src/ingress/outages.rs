@@ -1,13 +1,12 @@
 //! Remembers the containers of unreachable hosts, so that load-balanced connections to them survive a short outage.
 //!
-//! The routing mesh load-balances connections to a published port over the containers of all hosts. To reach a
-//! container on another host, this host DNATs the connection to a virtual address, the container's *ingress address*.
-//! The connection works only as long as its conntrack entry and the route to the ingress address exist.
+//! A connection to a container on another host works only as long as its conntrack entry and the route to the
+//! container's ingress address exist.
 //!
-//! When a host has not answered for about two seconds, the agent forgets that host's *endpoints* (its containers and
-//! its gateway), so that new connections go elsewhere. If the agent also deleted their conntrack entries and routes,
-//! open connections could not resume when the host returns. So this module keeps a copy of the endpoints for up to
-//! [`OUTAGE_TIME`]. While the copy exists, the agent leaves their conntrack entries and routes in place.
+//! When a host has not answered for about two seconds, the agent forgets that host's endpoints, so that new connections
+//! go elsewhere. If the agent also deleted their conntrack entries and routes, open connections could not resume when
+//! the host returns. So this module keeps a copy of the endpoints for up to [`OUTAGE_TIME`]. While the copy exists, the
+//! agent leaves their conntrack entries and routes in place.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,7 +25,7 @@ const OUTAGE_TIME: Duration = Duration::from_secs(80);
 pub(crate) struct Outages(BTreeMap<(Vni, IpAddr), (RemoteNetwork, Instant)>);
 
 impl Outages {
-    /// Records that the host with the tunnel address `vtep` has become unreachable. Copies some of that host's
+    /// Notes that the host with the tunnel address `vtep` has become unreachable. Copies some of that host's
     /// endpoints from `remote`: its gateway interface, and its containers with published ports.
     pub(crate) fn begin(&mut self, vni: Vni, vtep: IpAddr, remote: &RemoteNetwork) {
         let mut host = RemoteNetwork::default();
@@ -71,12 +70,12 @@ mod tests {
     use model::Mac;
 
     use super::*;
-    use crate::networks::{Endpoint, RemoteEndpoint};
+    use crate::networks::{EndpointDetails, RemoteEndpoint};
 
     #[tokio::test(start_paused = true)]
     async fn a_host_is_remembered_until_it_returns_or_the_outage_is_long() {
         let vtep = IpAddr::from([192, 0, 2, 2]);
-        let gateway = (Mac([2, 0, 0, 0, 0, 2]), RemoteEndpoint { vtep, endpoint: Endpoint::default() });
+        let gateway = (Mac([2, 0, 0, 0, 0, 2]), RemoteEndpoint { vtep, endpoint: EndpointDetails::default() });
         let (with_host, without) =
             (RemoteNetwork { endpoints: [gateway].into(), ..Default::default() }, Default::default());
         let mut outages = Outages::default();

@@ -1,27 +1,24 @@
-//! Encodes endpoints as gossip entries (key-value pairs), and decodes them. An endpoint is a container's interface with
-//! its addresses, DNS names and published ports. Normally it is one entry, whose key is its MAC address.
+//! Encodes endpoints as gossip entries, and decodes them. Normally an endpoint is one entry, whose key is its MAC
+//! address.
 //!
-//! The gossip library chitchat cannot send a value that is larger than one message, and such a value also blocks all
-//! later values from the same host. So an endpoint with thousands of names or ports is split into several entries. The
-//! first entry has the usual key. The others have the keys `MAC continued 1`, `MAC continued 2` and so on. Agents
-//! before 0.2.0 ignore these extra keys.
+//! chitchat cannot send a value that is larger than one message (65,507 bytes), and such a value also blocks all later
+//! values from the same host. So an endpoint with thousands of names or ports is split into several entries. The first
+//! entry has the usual key. The others have the keys `MAC continued 1`, `MAC continued 2` and so on. Agents before
+//! 0.2.0 ignore these extra keys.
 
 use std::collections::BTreeMap;
 
 use chitchat::NodeState;
 use model::Mac;
 
-use crate::cluster::records::{EndpointRecord, Endpoints, decode, encode};
-use crate::networks::Endpoint;
+use crate::cluster::announcements::{EndpointAnnouncement, Endpoints, decode, encode};
+use crate::networks::EndpointDetails;
 
-/// The maximum size of an endpoint's JSON, in bytes. A larger endpoint is split into several gossip entries, because an
-/// entry must fit into one gossip message of 65,507 bytes.
+/// The maximum size of an endpoint's JSON, in bytes.
 const MAX_BYTES: usize = 60_000;
-/// When a large endpoint is split into several gossip entries, each entry gets at most this many DNS names. They take
-/// up to 16 kB.
+/// The maximum number of DNS names in each entry of a split endpoint. They take up to 16 kB.
 const NAMES_PER_ENTRY: usize = 64;
-/// When a large endpoint is split into several gossip entries, each entry gets at most this many published ports. They
-/// take up to 16 kB.
+/// The maximum number of published ports in each entry of a split endpoint. They take up to 16 kB.
 const PORTS_PER_ENTRY: usize = 128;
 
 /// Returns the gossip key for one part of an endpoint. Parts are numbered from 0, and only a very large endpoint has
@@ -38,41 +35,40 @@ pub(in crate::cluster) fn mac_of_key(key: &str) -> Option<Mac> {
 /// Encodes a host's endpoints in one network as key-value pairs for gossip.
 pub(in crate::cluster) fn encode_endpoints(endpoints: &Endpoints) -> BTreeMap<String, String> {
     let mut entries = BTreeMap::new();
-    // `encode` serializes each record as JSON. Its first argument is a prefix for the keys, and none is needed here.
-    for ((mac, record), (whole_key, whole)) in endpoints.iter().zip(encode("", endpoints)) {
+    for ((mac, announcement), (whole_key, whole)) in endpoints.iter().zip(encode("", endpoints)) {
         if whole.len() <= MAX_BYTES {
             entries.insert(whole_key, whole);
         } else {
-            entries.extend(encode("", split(record).enumerate().map(|(number, part)| (key(*mac, number), part))));
+            entries.extend(encode("", split(announcement).enumerate().map(|(number, part)| (key(*mac, number), part))));
         }
     }
     entries
 }
 
-/// Splits a large endpoint into records that each have all of its addresses, and some of its names and ports.
-fn split(record: &EndpointRecord) -> impl Iterator<Item = EndpointRecord> {
-    let Endpoint { addresses, names, ports, drained } = &record.endpoint;
+/// Splits a large endpoint into announcements that each have all of its addresses, and some of its names and ports.
+fn split(announcement: &EndpointAnnouncement) -> impl Iterator<Item = EndpointAnnouncement> {
+    let EndpointDetails { addresses, names, ports, drained } = &announcement.endpoint;
     let mut names = names.iter().cloned();
     let mut ports = ports.iter().copied();
     std::iter::from_fn(move || {
-        let endpoint = Endpoint {
+        let endpoint = EndpointDetails {
             addresses: addresses.clone(),
             names: names.by_ref().take(NAMES_PER_ENTRY).collect(),
             ports: ports.by_ref().take(PORTS_PER_ENTRY).collect(),
             drained: *drained,
         };
         let is_empty = endpoint.names.is_empty() && endpoint.ports.is_empty();
-        (!is_empty).then_some(EndpointRecord { sequence: record.sequence, endpoint })
+        (!is_empty).then_some(EndpointAnnouncement { sequence: announcement.sequence, endpoint })
     })
 }
 
 /// Reassembles an endpoint from its entries. Returns `None` if the host has no endpoint with this MAC address.
-pub(in crate::cluster) fn decode_endpoint(state: &NodeState, mac: Mac) -> Option<EndpointRecord> {
-    let mut parts = (0..).map_while(|number| decode::<EndpointRecord>(state.get(&key(mac, number))?));
-    let mut record = parts.next()?;
-    for EndpointRecord { endpoint, .. } in parts {
-        record.endpoint.names.extend(endpoint.names);
-        record.endpoint.ports.extend(endpoint.ports);
+pub(in crate::cluster) fn decode_endpoint(state: &NodeState, mac: Mac) -> Option<EndpointAnnouncement> {
+    let mut parts = (0..).map_while(|number| decode::<EndpointAnnouncement>(state.get(&key(mac, number))?));
+    let mut announcement = parts.next()?;
+    for EndpointAnnouncement { endpoint, .. } in parts {
+        announcement.endpoint.names.extend(endpoint.names);
+        announcement.endpoint.ports.extend(endpoint.ports);
     }
-    Some(record)
+    Some(announcement)
 }
