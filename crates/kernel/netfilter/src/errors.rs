@@ -3,7 +3,7 @@
 use model::KernelError;
 use netlink::Refusal;
 
-/// Converts the kernel's refusal of a netlink message to an error. `what` names the failed operation.
+/// Converts the kernel's refusal of a netlink message to an error.
 pub(crate) fn refused(what: impl Into<String>, refusal: Refusal) -> KernelError {
     KernelError::new(what, refusal.errno, refusal.message)
 }
@@ -13,7 +13,6 @@ pub(crate) fn refused(what: impl Into<String>, refusal: Refusal) -> KernelError 
 pub(crate) struct Errors(Vec<KernelError>);
 
 impl Errors {
-    /// Stores the error of a result, if it has one.
     pub(crate) fn add(&mut self, result: Result<(), KernelError>) {
         self.ok_or_store(result);
     }

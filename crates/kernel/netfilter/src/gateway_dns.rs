@@ -1,11 +1,10 @@
 //! Redirects DNS queries from port 53 of the networks' gateway addresses to the sockets of `cnm-resolver`. This leaves
 //! port 53 of the host free for another DNS server.
 //!
-//! `cnm-resolver` (the *resolver*) is cnm's DNS server for containers. It listens at the gateway addresses, on a port
-//! other than 53. The rules in `table inet cnm-gateway-dns` change a query's destination port from 53 to the resolver's
-//! port, and change the response's source port back to 53. A query is rewritten after it has passed all other chains,
-//! and a response is rewritten before it passes any of them. So the host's firewall and connection tracking see only
-//! port 53.
+//! The resolver listens at the gateway addresses, on a port other than 53. The rules in `table inet cnm-gateway-dns`
+//! change a query's destination port from 53 to the resolver's port, and change the response's source port back to 53.
+//! A query is rewritten after it has passed all other chains, and a response is rewritten before it passes any of them.
+//! So the host's firewall and connection tracking see only port 53.
 //!
 //! If another DNS server does listen on port 53, a query is redirected only if it comes from a local container of the
 //! gateway's network. The rules look up the addresses of gateways and local containers in nftables sets.
@@ -26,10 +25,8 @@ use crate::wire::{
     Table, TableFamily, Verdict,
 };
 
-/// The nftables table on the host that redirects DNS queries from port 53 of the gateway addresses to `cnm-resolver`.
-///
-/// Inside a container, `table inet cnm-resolver` redirects DNS queries. The two tables need different names: if cnm
-/// itself runs in a container, that network namespace has both.
+/// Inside a container, `table inet cnm-resolver` redirects DNS queries. That table and this one need different names:
+/// if cnm itself runs in a container, that network namespace has both.
 pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-gateway-dns" };
 const DNS_PORT: u16 = 53;
 const PROTOCOLS: [Protocol; 2] = [Protocol::Udp, Protocol::Tcp];
@@ -57,8 +54,7 @@ static CONTAINERS: [Set; 2] = [
 /// `cnm-resolver` even if another DNS server listens on port 53.
 pub type GatewayClients = BTreeMap<IpAddr, BTreeSet<IpAddr>>;
 
-/// Manages the nftables rules that redirect DNS queries from port 53 of the gateway addresses to `cnm-resolver`. Its
-/// methods act on the network namespace of the calling thread.
+/// Manages `table inet cnm-gateway-dns`. Its methods act on the network namespace of the calling thread.
 #[derive(Debug)]
 pub struct GatewayRedirection {
     /// The port of the resolver's sockets.
@@ -66,7 +62,7 @@ pub struct GatewayRedirection {
     /// The gateways and containers that the kernel's sets contain, or `None` if unknown. With this copy, an update does
     /// not need to read the sets from the kernel.
     installed: Option<GatewayClients>,
-    /// The generation (nf_tables' transaction counter) at which `check` last found the sets complete.
+    /// The generation at which `check` last found the sets complete.
     checked_generation: Option<u32>,
 }
 
@@ -121,7 +117,6 @@ impl GatewayRedirection {
         }
         self.installed = Some(wanted);
 
-        // Closing an nf_tables socket is slow after a deletion.
         if may_have_deleted {
             close_in_background(nft);
         }
@@ -178,13 +173,11 @@ fn commit_in_chunks(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
 /// An open nf_tables netlink socket, and the state of `table inet cnm-gateway-dns` that was read through it.
 struct TableState {
     nft: Nft,
-    /// nf_tables' transaction counter, which changes whenever the ruleset changes.
     generation: u32,
     /// Whether all chains exist and have all their rules.
     has_rules: bool,
 }
 
-/// Opens an nf_tables socket, and checks whether `chains` exist in the kernel with all their rules.
 fn open(chains: &[Chain]) -> Result<TableState, KernelError> {
     let requests: Vec<Request<'_>> = chains.iter().map(|chain| Request::Chain(TABLE, &chain.name)).collect();
     let (nft, view) = Nft::open(&requests)?;
@@ -197,7 +190,6 @@ fn delete_table() -> [Step; 2] {
     [Step::AddTable(TABLE, ""), Step::DeleteTable(TABLE)]
 }
 
-/// Returns the steps that create the table.
 fn create_table(chains: &[Chain], clients: &GatewayClients) -> Vec<Step> {
     let mut steps = vec![Step::AddTable(TABLE, "DNS queries to the gateways are answered by cnm-resolver")];
     steps.extend(GATEWAYS.iter().chain(&CONTAINERS).map(Step::AddSet));
@@ -233,14 +225,12 @@ fn of_family(sets: &'static [Set; 2], family: Family) -> &'static Set {
 
 /// Returns all chains in creation order: the target of a jump comes first. The resolver listens on `port`.
 fn chains(port: u16) -> Vec<Chain> {
-    // Change a query's destination port to the resolver's port.
     let to_resolver = PROTOCOLS.map(|protocol| {
         Rule::default()
             .l4proto(protocol.number())
             .set_port(protocol, Selector::DPORT, port)
             .comment("port of cnm-resolver")
     });
-    // Pass packets for a gateway address to the chain that chooses the DNS server.
     let queries = Family::BOTH.map(|family| {
         to_gateway(Rule::default(), family).verdict(Verdict::Goto(SELECT_SERVER.into())).comment("to a gateway")
     });
@@ -250,7 +240,6 @@ fn chains(port: u16) -> Vec<Chain> {
         let query = to_gateway(Rule::default().port(Protocol::Udp, Selector::DPORT, DNS_PORT), family);
         query.not_by_reverse_path().verdict(Verdict::Drop).comment("the resolver knows containers by their address")
     });
-    // Change the source port of the resolver's responses to 53, the port to which the client sent its query.
     let responses = Family::BOTH.into_iter().flat_map(|family| {
         PROTOCOLS.map(|protocol| {
             let response = Rule::default().port(protocol, Selector::SPORT, port).family(family);
@@ -284,29 +273,24 @@ fn chains(port: u16) -> Vec<Chain> {
 /// Returns the rules that choose the DNS server for a query to a gateway address. The network's local containers always
 /// get `cnm-resolver`. Other clients get it only if no other server listens on port 53.
 fn select_server_rules(port: u16) -> Vec<Rule> {
-    // Drop packets that a client sends directly to the resolver's real port.
     let mut rules = Vec::new();
     for protocol in PROTOCOLS {
         rules.push(
             Rule::default().port(protocol, Selector::DPORT, port).verdict(Verdict::Drop).comment("only by port 53"),
         );
     }
-    // Leave packets to ports other than 53 unchanged.
     let other_port = Rule::default().differs(Selector::DPORT, DNS_PORT.to_be_bytes());
     rules.push(other_port.verdict(Verdict::Accept).comment("no DNS query"));
 
     let to_resolver = Verdict::Goto(TO_RESOLVER.into());
     for family in Family::BOTH {
-        // A query from a local container to its own network's gateway always goes to the resolver.
         let addresses = [Selector::saddr(family), Selector::daddr(family)];
         let of_container = Rule::default().family(family).lookup(&addresses, of_family(&CONTAINERS, family));
         rules.push(of_container.verdict(to_resolver.clone()).comment("a container of the network"));
     }
-    // Leave the query unchanged if another DNS server listens on port 53.
-    //
-    // The expression `socket transparent` serves as the test for such a server, because it can match only if a local
-    // socket would receive the packet. The expression's value, the socket's `IP_TRANSPARENT` option, is irrelevant
-    // here. So there is one rule for the value 0 and one for 1.
+    // The expression `socket transparent` serves as the test for another server on port 53, because it can match only
+    // if a local socket would receive the packet. The expression's value, the socket's `IP_TRANSPARENT` option, is
+    // irrelevant here. So there is one rule for the value 0 and one for 1.
     for is_transparent in [0, 1] {
         let socket = [
             Expression::SocketTransparent,
@@ -314,8 +298,6 @@ fn select_server_rules(port: u16) -> Vec<Rule> {
         ];
         rules.push(Rule::default().then(socket).verdict(Verdict::Accept).comment("another DNS server listens"));
     }
-    // A query that gets this far is not from a local container of the network, and no other server listens on port 53.
-    // Send it to the resolver, too.
     rules.push(Rule::default().verdict(to_resolver).comment("the host, or a container on another host"));
     rules
 }

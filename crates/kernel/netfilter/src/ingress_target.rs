@@ -1,10 +1,9 @@
-//! The DNAT rules that let a container receive connections from an overlay's routing mesh, in which every host
-//! publishes the container's port. The rules are in the container's own network namespace (sandbox).
+//! The DNAT rules that let a container receive connections from an overlay's routing mesh. The rules are in the
+//! container's own network namespace.
 //!
 //! A client may connect to a host other than the container's. That host does not forward the connection to the
-//! container's real address, but to an *ingress address*: a stand-in for the container, from 240.0.0.0/4 for IPv4. Each
-//! forwarding host uses a different ingress address for the same container. The DNAT rules translate all ingress
-//! addresses to the container's real address.
+//! container's real address, but to an ingress address. Each forwarding host uses a different ingress address for the
+//! same container. The DNAT rules translate all ingress addresses to the container's real address.
 //!
 //! In each response, conntrack changes the source back to the ingress address. From this source address, the
 //! container's host can tell which host has forwarded the connection, and routes the response back to that host.
@@ -29,8 +28,8 @@ const CHAIN: &str = "redirect-ingress";
 /// Creates or replaces the DNAT rules that let a container receive connections from the routing mesh. Call it in the
 /// container's network namespace.
 ///
-/// Other hosts forward these connections to stand-in addresses for the container (*ingress addresses*). The rules
-/// translate the stand-ins to the real addresses in `target`. If `target` has no addresses, the rules are deleted.
+/// The rules translate the ingress addresses to the real addresses in `target`. If `target` has no addresses, the rules
+/// are deleted.
 pub fn set(target: &IngressTarget) -> Result<(), KernelError> {
     let table = table(&target.link);
     let (mut nft, view) = Nft::open(&[Request::Table(table)])?;
@@ -53,9 +52,6 @@ fn rules(target: &IngressTarget) -> impl Iterator<Item = Rule> {
     target.addresses.iter().map(|address| {
         let family = Family::of(*address);
         let address = crate::wire::octets(*address);
-        // Other hosts send the routing mesh's packets to a stand-in address for this container, and each host uses a
-        // different one. So match the whole range of stand-ins (240.0.0.0/4 for IPv4), and DNAT to the container's real
-        // address.
         Rule::default()
             .iifname(&target.link)
             .daddr(ingress_addresses(family))

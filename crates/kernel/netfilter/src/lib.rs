@@ -1,7 +1,7 @@
 //! The firewall of the host: nftables, iptables, firewalld, connection tracking.
 //!
-//! Callers pass intents (`model::Intent`), which are requests such as "masquerade this subnet". This crate turns them
-//! into rules, and never reads a network's configuration. `docs/reference/firewall-rules.md` describes the rules.
+//! Callers pass intents (`model::Intent`). This crate turns them into rules, and never reads a network's configuration.
+//! `docs/reference/firewall-rules.md` describes the rules.
 
 mod conntrack;
 mod dns_redirection;

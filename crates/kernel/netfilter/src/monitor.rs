@@ -2,8 +2,7 @@
 //! the rules.
 //!
 //! Examples are `nft flush ruleset`, a reload of firewalld, and `ufw enable`. Such a change can delete cnm's own
-//! tables, or its *accept rules*: the rules that cnm adds to other programs' firewalls to let the containers' packets
-//! through.
+//! tables, or its accept rules.
 //!
 //! The kernel sends one notification for each changed object, and a last one at the end of the transaction. The monitor
 //! rates each notification (`FirewallDamage`), and reports the worst rating of each transaction.
@@ -30,8 +29,7 @@ const MARKERS: [&[u8]; 3] = [b"cnm ", b"CNM-", b"CNI-"];
 /// to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FirewallDamage {
-    /// Another program's firewall has changed, so cnm must check the accept rules that it adds to such firewalls. Two
-    /// things may have gone wrong:
+    /// Another program's firewall has changed, so cnm must check its accept rules. Two things may have gone wrong:
     /// - The firewall drops the containers' packets.
     /// - The firewall has a new rule that the containers' packets bypass, because cnm's accept rules come before it.
     Possible,
@@ -50,8 +48,7 @@ pub struct FirewallChange {
     pub sender: Option<String>,
 }
 
-/// Receives the kernel's notifications about changes of the nftables ruleset, and reports the transactions that may
-/// have broken the containers' networking.
+/// Reports the nftables transactions that may have broken the containers' networking.
 #[derive(Debug)]
 pub struct FirewallMonitor {
     socket: Netlink,
@@ -136,8 +133,7 @@ fn list_forward_chains() -> Option<ForwardChains> {
     Some(forwarding.map(|chain| (chain.table.clone(), chain.name.clone())).collect())
 }
 
-/// Rates the change that one notification reports. Returns `None` if the change is harmless. `message` is the
-/// notification's raw netlink message.
+/// Rates the change that one notification reports. Returns `None` if the change is harmless.
 fn damage_of(
     notification: &Notification,
     message: &Message<'_>,
@@ -163,9 +159,8 @@ fn damage_of(
         // A new rule jumps to `UFW_CHAIN`, which exists only while ufw is enabled. So ufw has become active.
         Event::RuleAdded(rule) if rule.target() == Some(UFW_CHAIN) => Some(FirewallDamage::Possible),
         // A rule was added to or deleted from a chain that filters forwarded packets:
-        // - If the chain is another program's, the rules that cnm has added there to accept the containers' packets may
-        //   be in the wrong position. They must come last, or directly before the chain's catch-all drop rule if there
-        //   is one.
+        // - If the chain is another program's, cnm's accept rules there may be in the wrong position. They must come
+        //   last, or directly before the chain's catch-all drop rule if there is one.
         // - If the chain is cnm's own, somebody may have loaded a saved ruleset that contains stale rules.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule)
             if forward_chains.is_none_or(|chains| chains.contains(&(table.clone(), rule.chain.clone()))) =>
@@ -177,10 +172,8 @@ fn damage_of(
         _ if is_cnm_table || table == "nat" => None,
         // A rule that drops or rejects every packet was added or deleted. This can change whether cnm may add its
         // accept rules to the table. If a table has such a rule in an output chain, cnm treats the table as a VPN's
-        // kill switch, which blocks all traffic outside the VPN. Containers must not bypass a kill switch, so such a
-        // table gets no accept rules.
+        // kill switch. Containers must not bypass a kill switch, so such a table gets no accept rules.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule) if rule.refuses_all() => Some(FirewallDamage::Possible),
-        // Another program has deleted a chain, has created a filter chain, or has changed a filter chain's policy.
         Event::ChainDeleted | Event::FilterChanged(_) => Some(FirewallDamage::Possible),
         _ => None,
     }

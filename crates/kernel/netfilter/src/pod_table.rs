@@ -154,7 +154,6 @@ impl PodTable {
         steps.extend(chains.iter().flat_map(Chain::create));
         commit_on_node(&mut self.nft, &steps)?;
         self.written = Some(rules.clone());
-        // Rewriting all chains counts as one change.
         Ok(count + 1)
     }
 
@@ -275,7 +274,6 @@ impl PodRules {
     fn postrouting_rules(&self) -> Vec<Rule> {
         let mut rules = Vec::new();
         if let Some(vxlan) = &self.vxlan {
-            // Drop the VXLAN packets that this node would forward to another node, for example from a pod.
             let forwarded =
                 vxlan.match_node_destination(vxlan.match_vxlan_port()).saddr_not_local().verdict(Verdict::Drop);
             rules.push(forwarded.comment("after masquerading, they would seem to come from this node"));
@@ -316,8 +314,8 @@ impl PodRules {
         let mut rules = self.match_pod_destinations(&Verdict::Return);
         let exempt = |subnet: &IpNet| leave_chain(Rule::default().daddr(*subnet), &format!("{subnet} is exempt"));
         rules.extend(self.unmasqueraded.iter().map(exempt));
-        // Masquerade the pods' remaining packets, so that their destinations see the node's address. Choose the source
-        // ports at random. Otherwise simultaneous connections of two pods can get the same port, and lose a packet.
+        // Choose the source ports at random. Otherwise simultaneous connections of two pods can get the same port, and
+        // lose a packet.
         let masquerade = |pod_cidr: &IpNet| Rule::default().saddr(*pod_cidr).then([Expression::MasqueradeRandomly]);
         rules.extend(
             self.pod_cidrs.iter().map(|pod_cidr| masquerade(pod_cidr).comment("others see the node's address")),
@@ -347,10 +345,8 @@ impl VxlanEndpoint {
         let from_node =
             || Rule::default().daddr(self.address.into()).lookup(&[Selector::saddr(family)], node_set(family));
         let mut rules = Vec::new();
-        // Accept the VXLAN packets that other nodes send to this node's address through the uplink.
-        //
-        // With IPv4, do so even if this node sends nothing through the tunnel. Other nodes may still use the tunnel
-        // while the cluster changes its routing mode.
+        // With IPv4, accept other nodes' packets even if this node sends nothing through the tunnel. Other nodes may
+        // still use the tunnel while the cluster changes its routing mode.
         //
         // With IPv6, accept the packets only while this node uses the tunnel. When the tunnel is unused, a pod could
         // forge its node's source address in a VXLAN packet. The pod's node would forward that packet, for two reasons:

@@ -1,9 +1,8 @@
-//! Reports when cnm's nftables rules in a container's network namespace (sandbox) are deleted, so that the caller can
-//! restore them.
+//! Reports when cnm's nftables rules in a container's sandbox are deleted, so that the caller can restore them.
 //!
 //! cnm has two kinds of rules in a sandbox. The `dns_redirection` rules redirect the container's DNS queries. The
-//! `ingress_target` rules let the container serve a port that all hosts of an overlay publish. A container deletes both
-//! by accident if it runs `nft flush ruleset` for its own firewall.
+//! `ingress_target` rules let the container serve an ingress port. A container deletes both by accident if it runs
+//! `nft flush ruleset` for its own firewall.
 //!
 //! One netlink socket on the host receives the nftables notifications of all sandboxes that have a netns ID.
 
@@ -40,7 +39,7 @@ pub struct SandboxMonitor {
 }
 
 impl SandboxMonitor {
-    /// Opens a socket that receives the nftables notifications of all network namespaces with a netns ID on the host.
+    /// Opens the socket, and subscribes to the notifications.
     ///
     /// # Errors
     /// Without `CAP_NET_BROADCAST`, or if the kernel has no netfilter.
@@ -70,7 +69,6 @@ impl SandboxMonitor {
     /// deleted cnm's rules.
     fn read_datagram(&mut self, changes: &mut Vec<Option<SandboxChange>>) -> io::Result<()> {
         let Self { socket, damaged } = self;
-        // Peek at the next datagram to learn which namespace it comes from.
         let netns_id = socket.next_netns_id()?;
         // The callback returns `true` to continue with the datagram's next message.
         let received = socket.receive_now(|message| {

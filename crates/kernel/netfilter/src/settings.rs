@@ -1,8 +1,7 @@
 //! Reads `/etc/cni/cnm-firewall.json`, in which the administrator limits what cnm may do in other programs' firewalls.
 //!
-//! If such a firewall drops forwarded packets by default, cnm adds rules to it that accept the containers' packets. The
-//! file says whether these rules also accept incoming connections to published ports, and to which nftables tables cnm
-//! may add them:
+//! The file says whether the accept rules also accept incoming connections to published ports, and to which nftables
+//! tables cnm may add them:
 //!
 //! ```json
 //! {"acceptPublishedPorts": false, "allowedTables": ["inet filter"], "forbiddenTables": ["inet vpn"]}

@@ -3,14 +3,7 @@
 //! The kernel applies the NAT decision for a connection's first packet to all later packets. A UDP or SCTP client may
 //! keep its source port for a long time, and its packets then keep going to the old destination. Deleting the conntrack
 //! entry makes the kernel decide again. TCP connections end by themselves, so their entries are deleted only for
-//! ingress ports (see below).
-//!
-//! A `Redirection` is the DNAT from one published host port to a container. A `Flow` is a conntrack entry: its
-//! `destination` is the address that the client used, and its `reply_source` is where the packets go after DNAT.
-//!
-//! An *ingress port* is a port that all hosts of an overlay publish and load-balance between the overlay's containers.
-//! If the chosen container is on another host, DNAT does not use the container's own address. It uses a stand-in for
-//! that address, the container's *ingress address*.
+//! ingress ports.
 
 mod socket;
 
@@ -27,8 +20,7 @@ use crate::redirection::{HostPort, Redirection};
 /// Returns whether an address belongs to the host. Broadcast and multicast addresses do not.
 pub type IsOwnAddress = fn(IpAddr) -> Result<bool, KernelError>;
 
-/// The protocols whose clients may keep one source port, and so one conntrack entry, for a long time. Such an entry can
-/// outlast a change of the published port.
+/// The protocols whose clients may keep one source port, and so one conntrack entry, for a long time.
 const UDP_AND_SCTP: [Protocol; 2] = [Protocol::Sctp, Protocol::Udp];
 
 /// Deletes the UDP and SCTP conntrack entries that still send a newly published port's packets to an old destination.
@@ -48,13 +40,11 @@ pub(crate) fn delete_misdirected(
     delete_flows_if(redirections, &mut |redirection, flow| {
         let same_port = valid_redirections.get(&redirection.host_port()).map_or(&[][..], Vec::as_slice);
         // Keep a connection that already leads to a container which publishes this port. If that container is on
-        // another host of an overlay, the connection leads to an ingress address (a stand-in for the container's own
-        // address).
+        // another host of an overlay, the connection leads to an ingress address.
         if same_port.iter().any(|other| other.target == flow.reply_source) || is_ingress_address(flow.reply_source.ip())
         {
             return Ok(false);
         }
-        // If the port is published at only one host address, delete only the connections to that address.
         if let Some(host) = redirection.host {
             return Ok(host == flow.destination);
         }
@@ -72,8 +62,7 @@ pub(crate) fn delete_redirected(deleted: &[Redirection]) -> Result<(), KernelErr
     })
 }
 
-/// Deletes the conntrack entries that still send clients to a wrong destination after ingress ports have changed. An
-/// ingress port is a port that all hosts of an overlay publish and load-balance between containers.
+/// Deletes the conntrack entries that still send clients to a wrong destination after ingress ports have changed.
 ///
 /// `changed` lists the changed ports. `earlier` and `wanted` list each port's containers before and after the change.
 ///
@@ -92,8 +81,7 @@ pub(crate) fn delete_without_target(
 ) -> Result<(), KernelError> {
     let no_targets = PortTargets::default();
 
-    // Collect the ports whose entries must be listed. The kernel scans the whole conntrack table for each request, so
-    // send only one request per family and protocol.
+    // The kernel scans the whole conntrack table for each request, so send only one request per family and protocol.
     let mut requests: BTreeMap<(Family, Protocol), BTreeSet<u16>> = BTreeMap::new();
     for &(protocol, port) in changed {
         let earlier = earlier.get(&(protocol, port)).unwrap_or(&no_targets);
@@ -120,19 +108,13 @@ pub(crate) fn delete_without_target(
             let target = flow.reply_source;
             let is_redirected = flow.destination != target.ip();
             let is_misdirected = if wanted.is_reachable(&target) {
-                // The container still serves the port. If it is on standby (it gets no new connections), delete its UDP
-                // entries, so that these clients move to another container.
                 protocol == Protocol::Udp && wanted.standby.contains(&target) && is_redirected
             } else if wanted.unreachable.contains(&target) {
-                // The container's host is unreachable. Keep established TCP and SCTP connections, in case the host
-                // comes back.
+                // Keep established TCP and SCTP connections, in case the unreachable host comes back.
                 protocol == Protocol::Udp || !flow.has_reply
             } else if earlier.contains(&target) {
-                // The container has stopped serving this port. Delete the connection, unless the client has addressed
-                // the container directly.
                 is_redirected
             } else if !UDP_AND_SCTP.contains(&protocol) {
-                // Keep all other TCP connections: they end by themselves.
                 false
             } else if !is_redirected {
                 // The connection has no DNAT. If it is addressed to this host, it began while no container served the
@@ -140,8 +122,7 @@ pub(crate) fn delete_without_target(
                 host_addresses.contains(target.ip())?
             } else {
                 // The connection is redirected, but to none of the port's old or new containers. Delete it if its DNAT
-                // target is an ingress address, the stand-in address of a container on another host. Such a connection
-                // is left over from a previous `overlay-agent` process.
+                // target is an ingress address. Such a connection is left over from a previous `overlay-agent` process.
                 is_ingress_address(target.ip())
             };
             if is_misdirected {

@@ -1,11 +1,8 @@
-//! Redirects a container's DNS queries to cnm's DNS server, `cnm-resolver`.
+//! Redirects a container's DNS queries to `cnm-resolver`.
 //!
-//! The resolver has sockets in each container's network namespace (the *sandbox*). They normally do not listen on port
-//! 53, so that this port stays free for a DNS server in the container. The nftables table `inet cnm-resolver` in the
-//! sandbox redirects the queries from port 53 to these sockets.
-//!
-//! The table uses one of two methods (`DnsMethod`): DNAT, or *stateless* rules, which rewrite each query and each
-//! response without conntrack.
+//! The resolver has sockets in each container's network namespace. They normally do not listen on port 53, so that this
+//! port stays free for a DNS server in the container. The nftables table `inet cnm-resolver` in the sandbox redirects
+//! the queries from port 53 to these sockets.
 
 mod stateless;
 
@@ -27,7 +24,6 @@ use crate::wire::{
 pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-resolver" };
 /// The base chain that matches DNS queries. It has the same name with either [`DnsMethod`].
 const CHAIN: &str = "redirect-dns";
-/// The port of DNS.
 const DNS_PORT: u16 = 53;
 const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
@@ -209,7 +205,6 @@ fn chains(method: DnsMethod, targets: &DnsTargets) -> Vec<Chain> {
         return stateless::chains(targets);
     }
 
-    // Look up a packet's destination in the map, and DNAT the packet to the resolver's socket that is listed there.
     let rule = |(family, map)| {
         Rule::default()
             .family(family)

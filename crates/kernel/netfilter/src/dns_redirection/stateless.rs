@@ -1,5 +1,4 @@
-//! The nftables rules that redirect a container's DNS queries to cnm's DNS server, `cnm-resolver`, without NAT. NAT
-//! would make conntrack track all of the container's connections, so these rules rewrite each packet instead.
+//! The nftables rules that redirect a container's DNS queries to `cnm-resolver` without NAT, by rewriting each packet.
 //!
 //! The resolver's sockets are inside the container's network namespace, and so are these rules. Queries and responses
 //! therefore travel over the container's `lo`.
@@ -26,9 +25,7 @@ use super::{CHAIN, DNS_PORT, DnsTargets, PROTOCOLS, TABLE, socket_for};
 use crate::nftables::definition::Chain;
 use crate::wire::{Hook, HookPoint, Rule, Selector, TRANSPORT_HEADER, Verdict, octets};
 
-/// The chain that rewrites queries.
 pub(super) const QUERIES: &str = "queries";
-/// The chain that rewrites responses.
 const RESPONSES: &str = "responses";
 
 /// The hook at which queries are rewritten. It runs before the table `raw` and conntrack. The chain type `route` makes
@@ -107,8 +104,6 @@ fn port_unreachable_rule(address: IpAddr, socket: SocketAddr) -> Rule {
     };
     let dport = Selector::Payload { base: TRANSPORT_HEADER, offset: ICMP_HEADER + ip_header_length + 2, length: 2 };
 
-    // Match a "destination unreachable" error that quotes a query to `socket`, and change the quoted destination to
-    // `address:53`.
     let icmp_error = Rule::default().family(Family::of(address)).l4proto(icmp).is(Selector::ICMP_TYPE, [unreachable]);
     let quoting_query = icmp_error.is(daddr, octets(socket.ip())).is(dport, socket.port().to_be_bytes());
     let restored =

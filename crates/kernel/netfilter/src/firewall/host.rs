@@ -4,14 +4,6 @@
 //! The entry points are in the parent module: ADD calls `install`, and CHECK calls `compare`. To repair damaged rules,
 //! cnm calls `compare` and then `install` on the same `HostFirewall`. Fields such as `has_differences` pass the
 //! findings from one step to the next.
-//!
-//! Terms:
-//!
-//! - An *intent* is a plugin's request, such as "masquerade this subnet".
-//! - *Accept rules* are rules that cnm adds to other programs' firewalls, to let containers' packets through.
-//! - A *shared chain* has cnm's rules for one bridge or subnet. The networks and endpoints that need the chain are the
-//!   *chain's owners*. cnm lists them in an nftables map, and deletes the chain when its last owner is gone.
-//! - A *layout* is a version of the chains and sets in cnm's nftables tables.
 
 use crate::settings::FirewallSettings;
 use model::errno::{EAFNOSUPPORT, EINVAL, ENOENT, EOPNOTSUPP};
@@ -37,14 +29,12 @@ use crate::wire::{Nft, Reply, cache};
 /// in that namespace.
 #[derive(Debug)]
 pub struct HostFirewall {
-    /// The names of the overlays whose VXLAN filter `restore_vxlan_filter` has found intact. The filter consists of
-    /// rules that drop VXLAN packets from unknown senders.
+    /// The names of the overlays whose VXLAN filter `restore_vxlan_filter` has found intact.
     ///
     /// If another program deletes a filter, `restore_vxlan_filter` may restore it only for an overlay that uses
     /// `overlay-agent`, not for one that uses EVPN. The overlays in this list are known to use the agent, because they
     /// have had the agent's filter.
     pub(super) agent_overlays: Vec<String>,
-    /// The socket for nf_tables, opened on first use.
     nft: Option<Result<Nft, KernelError>>,
     /// COMPAT(0.2.0): the kernel's replies to [`upgrade::REQUESTS`], which show whether cnm's tables still have an
     /// earlier release's chains and sets. Empty after [`HostFirewall::upgrade`] has used the replies.
@@ -66,8 +56,7 @@ pub struct HostFirewall {
     /// Whether `install` has found rules that may have been restored from a saved ruleset, for example by `nft -f`.
     /// Such rules can belong to deleted containers.
     pub(crate) has_found_restored_rules: bool,
-    /// Whether `install` has found that the network or endpoint needs a shared chain (the chain for a bridge or subnet)
-    /// that it did not use before.
+    /// Whether `install` has found that the network or endpoint needs a shared chain that it did not use before.
     ///
     /// One possible cause is a changed configuration, such as a new subnet. So if this flag is set, `install` searches
     /// for stale chains from the earlier configuration.
@@ -75,7 +64,6 @@ pub struct HostFirewall {
     /// Whether `install` has found that the setting `acceptPublishedPorts` has changed since the network's rules were
     /// created. If so, `install` searches for chains that are left from the earlier setting.
     pub(crate) has_changed_accept_setting: bool,
-    /// Tests whether an address belongs to the host. This is needed to find the conntrack entries of published ports.
     pub(crate) is_own_address: IsOwnAddress,
     /// Whether firewalld is running. `None` until the first check.
     pub(crate) has_firewalld: Option<bool>,
@@ -93,8 +81,8 @@ const OLDEST_KERNEL: (u32, u32) = (5, 8);
 pub(crate) const ADMIN_CHAIN: &str = "CNI-ADMIN";
 
 impl HostFirewall {
-    /// Creates the firewall without opening a socket. `is_own_address` tests whether an address belongs to the host,
-    /// which is needed to find the conntrack entries of published ports.
+    /// Creates the firewall without opening a socket. `is_own_address` is needed to find the conntrack entries of
+    /// published ports.
     #[must_use]
     pub const fn new(is_own_address: IsOwnAddress) -> Self {
         Self {
@@ -188,8 +176,8 @@ impl HostFirewall {
         self.has_modules.clone().unwrap_or(Ok(()))
     }
 
-    /// Installs the rules for a plugin's requests (`intents`). Creates the required chains and set elements in cnm's
-    /// nftables tables. Also adds rules to other programs' firewalls, to let the containers' packets through.
+    /// Installs the rules for `intents`. Creates the required chains and set elements in cnm's nftables tables. Also
+    /// adds the accept rules.
     pub(crate) fn install_nftables(
         &mut self,
         attachment: &AttachmentId,
@@ -205,8 +193,8 @@ impl HostFirewall {
             return Ok(());
         }
 
-        // The file `cnm-firewall.json` configures the accept rules that cnm adds to other programs' firewalls. If the
-        // file is invalid, skip these rules, but install all others. The caller `install` reports the invalid file.
+        // If `cnm-firewall.json` is invalid, skip the accept rules, but install all others. The caller `install`
+        // reports the invalid file.
         if settings.is_none() {
             required.remove_accepts();
         }
@@ -231,7 +219,6 @@ impl HostFirewall {
         // own rules. For the accept rules, it sends `requests` to the kernel, and calls the closure with the replies.
         let mut last_replies = Vec::new();
         let mut plan_iptables_accepts = |nft: &mut Nft, replies: &[Reply]| {
-            // Keep the replies for `has_other_accept_setting` and `plan_zone` below.
             last_replies = replies.to_vec();
             iptables_accept::create(nft, &accepts, replies, admin_chain)
         };
@@ -250,10 +237,7 @@ impl HostFirewall {
         self.restore_in_other_tables(&accepts)?;
 
         // The host may also need accept rules in iptables-legacy. `create_in_legacy` must know whether an earlier ADD
-        // has already added them. Assume that they are missing (`SubnetState::New`) in two cases:
-        // - The subnet's nftables chains were just created.
-        // - `nft -f` has restored these chains from a saved ruleset (`had_loaded_owners`). That command does not
-        //   restore the rules of iptables-legacy.
+        // has already added them.
         let is_new = findings.has_new_chains || findings.had_loaded_owners;
         let state = if is_new { iptables_accept::SubnetState::New } else { iptables_accept::SubnetState::Known };
         iptables_accept::create_in_legacy(self.required_nft()?, &accepts, admin_chain, state)?;
@@ -311,11 +295,7 @@ impl HostFirewall {
     }
 
     /// Remembers whether `ruleset::install` has found signs of stale chains, so that cnm searches for such chains
-    /// afterwards. There are two signs:
-    ///
-    /// - The network or endpoint has started to use another chain, perhaps because its configuration has changed. The
-    ///   chains of the earlier configuration would then be stale.
-    /// - `nft -f` has restored a saved ruleset, which may contain the chains of deleted containers.
+    /// afterwards.
     pub(crate) const fn remember_findings(&mut self, findings: InstallFindings) {
         self.has_new_owners |= findings.has_new_owners;
         self.has_found_restored_rules |= findings.had_loaded_owners;
@@ -330,9 +310,8 @@ impl HostFirewall {
         self.required_nft()?.transact(|nft| Ok((Some(nft.generation()?), other_tables::plan_correction(nft, accepts)?)))
     }
 
-    /// Compares the kernel's state with the rules that a plugin has requested (`intents`). Returns one message for each
-    /// chain, set element or rule that is missing or has changed. This includes cnm's accept rules in iptables, and the
-    /// subnets in firewalld's zones.
+    /// Compares the kernel's state with `intents`. Returns one message for each chain, set element or rule that is
+    /// missing or has changed. This includes cnm's accept rules in iptables, and the subnets in firewalld's zones.
     pub(crate) fn compare_nftables(
         &mut self,
         attachment: &AttachmentId,

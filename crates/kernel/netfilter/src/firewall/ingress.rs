@@ -1,7 +1,4 @@
-//! The functions by which `overlay-agent` manages ingress ports: ports that all hosts of an overlay publish.
-//!
-//! As in Docker's routing mesh, a client may connect to such a port on any host. That host forwards the connection to
-//! one of the containers that publish the port, which may run on another host.
+//! The functions by which `overlay-agent` manages ingress ports.
 
 use model::{Family, KernelError, Protocol, Publication};
 
@@ -23,7 +20,7 @@ impl HostFirewall {
         self.nft()?.map_or(Ok(Vec::new()), list)
     }
 
-    /// Returns this host's ingress ports: the ports that it publishes for an overlay's routing mesh.
+    /// Returns this host's ingress ports.
     pub fn ingress_ports(&mut self) -> Result<Vec<(Protocol, u16)>, KernelError> {
         self.nft()?.map_or(Ok(Vec::new()), ports::list)
     }
@@ -36,16 +33,14 @@ impl HostFirewall {
         if marked.is_empty() { Ok(Vec::new()) } else { compare_legacy(nft, &marked) }
     }
 
-    /// Publishes the ports of the routing mesh (ingress ports) on this host. `wanted` holds the ports to publish, and
-    /// `earlier` holds the ports from the previous call.
+    /// Publishes the ingress ports on this host. `wanted` holds the ports to publish, and `earlier` holds the ports
+    /// from the previous call.
     ///
     /// If a container has stopped serving a port since that call, also deletes the conntrack entries that still lead
     /// the port's clients to this container.
     pub fn set_ingress_ports(&mut self, earlier: &IngressPorts, wanted: &IngressPorts) -> Result<(), KernelError> {
         // COMPAT(0.2.0): first convert the nftables tables, if that release or an older one has created them.
         self.upgrade()?;
-        // Write the rules, and collect the ports whose conntrack entries may be stale: first the ports whose rules were
-        // written or deleted, then the ports whose containers differ between `earlier` and `wanted`.
         let mut changed = ports::set(self.required_nft()?, earlier, wanted)?;
         changed.extend(earlier.keys().chain(wanted.keys()).filter(|port| earlier.get(port) != wanted.get(port)));
         conntrack::delete_without_target(&changed, earlier, wanted, self.is_own_address)

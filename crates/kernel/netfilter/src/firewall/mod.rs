@@ -1,14 +1,11 @@
 //! Installs, checks and removes the firewall rules that the plugins request. This file implements the trait `Firewall`
 //! for [`HostFirewall`], and passes each request to its backend (nftables or iptables).
 //!
-//! ADD calls `install`, CHECK calls `compare`, DEL calls `remove`, and GC calls `remove_invalid`. A *repair*
-//! (`cnm repair`) restores the rules of running containers: it calls `compare` and then `install`.
+//! ADD calls `install`, CHECK calls `compare`, DEL calls `remove`, and GC calls `remove_invalid`. A repair calls
+//! `compare` and then `install`.
 //!
-//! - An *intent* is a plugin's request, such as "masquerade this subnet".
-//! - *Accept rules* are rules that cnm adds to other programs' firewalls, so that those firewalls forward containers'
-//!   packets. `FirewallSettings` reads the settings for these rules from `cnm-firewall.json`.
-//! - The *reference plugins* are the CNI project's plugins, which cnm replaces. Containers that they have connected may
-//!   still be running, so `compare` and `remove` also handle the reference plugins' rules.
+//! Containers that the reference plugins have connected may still be running, so `compare` and `remove` also handle the
+//! reference plugins' rules.
 
 pub(crate) mod host;
 mod ingress;
@@ -71,8 +68,6 @@ impl Firewall for HostFirewall {
     }
 
     fn needs_exclusive_lock(&mut self, intents: &[Intent]) -> bool {
-        // With the iptables programs, reading and writing the rules are separate commands. No other plugin may change
-        // the rules in between.
         publishing::has_iptables_ports(intents) || self.may_run_iptables_binaries(intents)
     }
 
@@ -84,8 +79,6 @@ impl Firewall for HostFirewall {
     fn install(&mut self, attachment: &AttachmentId, intents: &[Intent]) -> Result<(), KernelError> {
         // COMPAT(0.2.0): if that release or an earlier one has created cnm's nftables tables, upgrade them first.
         self.upgrade()?;
-        // `planned_members` collects the subnets and interfaces that must be added to firewalld's zones. `install` only
-        // fills this list, and `add_to_zones` calls firewalld later. Discard the entries of the previous `install`.
         self.planned_members.clear();
         let intents = &self.resolve_auto_backends(intents);
         let settings = if has_accept_rules(intents) { FirewallSettings::read() } else { Ok(Default::default()) };
@@ -96,8 +89,8 @@ impl Firewall for HostFirewall {
 
         // Delete chains that are left from an earlier configuration of the network and contradict the new rules.
         //
-        // Finding them is slow, because it needs a dump of the whole nftables map `chain_users`, which lists the
-        // networks and containers that use each chain. So search only after one of these signs of an outdated chain:
+        // Finding them is slow, because it needs a dump of the whole nftables map `chain_users`. So search only after
+        // one of these signs of an outdated chain:
         // - `install_intents` has run into a conflicting rule.
         // - `install_intents` has added this network or container to a chain's users.
         // - The existing rules seem to come from a saved ruleset that `nft -f` has loaded.
@@ -272,14 +265,13 @@ impl HostFirewall {
     /// Makes the firewall accept an overlay's VXLAN packets only from `hosts`.
     ///
     /// The call has an effect only if the overlay's hosts are discovered at run time, for example by `overlay-agent`
-    /// (`VxlanSenders::Dynamic`). The caller need not hold the lock that the plugins take to change the firewall
-    /// (`HostLock`).
+    /// (`VxlanSenders::Dynamic`). The caller need not hold the host lock.
     pub fn set_vxlan_hosts(&mut self, network: &str, port: u16, vni: u32, hosts: &[IpAddr]) -> Result<(), KernelError> {
         self.upgrade()?;
         vxlan_senders::set_hosts(self.required_nft()?, network, (port, vni), hosts)
     }
 
-    /// Creates the missing nftables or iptables rules for a plugin's requests (`intents`).
+    /// Creates the missing nftables or iptables rules for `intents`.
     ///
     /// `settings` is `None` if `cnm-firewall.json` cannot be read. The accept rules that depend on it are then skipped.
     fn install_intents(
@@ -298,8 +290,6 @@ impl HostFirewall {
         if masqueraded.addresses.is_empty() {
             return Ok(());
         }
-        // The iptables backend does only the masquerading. The accompanying rules, which drop invalid packets and clamp
-        // the TCP MSS, are in nftables with either backend.
         self.install_filter_beside_iptables(attachment, intents)?;
         masquerade::install(self.nft()?, attachment, &masqueraded)
     }

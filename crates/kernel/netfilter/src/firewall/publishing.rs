@@ -1,9 +1,5 @@
 //! Installs, compares and deletes the rules for published ports, with either backend: nftables or iptables. Also
 //! recognises and deletes the rules that the reference plugin `portmap` has written before cnm replaced it.
-//!
-//! - An [`Intent`] is a plugin's request to the firewall.
-//! - A [`Publication`] lists the ports to publish for one of the attachment's addresses.
-//! - A [`Redirection`] is the DNAT of one host port, such as 8080/udp to 10.0.0.2:80.
 
 use std::collections::HashSet;
 
@@ -28,7 +24,6 @@ fn publications(intents: &[Intent], backend: Backend) -> Vec<&Publication> {
     publications.collect()
 }
 
-/// Whether `intents` include a request to publish ports with the iptables backend.
 pub(super) fn has_iptables_ports(intents: &[Intent]) -> bool {
     !publications(intents, Backend::Iptables).is_empty()
 }
@@ -40,14 +35,9 @@ impl HostFirewall {
         if !by_nftables.is_empty() {
             let nft = self.required_nft()?;
             for publication in by_nftables.iter().filter(|publication| publication.ingress) {
-                // These ports are to be published on all hosts of an overlay. That needs `"ingress": true` in the
-                // network's configuration.
                 check_ingress_enabled(nft, publication)?;
             }
 
-            // `valid_redirections` lists every current target of these host ports, including other containers that
-            // publish the same ports. `delete_misdirected` below keeps the conntrack entries that lead to one of these
-            // targets.
             let valid_redirections = nftables::ports::install(nft, attachment, &by_nftables)
                 .map_err(|error| explain_missing_feature(error, nft))?;
             // With portmap's keys `conditionsV4` and `conditionsV6`, only matching packets may reach a port. Such ports

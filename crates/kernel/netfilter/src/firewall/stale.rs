@@ -1,13 +1,8 @@
 //! Lists the owners of all firewall rules, and deletes stale rules.
 //!
-//! An *owner* is the network, endpoint, container or subnet for which a rule was created. A rule is stale if its owner
-//! does not exist any more, or if the owner's configuration has changed. Stale rules appear, for example, when a host
-//! restores a saved ruleset at boot. The caller decides which of the listed owners are gone.
-//!
-//! cnm also adds *accept rules* to other programs' firewalls, to let a subnet's packets through. To remember these
-//! rules, cnm creates an empty *marker chain* in its own table `inet cnm`. The chain's name describes the rules, as in
-//! `accept-cni0-10.1.2.0/24`. Accept rules whose marker chain is missing are called *unmarked*, and can be found only
-//! by their comments.
+//! A rule is stale if its owner does not exist any more, or if the owner's configuration has changed. Stale rules
+//! appear, for example, when a host restores a saved ruleset at boot. The caller decides which of the listed owners are
+//! gone.
 
 use std::collections::HashSet;
 
@@ -36,7 +31,6 @@ impl HostFirewall {
     pub(super) fn list_rule_owners(&mut self) -> Result<Vec<RuleOwner>, KernelError> {
         let mut rule_owners = Vec::new();
         let mut comments = Vec::new();
-        // Search each iptables variant (nft or legacy, IPv4 or IPv6) that may have the table `nat`.
         for program in find_iptables_variants(self.nft()?, NAT, None)? {
             Iptables::new(program, self.nft()?).read(&[NAT], |tables| {
                 rule_owners
@@ -44,8 +38,6 @@ impl HostFirewall {
                 Ok(())
             })?;
         }
-        // Search the table `filter`, too. Also collect the comments of its accept rules, to find the rules that have no
-        // marker chain.
         for program in find_iptables_variants(self.nft()?, FILTER, Some(CNI_FORWARD))? {
             Iptables::new(program, self.nft()?).read(&[FILTER], |tables| {
                 let owners = cni_forward::list_owners(tables)?;
@@ -72,7 +64,6 @@ impl HostFirewall {
         // current layout.
         self.upgrade()?;
         let mut errors = Errors::default();
-        // Collects the deleted port redirections (DNAT), so that their conntrack entries can be deleted afterwards.
         let mut redirections = Vec::new();
         for rule_owner in rule_owners {
             match rule_owner {
@@ -106,8 +97,7 @@ impl HostFirewall {
         Ok(chains.map(|chain| format!("chain {chain} is from an earlier configuration of the network")).collect())
     }
 
-    /// Deletes the chains that were created for an earlier configuration of the network and contradict the current one,
-    /// which `intents` describes. Returns whether there were such chains.
+    /// Deletes the chains that [`Self::find_contradictions`] finds. Returns whether there were such chains.
     pub(super) fn delete_contradicting(
         &mut self,
         attachment: &AttachmentId,
@@ -124,9 +114,7 @@ impl HostFirewall {
             )?;
         }
 
-        // cnm adds accept rules to other programs' firewalls, and the option `acceptPublishedPorts` decides whether
-        // they open published ports. These rules may still reflect an earlier value of the option. Update them in two
-        // cases:
+        // The accept rules may still reflect an earlier value of `acceptPublishedPorts`. Update them in two cases:
         // - There were stale chains, so the network's configuration has changed.
         // - The configuration sets the option explicitly, to true or false.
         for forwarding in forwardings(intents) {
@@ -160,10 +148,9 @@ impl HostFirewall {
     }
 }
 
-/// Finds cnm's unmarked accept rules in other programs' firewalls, and returns the subnets that they accept.
+/// Finds the accept rules whose marker chain is missing, and returns the subnets that they accept.
 ///
-/// cnm marks a subnet's accept rules by creating an empty marker chain in the table `inet cnm`. If that chain is
-/// gone, the rules are unmarked, and only their comments identify them.
+/// Only their comments identify such unmarked rules.
 ///
 /// The caller passes the comments of the accept rules in iptables as `comments`. The function adds the comments that it
 /// finds in other programs' nftables chains.
@@ -189,10 +176,7 @@ fn list_unmarked_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec
     Ok(subnets)
 }
 
-/// Deletes accept rules that cnm has added to iptables or to other programs' nftables tables.
-///
-/// This function is for unmarked rules. cnm normally marks accept rules by creating an empty chain, such as
-/// `accept-cni0-10.1.2.0/24`, in the table `inet cnm`. For unmarked rules, that chain is missing.
+/// Deletes accept rules without a marker chain from iptables and from other programs' nftables tables.
 fn delete_unmarked(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let generation = nft.generation()?;
@@ -203,8 +187,7 @@ fn delete_unmarked(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), Kerne
     })
 }
 
-/// Deletes this host's rules for the ports of the routing mesh (the ports that every host of the cluster publishes),
-/// unless an overlay with `"ingress": true` is still set up here.
+/// Deletes this host's rules for ingress ports, unless an overlay with `"ingress": true` is still set up here.
 ///
 /// Normally `overlay-agent` deletes these rules, but it may have stopped.
 fn delete_ingress_ports_without_overlay(nft: &mut Nft) -> Result<(), KernelError> {

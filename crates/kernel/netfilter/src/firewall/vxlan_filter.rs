@@ -1,8 +1,5 @@
 //! Lets `overlay-agent` restore an overlay's *VXLAN filter*: the firewall rules that drop VXLAN packets from unknown
 //! senders. Without the filter, any machine that reaches the host's VXLAN port can send frames into the overlay.
-//!
-//! An overlay's *control plane* is the program that discovers the overlay's hosts: either `overlay-agent` or an EVPN
-//! daemon. The filter differs between the two, and this module restores only the filter for `overlay-agent`.
 
 use model::{
     ControlPlane, ENCRYPTED_UNDERLAY, HostLock, Intent, KernelError, Link, LinkKind, LockMode, LockableKernel, Vxlan,
@@ -13,8 +10,7 @@ use super::HostFirewall;
 use crate::nftables::vxlan_senders;
 
 impl HostFirewall {
-    /// Restores an overlay's VXLAN filter (the rules that drop VXLAN packets from unknown senders), if another program
-    /// has deleted it.
+    /// Restores an overlay's VXLAN filter, if another program has deleted it.
     ///
     /// Restores the filter only if the overlay is known to use `overlay-agent`, because an EVPN overlay needs a
     /// different filter. This is known in two cases:
@@ -34,7 +30,6 @@ impl HostFirewall {
         self.upgrade()?;
         let was_intact = self.agent_overlays.iter().any(|name| name == network);
         if !vxlan_senders::needs_install(self.required_nft()?, network, &[filter_intent(vxlan, Vec::new())])? {
-            // The rules are intact. Remember this overlay, so that a later call restores the rules if they get deleted.
             if !was_intact {
                 self.agent_overlays.push(network.to_owned());
             }
@@ -50,7 +45,6 @@ impl HostFirewall {
         let mut lock = HostLock::take(kernel, LockMode::Shared)?;
         let is_device =
             |link: &Link| link.kind == LinkKind::Vxlan(vxlan) && network_of_alias(&link.alias) == Some(network);
-        // Forget the overlay if its VXLAN device is gone, or if the nftables table says that it uses EVPN.
         if lock.kernel().select_links(&is_device)?.is_empty()
             || self.overlays_of_other_control_planes()?.contains(&vxlan.vni)
         {

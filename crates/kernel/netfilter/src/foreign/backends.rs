@@ -1,18 +1,12 @@
 //! ADD, CHECK, DEL and GC of the plugin `firewall`, for its backends nftables, iptables and firewalld. CHECK and DEL
 //! also handle rules that the CNI project's reference plugin `firewall` has created.
 //!
-//! The plugin creates *accept rules*, also called forwarding rules. They let a container's forwarded packets through
-//! other programs' firewalls. The plugin describes the rules that it wants in a `Forwarding`, and passes that
-//! description to this crate as an *intent* ([`Intent::Forward`]).
-//!
 //! DEL and GC must find the rules even without the network's configuration. So ADD stores the necessary information in
 //! the kernel, in two ways:
 //!
-//! - A rule's comment says who owns the rule: either one endpoint (a container's connection to the network), or the
-//!   whole network. The comment identifies the owner by hashes, which form an `OwnerTag`.
-//! - A *marker chain* says which subnet needs accept rules. It is an empty chain in cnm's nftables table `inet cnm`,
-//!   and all its information is in its name. For example, `accept-cni0-10.1.2.0/24` stands for the subnet 10.1.2.0/24
-//!   on the bridge `cni0`. The module `marker_chains` handles these chains.
+//! - A rule's comment says who owns the rule: either one endpoint or the whole network. The comment identifies the
+//!   owner by hashes, which form an `OwnerTag`.
+//! - A marker chain says which subnet needs accept rules (see `marker_chains`).
 //!
 //! A marker chain and its accept rules are deleted when their last owner is removed. That owner is usually the whole
 //! network. But with `ptp` or `macvlan`, or if another project's plugin has created the interfaces, each endpoint is an
@@ -43,12 +37,10 @@ use crate::nftables::features::forward_filter::FIREWALL_OWNERS;
 use crate::nftables::ruleset::{self, OwnerFilter};
 use crate::wire::{Nft, Reply, Request, Step};
 
-/// Returns the settings of the plugin `firewall` that `intents` contains.
 pub(crate) fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
     intents.iter().filter_map(|intent| if let Intent::Forward(forwarding) = intent { Some(forwarding) } else { None })
 }
 
-/// Returns the settings of the plugin `firewall` from `intents`, but only if they select the backend iptables.
 fn forwardings_by_iptables(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
     forwardings(intents).filter(|forwarding| forwarding.forwarding_backend == ForwardingBackend::Iptables)
 }
@@ -110,8 +102,8 @@ impl HostFirewall {
     /// Whether cnm may have to run `iptables-save` and `iptables-restore` to let the containers' packets through
     /// iptables.
     ///
-    /// If so, the caller must hold cnm's host-wide lock exclusively, so that no other plugin changes the rules between
-    /// the two commands.
+    /// If so, the caller must hold the host lock exclusively, so that no other plugin changes the rules between the two
+    /// commands.
     pub(crate) fn may_run_iptables_binaries(&mut self, intents: &[Intent]) -> bool {
         if !has_accept_rules(intents) {
             return false;
@@ -124,7 +116,7 @@ impl HostFirewall {
     }
 
     /// Updates all of a network's accept rules in other programs' firewalls, so that they match the key
-    /// `acceptPublishedPorts`. That key decides whether the rules let in connections to published ports.
+    /// `acceptPublishedPorts`.
     ///
     /// The key is only in the `firewall` plugin's configuration. The network's main plugin, such as `bridge`, also
     /// creates accept rules, but does not see the key. So this function updates the main plugin's rules, too.
@@ -133,8 +125,6 @@ impl HostFirewall {
         let mut in_iptables = Vec::new();
         nft.transact(|nft| {
             let generation = nft.generation()?;
-            // Find the network's subnets that need accept rules. Each has a marker chain: an empty chain in the table
-            // `inet cnm`, with a name like `accept-cni0-10.1.2.0/24`.
             let mut marker_chains = marker_chains_of(nft, forwarding.device.as_deref())?;
             let mut steps = other_tables::plan_correction(nft, &accepts(&marker_chains))?;
             // Next, create iptables rules for whole subnets. Containers with `backend: iptables` must not get such
@@ -166,15 +156,12 @@ impl HostFirewall {
             cni_forward::install(self.nft()?, attachment, forwarding, settings)?;
             if let Some(nft) = self.nft()? {
                 // firewalld or another program's nftables table can still drop a packet that iptables accepts, so the
-                // container needs accept rules there, too. First mark these rules for DEL and GC, by creating a
-                // marker chain: an empty chain in `inet cnm` with a name like `nftaccept-cni0-10.1.2.0/24`.
+                // container needs accept rules there, too. First mark these rules for DEL and GC, by creating a marker
+                // chain.
                 let required = RequiredObjects::beside_iptables(attachment, forwarding);
                 let findings = ruleset::install(nft, &required)?;
                 let accepts = required.accepts();
                 let replies = nft.ask(&[setting_requests(&accepts), vec![FIREWALLD_REQUEST]].concat())?.replies;
-                // Remember any sign that the network's configuration has changed, such as a different value of
-                // `acceptPublishedPorts`. `Firewall::install` then searches `inet cnm` for the chains of the earlier
-                // configuration, and deletes them.
                 self.has_changed_accept_setting |= has_other_accept_setting(&accepts, &replies);
                 self.remember_findings(findings);
                 self.restore_in_other_tables(&accepts)?;
@@ -195,9 +182,8 @@ impl HostFirewall {
         for forwarding in forwardings_by_iptables(intents) {
             differences.extend(cni_forward::compare(self.nft()?, forwarding)?);
             if let Some(nft) = self.nft()? {
-                // COMPAT(0.1.0-beta): compare only the accept rules in other programs' tables. ADD also creates empty
-                // chains named `nftaccept-…` in `inet cnm`, to keep track of these rules. Do not require those chains,
-                // because 0.1.0-beta did not create them.
+                // COMPAT(0.1.0-beta): compare only the accept rules in other programs' tables. ADD also creates marker
+                // chains named `nftaccept-…`. Do not require those chains, because 0.1.0-beta did not create them.
                 let accepts = RequiredObjects::beside_iptables(attachment, forwarding).accepts();
                 differences.extend(other_tables::compare(nft, &accepts)?);
                 let is_configured = forwarding.accepts_published.is_some();
@@ -241,9 +227,8 @@ impl HostFirewall {
     /// Deletes an endpoint's accept rules from every backend. Rules that the whole network shares stay until the
     /// network's last endpoint is deleted.
     ///
-    /// `known` are the intents (the descriptions of the wanted rules) that ADD had for this endpoint. They supply the
-    /// container's IP addresses, by which the reference plugin's rules are found. `known` is empty if DEL cannot
-    /// reconstruct the intents.
+    /// `known` are the intents that ADD had for this endpoint. They supply the container's IP addresses, by which the
+    /// reference plugin's rules are found. `known` is empty if DEL cannot reconstruct the intents.
     pub(crate) fn remove_forwarding(&mut self, attachment: &AttachmentId, known: &[Intent]) -> Result<(), KernelError> {
         let tag = attachment.tag();
         let known = self.resolve_auto_backends(known);
@@ -314,7 +299,7 @@ impl HostFirewall {
             && is_chain_user
         {
             // If a subnet has lost its last accept rules, remove it from its firewalld zone. firewalld is too slow to
-            // be called under the host-wide lock, so `delete_owners` above has only noted which subnets to remove.
+            // be called under the host lock, so `delete_owners` above has only noted which subnets to remove.
             errors.add(zones::remove_leaving(nft, network));
             if errors.is_empty() {
                 // Remove the endpoints from the set `firewall_owners` only after all other steps have succeeded. DEL

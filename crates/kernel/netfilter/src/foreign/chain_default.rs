@@ -35,8 +35,7 @@ impl Effect {
         *self == Self::RefuseAll || (*self == Self::RejectIpv4 && family == Family::V4)
     }
 
-    /// Whether the rule only logs, or rejects all packets of one protocol. If such rules come right before a chain's
-    /// final `drop` or its policy, they count as part of the chain's default handling of unmatched packets.
+    /// Whether the rule only logs, or rejects all packets of one protocol.
     const fn may_be_default(&self) -> bool {
         matches!(self, Self::RejectIpv4 | Self::RejectSome | Self::Log)
     }
@@ -49,8 +48,7 @@ const UFW_DEFAULT: [&str; 3] = ["after-logging-forward", "reject-forward", "trac
 /// Lists the effects of a chain's rules, by the name of the chain.
 pub(crate) type ListEffects<'a> = &'a mut dyn FnMut(&str) -> Result<Vec<Effect>, KernelError>;
 
-/// Where and how another program's chain handles the packets that none of its specific rules has decided on. This
-/// handling is the chain's *default*: the first rule that drops or rejects every packet, or else the chain's policy.
+/// Where and how another program's chain handles the packets that none of its explicit rules has decided on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ChainDefault {
     /// The rule index at which cnm inserts its accept rules: after the chain's explicit rules, and before the final
@@ -76,7 +74,6 @@ impl ChainDefault {
         effects: &[Effect],
         list_effects: ListEffects<'_>,
     ) -> Result<Self, KernelError> {
-        // Collect the rules before the first rule that refuses every packet.
         let mut reachable = Vec::new();
         for effect in effects {
             let effect = match effect {
@@ -89,8 +86,6 @@ impl ChainDefault {
             reachable.push(effect);
         }
 
-        // cnm's accept rules go before the trailing rules of `reachable` that only log, or that reject a whole
-        // protocol. Like a final `drop`, these rules handle the packets that no earlier rule has decided on.
         let start = reachable.iter().rposition(|effect| !effect.may_be_default()).map_or(0, |last| last + 1);
         let last_explicit =
             reachable[..start].iter().rposition(|effect| !matches!(effect, Effect::Accept | Effect::Log));
@@ -119,10 +114,7 @@ fn effect_of_chain(family: Family, chain: &str, effects: &[Effect]) -> Effect {
         chain.split_once('-').is_some_and(|(ufw, rest)| matches!(ufw, "ufw" | "ufw6") && UFW_DEFAULT.contains(&rest));
     match effects.iter().find(|effect| effect.refuses_all(family) || !effect.may_be_default()) {
         Some(effect) if effect.refuses_all(family) => Effect::RefuseAll,
-        // Each rule in the target chain either logs, or rejects one protocol. Such rules typically precede a final
-        // `drop`. Return `Log`, so that cnm's accept rules can go before the jump.
         None if !effects.is_empty() => Effect::Log,
-        // The target chain implements ufw's default policy, so cnm's accept rules go before this jump, too.
         _ if is_ufw_default => Effect::Log,
         _ => Effect::Other,
     }

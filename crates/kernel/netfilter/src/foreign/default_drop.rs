@@ -1,8 +1,7 @@
 //! Lists other programs' firewall chains that drop forwarded packets by default.
 //!
-//! Such a chain has the policy `drop`, or a catch-all rule that drops or rejects every packet. It blocks published
-//! ports unless an earlier rule accepts their connections. `cnm status` and `cnm upgrade` show the list, with the
-//! subnets for which cnm has added accept rules to each chain.
+//! Such a chain blocks published ports unless an earlier rule accepts their connections. `cnm status` and `cnm upgrade`
+//! show the list, with the subnets for which cnm has added accept rules to each chain.
 
 use ipnet::IpNet;
 use model::{Family, KernelError};
@@ -60,7 +59,6 @@ impl HostFirewall {
     }
 }
 
-/// Lists the forward chains in other programs' nftables tables that drop packets by default.
 fn list_in_nftables(nft: &mut Nft) -> Result<Vec<DefaultDropChain>, KernelError> {
     let mut chains = Vec::new();
     for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.can_hold_native_rules()) {

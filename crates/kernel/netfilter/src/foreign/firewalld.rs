@@ -1,5 +1,4 @@
-//! Adds container subnets and interfaces to a firewalld zone, and removes them, over D-Bus (firewalld.dbus(5)). A
-//! subnet or interface in a zone is called a *member* of the zone.
+//! Adds container subnets and interfaces to a firewalld zone, and removes them, over D-Bus (firewalld.dbus(5)).
 //!
 //! Like the reference plugin, cnm changes only firewalld's runtime configuration, which a reload discards. cnm calls
 //! systemd's `busctl`, which needs 5 ms of CPU time; `firewall-cmd` would need 130 ms.
@@ -103,7 +102,6 @@ pub(crate) struct ZoneMembers {
     pub(crate) members: Vec<Member>,
 }
 
-/// Whether firewalld has refused a call with one of these error codes.
 fn has_code(error: &KernelError, codes: &[&str]) -> bool {
     codes.iter().any(|code| error.message.contains(code))
 }

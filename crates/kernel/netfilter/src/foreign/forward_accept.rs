@@ -1,13 +1,8 @@
-//! Describes the rules that cnm adds to other programs' firewalls, and defines the chain names and comments that
-//! identify these rules.
+//! Describes the accept rules, and defines the chain names and comments that identify them.
 //!
-//! A firewall that drops forwarded packets by default would cut off the containers. So cnm adds *accept rules* to it
-//! for each subnet: for outgoing packets, for their responses, and for new inbound connections. `ForwardAccept`
+//! Each subnet has rules for outgoing packets, for their responses, and for new inbound connections. `ForwardAccept`
 //! describes these rules for both iptables and nftables. The [parent module](super) shows where these rules are on the
 //! path of a packet.
-//!
-//! To remember that a subnet needs accept rules, cnm creates an empty *marker chain* in its own table `inet cnm`. The
-//! chain's name contains the interface and the subnet, as in `accept-cni0-10.1.2.0/24`.
 
 use ipnet::IpNet;
 use model::{Family, Intent, OwnerTag};
@@ -30,7 +25,7 @@ pub(crate) const ADMIN_COMMENT: &str = "CNI firewall plugin admin overrides";
 /// The prefix of the comment on each accept rule that cnm adds to another program's chain.
 ///
 /// A complete comment looks like `cnm accept-cni0-10.1.2.0/24`. Its second word is the name of the subnet's marker
-/// chain: an empty chain in the table `inet cnm`, which says that the subnet needs accept rules.
+/// chain.
 pub(crate) const COMMENT_PREFIX: &str = "cnm ";
 
 /// The rules that let one subnet's packets through another program's firewall. All containers in the subnet share these
@@ -48,9 +43,6 @@ pub(crate) struct ForwardAccept {
     /// active, cnm opens no ports in iptables.
     pub(crate) accepts_published: Option<bool>,
     /// The chain names to look up in order to read the subnet's option `acceptPublishedPorts` from the kernel.
-    ///
-    /// cnm stores the option's value in the name of an empty nftables chain, such as
-    /// `accept-cni0-10.1.2.0/24//outbound` for false. So the value follows from which of these chains exists.
     pub(crate) setting_chains: Vec<SettingChain>,
     /// Where cnm puts the iptables rules that accept the subnet's outgoing packets and their responses. If true, they
     /// come before the host's own rules, as with the CNI project's `firewall` plugin. If false, they come after the
@@ -62,7 +54,7 @@ pub(crate) struct ForwardAccept {
     pub(crate) chain: String,
 }
 
-/// The name of an empty nftables chain, and the value of the option `acceptPublishedPorts` that this name stands for.
+/// The name of a marker chain, and the value of the option `acceptPublishedPorts` that this name stands for.
 ///
 /// For example, if the chain `accept-cni0-10.1.2.0/24//outbound` exists, the option is false for that subnet.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,9 +76,8 @@ pub(crate) enum InboundConnections {
 impl ForwardAccept {
     /// Describes the accept rules of a subnet.
     ///
-    /// cnm remembers that a subnet needs accept rules by creating an empty chain in the table `inet cnm`.
-    /// `marker_chain` is that chain's name, such as `accept-cni0-10.1.2.0/24`. The rules' comment and the name of their
-    /// iptables chain are derived from it.
+    /// The rules' comment and the name of their iptables chain are derived from `marker_chain`, the name of the
+    /// subnet's marker chain.
     pub(crate) fn new(marker_chain: &str, device: Option<String>, subnet: IpNet, inbound: InboundConnections) -> Self {
         let comment = format!("{COMMENT_PREFIX}{marker_chain}");
         let chain = format!("CNM-{}", OwnerTag::short_hash(marker_chain));
@@ -118,7 +109,6 @@ impl ForwardAccept {
     }
 }
 
-/// Whether any of a plugin's firewall requests (`intents`) needs accept rules in other programs' firewalls.
 pub(crate) fn has_accept_rules(intents: &[Intent]) -> bool {
     intents.iter().any(|intent| matches!(intent, Intent::Forward(_) | Intent::Inbound { .. } | Intent::Ingress { .. }))
 }

@@ -1,6 +1,5 @@
-//! Creates, compares and deletes *accept rules*, which let a container subnet's packets through the iptables chain
-//! `FORWARD`. A [`ForwardAccept`] describes the rules of one subnet. This module handles both `iptables-nft` and
-//! `iptables-legacy`.
+//! Creates, compares and deletes the accept rules in the iptables chain `FORWARD`. This module handles both
+//! `iptables-nft` and `iptables-legacy`.
 //!
 //! Normally, some accept rules come before the host's own rules in `FORWARD`, and some come after them:
 //!
@@ -13,8 +12,8 @@
 //! The exception is a subnet whose `ForwardAccept::precedes_host_rules` is false. All of its accept rules come after
 //! the host's rules.
 //!
-//! For `iptables-nft`, this module does not apply its changes. It returns them as *steps*: netlink messages that the
-//! caller sends in its nf_tables transaction. Changes to `iptables-legacy` are applied at once.
+//! For `iptables-nft`, this module does not apply its changes. It returns them as steps, which the caller sends in its
+//! nf_tables transaction. Changes to `iptables-legacy` are applied at once.
 
 use model::{Family, KernelError};
 
@@ -56,8 +55,7 @@ fn subnet_rules(accept: &ForwardAccept) -> [RequiredRule; COMPLETE_USE_COUNT] {
 
 /// Returns the netlink requests whose replies [`compare`] needs. They look up these chains, in this order:
 ///
-/// 1. The chains that store the option `acceptPublishedPorts`, which says whether to open published ports in the host's
-///    firewall. cnm stores the option's value in the name of an empty chain, so each possible name is looked up.
+/// 1. The chains that store the option `acceptPublishedPorts`.
 /// 2. ufw's chains for IPv4 and IPv6, which show whether the host uses ufw.
 /// 3. For each address family, `FORWARD` and the chain of each container subnet.
 pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
@@ -77,8 +75,7 @@ pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
 /// cannot load iptables rules unless iptables is installed.
 pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply]) -> Result<Vec<String>, KernelError> {
     let mut replies = replies.iter();
-    // Read the replies in the order of `requests`. The first replies give each subnet's `acceptPublishedPorts`, and the
-    // next two say whether ufw's chains exist.
+    // Read the replies in the order of `requests`.
     let accepts = with_settings_from_replies(nft, accepts, &mut replies)?;
     let has_ufw4 = replies.next().is_some_and(Reply::exists);
     let has_ufw6 = replies.next().is_some_and(Reply::exists);
@@ -93,7 +90,6 @@ pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply
             .take(family_accepts.len())
             .map(|state| state.unwrap_or_default().use_count as usize)
             .collect();
-        // Skip a family that has neither the chain `FORWARD` nor the iptables binaries.
         if state.is_none() && programs::check(family).is_err() {
             continue;
         }
@@ -131,8 +127,7 @@ pub(crate) fn compare_legacy(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result
 
 /// Returns a message for each missing or wrong accept rule in one iptables variant (nft or legacy) and address family.
 ///
-/// `use_counts` has one number for each subnet in `accepts`: the number of rules in the subnet's chain, plus the jumps
-/// to that chain. A number below [`COMPLETE_USE_COUNT`] shows that a rule is missing.
+/// `use_counts` has one number for each subnet in `accepts`.
 fn find_differences(
     tables: &mut Tables<'_>,
     forward: &IptablesForward,
@@ -165,7 +160,6 @@ fn find_differences(
         };
         differences.push(format!("chain {}, which accepts {}, {problem}", accept.chain, accept.subnet));
     }
-    // Also compare the accept rules that come after the host's own rules.
     differences.extend(forward.plan_correction(tables, accepts)?.differences);
     Ok(differences)
 }
@@ -175,8 +169,6 @@ fn find_differences(
 ///
 /// The rules for outgoing packets and their responses, at the beginning of `FORWARD`, are created even if nothing drops
 /// packets yet, because a firewall may start later.
-///
-/// `admin_chain` is the name of the chain for the administrator's own rules, by default `CNI-ADMIN`.
 pub(crate) fn create(
     nft: &mut Nft,
     accepts: &[ForwardAccept],
@@ -204,8 +196,7 @@ fn plan_steps(nft: &mut Nft, accepts: &[ForwardAccept], plan: &PlanSubnets<'_>) 
 /// A function that computes the iptables changes for the subnets of one address family.
 type PlanSubnets<'a> = dyn Fn(&mut Tables<'_>, &[&ForwardAccept]) -> Result<Vec<Change>, KernelError> + 'a;
 
-/// Whether an earlier ADD has already set up a subnet. If `iptables-legacy` is the host's default `iptables`, a new
-/// subnet gets accept rules there even if the chain `FORWARD` drops no packets.
+/// Whether an earlier ADD has already set up a subnet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SubnetState {
     /// The subnet's accept rules may be missing from `iptables-legacy`, for one of two reasons:
@@ -273,7 +264,6 @@ pub(crate) fn plan_correction(
     accepts: &[&ForwardAccept],
     mut required_rules: Vec<RequiredRule>,
 ) -> Result<Vec<Change>, KernelError> {
-    // First plan the rules that come after the host's own rules, then the rules that come before them.
     let mut changes = IptablesForward::read(tables, accepts[0].family())?.plan_correction(tables, accepts)?.changes;
     required_rules
         .extend(accepts.iter().filter(|accept| accept.precedes_host_rules).flat_map(|accept| subnet_rules(accept)));

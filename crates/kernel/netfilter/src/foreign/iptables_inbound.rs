@@ -1,13 +1,10 @@
 //! The iptables rules that accept new connections to container subnets, for example to a published port. The reference
 //! `firewall` plugin has no such rules.
 //!
-//! cnm adds these rules only if the chain `FORWARD` drops packets by [default](crate::foreign::chain_default). That
-//! means that the chain has the policy `DROP`, or a *catch-all rule* that drops or rejects every packet. cnm's rules
-//! come right before the catch-all rule or the policy. So the host's other rules (the *explicit* rules), such as bans,
-//! decide first.
+//! cnm adds these rules only if the chain `FORWARD` drops packets by [default](crate::foreign::chain_default). cnm's
+//! rules come right before the catch-all rule or the policy.
 //!
-//! `FORWARD` jumps to `CNM-INBOUND`, which jumps to one `CNM-IN-…` chain per subnet. A [`ForwardAccept`] describes the
-//! rules of one subnet. For example:
+//! `FORWARD` jumps to `CNM-INBOUND`, which jumps to one `CNM-IN-…` chain per subnet. For example:
 //!
 //! ```text
 //! -A FORWARD -m comment --comment "cnm connections to containers" -j CNM-INBOUND
@@ -90,7 +87,7 @@ impl IptablesForward {
     }
 
     /// Plans the changes that restore each subnet's `CNM-IN-…` chain, and that put the jump to [`INBOUND`] in its
-    /// correct place in `FORWARD`. `accepts` has one entry for each subnet.
+    /// correct place in `FORWARD`.
     pub(crate) fn plan_correction(
         &self,
         tables: &mut Tables<'_>,
@@ -117,7 +114,6 @@ impl IptablesForward {
                 }
                 continue;
             }
-            // If `FORWARD` accepts by default, the subnet needs no accept rules.
             if !self.default.refuses {
                 continue;
             }
@@ -128,8 +124,7 @@ impl IptablesForward {
             // Ignore these rules in the comparison, because rewriting the chain would open the ports to everyone.
             let accepting = existing.iter().filter(|listed| listed.rule.target != Some(Target::Return));
             let has_rules = accepting.map(|listed| &listed.rule).eq(&rules);
-            // Find out whether any rule jumps to the subnet's chain. `count_uses` returns the number of rules in the
-            // chain plus the number of jumps to the chain.
+            // `count_uses` returns the number of rules in the chain plus the number of jumps to the chain.
             let has_jump = tables.count_uses(FILTER, &chain)? > existing.len();
             if !has_rules || !has_jump {
                 correction.differences.push(format!("{subject} is missing or differs"));
@@ -148,7 +143,6 @@ impl IptablesForward {
             }
         }
 
-        // Find out whether the jump from `FORWARD` to CNM-INBOUND is missing or in the wrong place.
         let problem = match self.jump_index(INBOUND) {
             // The jump to CNI-FORWARD comes after the catch-all rule, so the containers' responses are dropped before
             // CNI-FORWARD can accept them. Inbound connections cannot work then, so do not add or move the jump to
@@ -191,8 +185,6 @@ impl IptablesForward {
             // restriction.
             Some(true) if has_ufw && has_old_allow_list(tables, accept)? => false,
             Some(setting) => setting,
-            // If `acceptPublishedPorts` is unset and ufw is active, cnm opens no ports.
-            //
             // COMPAT(0.3.0): that release opened published ports even if ufw was active. Keep those ports open until
             // `cnm upgrade` has run. That command decides whether to set `acceptPublishedPorts` on this host.
             None if has_ufw => !existing.is_empty() && is_settings_upgrade_pending()?,

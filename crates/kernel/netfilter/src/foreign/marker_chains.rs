@@ -1,5 +1,4 @@
-//! Marks which subnets need accept rules: the rules that cnm adds to other programs' firewalls, to let the
-//! containers' packets through.
+//! Marks which subnets need accept rules.
 //!
 //! DEL and GC must find these rules even without the network's configuration, so cnm keeps the marks in the kernel. A
 //! mark is a *marker chain*: an empty chain in the nftables table `inet cnm`. It filters nothing, and all its
@@ -11,9 +10,6 @@
 //!
 //! The map `chain_users` lists the networks and endpoints that need each marker chain. When the last of them is
 //! removed, the chain and its accept rules are deleted.
-//!
-//! This file also builds the elements of two other sets in which cnm keeps state: see [`owner_element`] and
-//! [`zone_member_element`].
 
 use std::slice::Iter;
 
@@ -28,10 +24,7 @@ use crate::nftables::features::forward_filter::{FIREWALL_OWNERS, FIREWALLD_SUBNE
 use crate::nftables::features::ingress_policy::{ISOLATED, SAME_BRIDGE};
 use crate::wire::{Element, Key, Nft, Reply, Request};
 
-/// The marker chains named like `accept-cni0-10.1.2.0/24`. Such a chain is empty. Its name says that the subnet
-/// needs accept rules in other programs' firewalls.
-///
-/// Several networks and endpoints can share one chain. The nftables map `chain_users` lists them.
+/// The marker chains named like `accept-cni0-10.1.2.0/24`.
 pub(crate) static ACCEPT: ChainKind = ChainKind {
     prefix: "accept",
     scope: Scope::AnySubnet,
@@ -40,11 +33,11 @@ pub(crate) static ACCEPT: ChainKind = ChainKind {
     elements: |_| Vec::new(),
     ..ISOLATED
 };
-/// The marker chains named like `acceptall-cni0-10.1.2.0/24`. Such a chain is empty. Its name says that other
-/// programs' firewalls must accept the subnet's traffic, including all new inbound connections.
+/// The marker chains named like `acceptall-cni0-10.1.2.0/24`. Such a name says that other programs' firewalls must
+/// accept the subnet's traffic, including all new inbound connections.
 pub(crate) static ACCEPT_ALL: ChainKind = ChainKind { prefix: "acceptall", ..ACCEPT };
-/// The marker chains whose names begin with `nftaccept`. The plugin `firewall` creates these empty chains if it uses
-/// its iptables backend.
+/// The marker chains whose names begin with `nftaccept`. The plugin `firewall` creates them if it uses its iptables
+/// backend.
 ///
 /// A packet that iptables accepts can still be dropped by another program's nftables table. The chain's name says
 /// that the container needs accept rules in such tables, too.
@@ -59,9 +52,8 @@ const PUBLISHED_SUFFIX: &str = "published";
 /// rules for the subnet, inbound and outbound, are placed after them.
 const LAST_SUFFIX: &str = "last";
 
-/// Returns the marker chain for a subnet of routed Kubernetes pods ([`Intent::AcceptRouted`](model::Intent)). The chain
-/// is empty. Its name says that the subnet needs accept rules in other programs' firewalls, and that these rules
-/// belong after the firewalls' own rules.
+/// Returns the marker chain for a subnet of routed Kubernetes pods ([`Intent::AcceptRouted`](model::Intent)). Its name
+/// says that the subnet's accept rules belong after the firewalls' own rules.
 pub(crate) fn routed_chain(subnet: IpNet) -> SharedChain {
     // The empty interface name makes the rules apply to every interface.
     SharedChain::of_subnet(&ACCEPT, "", subnet).with_arguments([LAST_SUFFIX.to_owned()])
@@ -70,8 +62,7 @@ pub(crate) fn routed_chain(subnet: IpNet) -> SharedChain {
 /// Returns the accept rules that a chain name like `accept-cni0-10.1.2.0/24` describes. `None` for other kinds of
 /// chains.
 pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
-    // Return `None` unless `chain` is one of the empty marker chains (`ACCEPT_KINDS`). They are the only kinds of
-    // chains with `Scope::AnySubnet`.
+    // Marker chains (`ACCEPT_KINDS`) are the only kinds of chains with `Scope::AnySubnet`.
     if chain.kind.scope != Scope::AnySubnet {
         return None;
     }
@@ -80,8 +71,8 @@ pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     let inbound =
         if chain.kind.prefix == ACCEPT_ALL.prefix { InboundConnections::All } else { InboundConnections::Redirected };
     // The plugin `firewall` may have stored its option `acceptPublishedPorts` in the name of another marker chain for
-    // this subnet: the suffix `//outbound` means false, and `//published` means true. Build the four names that such a
-    // chain can have. `with_settings` later asks the kernel which of them exist.
+    // this subnet. Build the four names that such a chain can have. `with_settings` later asks the kernel which of them
+    // exist.
     let mut setting_chains = Vec::new();
     for kind in [&ACCEPT, &ACCEPT_BESIDE_IPTABLES] {
         let name = |argument: &str| SharedChain { kind, arguments: vec![argument.into()], ..chain.clone() }.name();
@@ -90,8 +81,7 @@ pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     }
     Some(ForwardAccept {
         setting_chains,
-        // The chain name's suffix gives `acceptPublishedPorts`: false for `//outbound`, and true for `//published` or
-        // `//last`. Without a suffix, the option is unset.
+        // The suffix `//last` makes `acceptPublishedPorts` true, too. Without a suffix, the option is unset.
         accepts_published: chain.arguments.first().map(|argument| argument != OUTBOUND_SUFFIX),
         precedes_host_rules: chain.arguments != [LAST_SUFFIX],
         ..ForwardAccept::new(&chain.name(), device, subnet, inbound)
@@ -108,8 +98,7 @@ pub(crate) fn with_settings(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<
     with_settings_from_replies(nft, accepts, &mut replies.iter())
 }
 
-/// Returns the netlink requests that read `acceptPublishedPorts` from the kernel. The value is stored in a chain's
-/// name, so there is one request for each possible name.
+/// Returns the netlink requests that read `acceptPublishedPorts` from the kernel.
 pub(crate) fn setting_requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
     accepts.iter().flat_map(|accept| &accept.setting_chains).map(|chain| Request::Chain(INET, &chain.name)).collect()
 }
@@ -122,7 +111,7 @@ pub(crate) fn has_other_accept_setting(accepts: &[ForwardAccept], replies: &[Rep
 }
 
 /// Does the same as [`with_settings`], for a caller that has already sent [`setting_requests`] and received the
-/// `replies`. Returns a copy of `incomplete` in which each unset `acceptPublishedPorts` is filled in.
+/// `replies`.
 pub(crate) fn with_settings_from_replies(
     nft: &mut Nft,
     incomplete: &[ForwardAccept],
@@ -131,13 +120,12 @@ pub(crate) fn with_settings_from_replies(
     let mut complete = incomplete.to_vec();
     for accept in &mut complete {
         let existing = accept.setting_chains.iter().zip(replies.by_ref()).filter(|(_, reply)| reply.exists());
-        // A chain's name stores the network's `acceptPublishedPorts`. If one chain says true and another says false,
-        // `min` chooses false.
+        // If one chain says true and another says false, `min` chooses false.
         let mut network_setting = existing.map(|(chain, _)| chain.accepts_published).min();
         if accept.subnet == ingress_addresses(accept.family()) {
-            // `accept.subnet` is not the network's subnet here. It is the range of stand-in addresses through which an
-            // overlay's routing mesh reaches containers on other hosts (240.0.0.0/4 for IPv4). No chain for that range
-            // stores `acceptPublishedPorts`, so take the value from the other marker chains of the same interface.
+            // `accept.subnet` is not the network's subnet here. It is the range of the ingress addresses. No chain for
+            // that range stores `acceptPublishedPorts`, so take the value from the other marker chains of the same
+            // interface.
             let marked = accepts(&marker_chains_of(nft, accept.device.as_deref())?);
             network_setting = marked.iter().filter_map(|other| other.accepts_published).min();
         }
@@ -147,15 +135,14 @@ pub(crate) fn with_settings_from_replies(
     Ok(complete)
 }
 
-/// Returns the marker chains that exist in the kernel for an interface. These are empty chains whose names, like
-/// `accept-cni0-10.1.2.0/24`, say which subnets need accept rules in other programs' firewalls.
+/// Returns the marker chains that exist in the kernel for an interface.
 pub(crate) fn marker_chains_of(nft: &mut Nft, device: Option<&str>) -> Result<Vec<SharedChain>, KernelError> {
     let chains = nft.chains(Some(INET))?;
     let markers = chains.iter().filter_map(|chain| SharedChain::parse(&chain.name, &ACCEPT_KINDS));
     Ok(markers.filter(|marker| marker.device == device.unwrap_or_default()).collect())
 }
 
-/// Returns the accept rules that are encoded in the names of `chains`, such as `accept-cni0-10.1.2.0/24`.
+/// Returns the accept rules that are encoded in the names of `chains`.
 pub(crate) fn accepts(chains: &[SharedChain]) -> Vec<ForwardAccept> {
     chains.iter().filter_map(accept_of).collect()
 }
@@ -166,21 +153,18 @@ pub(crate) fn parse_comment(comment: &str) -> Option<ForwardAccept> {
 }
 
 /// Returns all accept rules that cnm needs in other programs' firewalls. They are read from the names of the marker
-/// chains in `inet cnm`, such as `accept-cni0-10.1.2.0/24`.
+/// chains.
 pub(crate) fn existing_accepts(nft: &mut Nft) -> Result<Vec<ForwardAccept>, KernelError> {
     let chains = nft.chains(Some(INET))?;
     Ok(chains.iter().filter_map(|chain| accept_of(&SharedChain::parse(&chain.name, &ACCEPT_KINDS)?)).collect())
 }
 
-/// Returns one empty chain for each address of an attachment, for use with the `firewall` plugin's iptables backend.
-/// The chain's name says that the address also needs accept rules in other programs' nftables tables, which could
-/// otherwise drop its packets.
+/// Returns one marker chain for each address of an attachment, for use with the `firewall` plugin's iptables backend.
 pub(crate) fn chains_beside_iptables(forwarding: &Forwarding) -> Vec<SharedChain> {
     forwarding.addresses.iter().map(|address| accept_chain(&ACCEPT_BESIDE_IPTABLES, forwarding, *address)).collect()
 }
 
-/// Returns the empty marker chain whose name says that `address` needs accept rules in other programs' firewalls.
-/// With `forwarding.shared`, the rules cover the address's whole subnet.
+/// Returns the marker chain for `address`. With `forwarding.shared`, the rules cover the address's whole subnet.
 fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNet) -> SharedChain {
     let subnet = if forwarding.shared { address } else { address.addr().into() };
     let argument =
@@ -192,8 +176,7 @@ fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNe
 /// Returns the chains that the `firewall` plugin needs for an attachment:
 ///
 /// - A chain that enforces `ingressPolicy`, unless the policy is `open`.
-/// - An empty chain for each address. Its name says that the address needs accept rules in other programs'
-///   firewalls.
+/// - A marker chain for each address.
 pub(crate) fn firewall_plugin_chains(forwarding: &Forwarding) -> Vec<SharedChain> {
     let device = forwarding.device.as_deref();
     let policy = match forwarding.ingress {
@@ -219,9 +202,6 @@ pub(crate) fn owner_element(attachment: &AttachmentId) -> Element {
 
 /// Returns the set element that says that cnm has added a subnet or interface to a firewalld zone. While the element
 /// exists, ADD can skip that step.
-///
-/// A reload of firewalld discards what cnm has added to the zone. It also gives firewalld's nftables table a new
-/// `handle`. The handle is part of the element's key, so ADD finds no element after a reload, and repeats the step.
 pub(crate) fn zone_member_element(handle: u64, member: &Member) -> Element {
     let key = Key::default().bytes(&(handle as u32).to_ne_bytes());
     Element::new(&FIREWALLD_SUBNETS, key.bytes(&hash_to_key(&OwnerTag::short_hash(&member.name())).into_bytes()))

@@ -1,4 +1,5 @@
-//! Lets the packets of containers through other programs' firewalls: iptables, other nftables tables, and firewalld.
+//! Lets the packets of containers through *foreign* firewalls, which other programs manage: iptables, other nftables
+//! tables, and firewalld.
 //!
 //! A forwarded packet passes every base chain of the forward hook, and each one can drop it. So an `accept` in cnm's
 //! own table, `inet cnm`, is not enough, and cnm adds *accept rules* to the other programs' chains.
@@ -7,9 +8,7 @@
 //! before the catch-all rule or the policy, so the administrator's more specific rules still decide first. The module
 //! [`chain_default`] finds that position.
 //!
-//! cnm marks in the kernel which subnets need accept rules, so that DEL and GC can find the rules without the
-//! network's configuration. Each mark is an empty chain in `inet cnm`, with a name like `accept-cni0-10.1.2.0/24`
-//! (see [`marker_chains`]).
+//! cnm marks in the kernel which subnets need accept rules (see [`marker_chains`]).
 //!
 //! The administrator controls the accept rules with settings in `/etc/cni/cnm-firewall.json`, such as:
 //!

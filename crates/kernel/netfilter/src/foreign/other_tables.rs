@@ -1,12 +1,10 @@
-//! Maintains cnm's accept rules in other programs' nftables chains that drop forwarded packets by default. The accept
-//! rules let the packets of a container subnet through (see `accept_rules`). For the chains of iptables, see
-//! `iptables_accept`.
+//! Maintains cnm's accept rules in other programs' nftables chains that drop forwarded packets by default. For the
+//! chains of iptables, see `iptables_accept`.
 //!
-//! A chain's *default* is its first rule that refuses every packet, or else its policy. cnm's rules belong just before
-//! the default, so that the host's explicit rules decide first.
+//! cnm's rules belong just before the chain's default, so that the host's explicit rules decide first.
 //!
 //! cnm adds no rules to a table that also drops the host's own outgoing packets by default. Such a table is probably a
-//! VPN's *kill switch*, which containers must not bypass. The lists `allowedTables` and `forbiddenTables` in
+//! VPN's kill switch, which containers must not bypass. The lists `allowedTables` and `forbiddenTables` in
 //! `cnm-firewall.json` override this guess.
 
 use crate::settings::FirewallSettings;
@@ -20,7 +18,6 @@ use crate::wire::{
     Hook, ListedChain, ListedRule, Nft, Operator, Request, Rule, Selector, Step, Table, TableFamily, Verdict,
 };
 
-/// The table of firewalld.
 pub(crate) const FIREWALLD: Table = Table { family: TableFamily::Inet, name: "firewalld" };
 
 /// The netlink request that looks up firewalld's table. The table exists while firewalld runs with its nftables
@@ -32,8 +29,7 @@ pub(crate) struct ForwardChain {
     pub(crate) table: Table,
     pub(crate) name: String,
     has_policy_drop: bool,
-    /// The same table's chains on the hook `output`. If one of them drops packets by its policy or a catch-all rule,
-    /// cnm assumes that the table is a VPN's kill switch.
+    /// The same table's chains on the hook `output`.
     output_chains: Vec<ListedChain>,
 }
 
@@ -78,7 +74,6 @@ impl ForwardChain {
         self.is_kill_switch(nft, family)
     }
 
-    /// Whether the chain's table also drops the host's own outgoing packets by default, like the kill switch of a VPN.
     fn is_kill_switch(&self, nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
         for chain in &self.output_chains {
             let (_, default) = read_chain(nft, self.table, &chain.name, family, chain.state.has_policy_drop)?;
@@ -122,7 +117,6 @@ fn read_chain(
 ) -> Result<(Vec<ListedRule>, ChainDefault), KernelError> {
     let effects = |rules: &[ListedRule]| -> Vec<Effect> { rules.iter().map(|rule| rule.effect.clone()).collect() };
     let rules = nft.rules(table, name)?;
-    // `list` lets `ChainDefault::find` follow jumps into the table's other chains.
     let mut list = |chain: &str| Ok(effects(&nft.rules(table, chain)?));
     let default = ChainDefault::find(family, has_policy_drop, &effects(&rules), &mut list)?;
     Ok((rules, default))
@@ -132,9 +126,8 @@ fn read_chain(
 /// (`acceptPublishedPorts` is false). One rule accepts outgoing packets, and the other accepts their responses.
 pub(crate) const RULES_WITHOUT_INBOUND: usize = 2;
 
-/// Compares cnm's accept rules in other programs' chains with the required rules. `accepts` describes the required
-/// rules, with one entry per subnet. Returns a message for each difference, and the nftables changes that correct the
-/// rules.
+/// Compares cnm's accept rules in other programs' chains with the required rules. Returns a message for each
+/// difference, and the nftables changes that correct the rules.
 ///
 /// The comparison is slow, because it dumps all chains. So ADD normally compares the rules only when it connects a
 /// subnet's first container.
@@ -151,7 +144,6 @@ fn compare_and_plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<Str
             let (chain_rules, default) = chain.read(nft, accept.family())?;
             let is_forbidden = chain.is_table_excluded(nft, accept.family())?;
             let wanted = if is_forbidden { Vec::new() } else { accept_rules(accept, table.family) };
-            // cnm recognises its rules for this subnet by their comment.
             let accept_indexes =
                 Vec::from_iter((0..chain_rules.len()).filter(|index| chain_rules[*index].comment == accept.comment));
 
@@ -172,8 +164,6 @@ fn compare_and_plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<Str
             };
 
             differences.push(format!("chain {name} of {table} {difference}"));
-            // Delete all of the subnet's accept rules from this chain. If the chain drops packets by default, insert
-            // the wanted rules afresh, after the chain's explicit rules.
             deletions.extend(
                 accept_indexes.iter().map(|index| Step::DeleteRule(*table, name.clone(), chain_rules[*index].handle)),
             );

@@ -1,8 +1,7 @@
 //! Keeps the subnets of cnm's networks in a firewalld zone (`trusted` by default). Otherwise firewalld would drop the
-//! containers' forwarded packets. A *member* of a zone is such a subnet, or an interface (an overlay's bridge).
+//! containers' forwarded packets. An overlay's bridge can be a member of the zone, too.
 //!
-//! The members are derived from cnm's *accept rules* (`ForwardAccept`), which let a subnet's packets through other
-//! programs' firewalls. A subnet belongs in the zone for as long as cnm has accept rules for it.
+//! A subnet belongs in the zone for as long as cnm has accept rules for it.
 //!
 //! One call to firewalld takes longer than all the rest of an ADD, so cnm remembers which members it has already added.
 //! It stores one element for each of them in its own nftables set `firewalld_subnets`. ADD calls firewalld only if the
@@ -19,9 +18,8 @@
 //! 2. cnm removes the member from the zone, and then deletes the leaving element. If firewalld cannot be reached, the
 //!    element stays until a repair carries out this step.
 //!
-//! A slow firewalld can take many seconds to respond. So cnm never calls it while holding the host lock (the host-wide
-//! lock for shared links and rules), because other plugin calls would have to wait. Each member has its own lock
-//! instead.
+//! A slow firewalld can take many seconds to respond. So cnm never calls it while holding the host lock, because other
+//! plugin calls would have to wait. Each member has its own lock instead.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -39,7 +37,6 @@ use crate::nftables::features::forward_filter::FIREWALLD_SUBNETS;
 use crate::wire::cache::Cache;
 use crate::wire::{Element, Nft, Reply, Request, Step};
 
-/// The default firewalld zone for the subnets of containers.
 const DEFAULT_ZONE: &str = "trusted";
 /// The prefix of the comment `zone <name>` on an element of the nftables set `firewalld_subnets`. The comment names the
 /// firewalld zone to which cnm has added the subnet or interface.
@@ -82,15 +79,15 @@ fn zone_setting(intents: &[Intent]) -> ZoneSetting<'_> {
     ZoneSetting { zone: DEFAULT_ZONE, requires_firewalld: false }
 }
 
-/// Returns the subnets and interfaces that must be in the firewalld zone. These are the subnets of the accept rules
-/// `accepts`, and the bridge of each overlay that has the option `ingress`.
+/// Returns the subnets and interfaces that must be in the firewalld zone. These are the subnets of `accepts`, and the
+/// bridge of each overlay that has the option `ingress`.
 ///
-/// With `ingress`, hosts forward the connections to a published port across the overlay (the routing mesh). These
-/// packets keep the client's source address, so they match none of the subnets in the zone. firewalld filters them on
-/// the overlay's bridge if `bridge-nf-call-iptables` is on. Adding the bridge to the zone lets them through.
+/// With `ingress`, hosts forward the connections to a published port across the overlay. These packets keep the
+/// client's source address, so they match none of the subnets in the zone. firewalld filters them on the overlay's
+/// bridge if `bridge-nf-call-iptables` is on. Adding the bridge to the zone lets them through.
 fn required_members(accepts: &[ForwardAccept]) -> Vec<Member> {
-    // Find the bridges of the overlays with `ingress`. Only such an overlay has accept rules for the address range that
-    // the routing mesh uses (240.0.0.0/4 in IPv4), and these rules name the overlay's bridge.
+    // Find the bridges of the overlays with `ingress`. Only such an overlay has accept rules for the range of the
+    // ingress addresses, and these rules name the overlay's bridge.
     let with_ingress = accepts.iter().filter(|accept| accept.subnet == ingress_addresses(accept.family()));
     let bridges: BTreeSet<String> = with_ingress.filter_map(|accept| accept.device.clone()).collect();
     let subnets = accepts.iter().map(|accept| Member::Source(accept.subnet));
@@ -118,8 +115,8 @@ pub(crate) fn has_firewalld_table(nft: &mut Nft) -> Result<bool, KernelError> {
 }
 
 impl HostFirewall {
-    /// Queues a network's subnets and interfaces to be added to their firewalld zone. Calls to firewalld are slow, so
-    /// `add_planned_members` makes them later, after the host-wide lock has been released.
+    /// Queues a network's subnets and interfaces to be added to their firewalld zone. `add_planned_members` calls
+    /// firewalld later, after the host lock has been released.
     ///
     /// `table` is the kernel's reply to a query for firewalld's nftables table. If that table does not exist, nothing
     /// is queued, unless the network's configuration demands firewalld.
@@ -155,9 +152,8 @@ impl HostFirewall {
         for ZoneMembers { network, zone, handle, members } in std::mem::take(&mut self.planned_members) {
             let nft = self.required_nft()?;
             let comment = format!("{ZONE_COMMENT}{zone}");
-            // If `nft -f` restores an element from a saved ruleset, the element does not prove that the subnet or
-            // interface is in the zone. So cnm marks the elements that it writes itself (`has_writer_mark`). The mark
-            // is user data that `nft list` does not print, so a restored element lacks it.
+            // The writer mark is user data that `nft list` does not print, so an element that `nft -f` has restored
+            // lacks it.
             let element = |member| Element {
                 comment: comment.clone(),
                 has_writer_mark: true,
@@ -226,7 +222,7 @@ fn is_added(reply: &Reply) -> bool {
     matches!(reply, Reply::Element(element) if element.has_writer_mark)
 }
 
-/// Adds a subnet or interface to a firewalld zone, and stores that by adding `element` to the set `firewalld_subnets`.
+/// Adds a subnet or interface to a firewalld zone, and then adds `element` to the set `firewalld_subnets`.
 ///
 /// The element's comment names the zone. The caller must hold `lock_zone_member` for `member`.
 fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) -> Result<(), KernelError> {
@@ -256,12 +252,10 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
         is_needed = required_members(&existing_accepts(nft)?).contains(member);
         let wanted = if is_needed { element.clone() } else { leaving_element(element, network, member) };
 
-        // Add `wanted` to the set `firewalld_subnets` if it is missing. If `nft -f` has restored an element with the
-        // same key, replace that element, because ADD trusts only the elements that cnm has written itself.
+        // If `nft -f` has restored an element with the same key, replace that element, because ADD trusts only the
+        // elements that cnm has written itself.
         let is_restored = |other: &Element| other.key == wanted.key && other.has_writer_mark != wanted.has_writer_mark;
         let must_add = elements.iter().all(|other| other.key != wanted.key || is_restored(other));
-        // Select the elements to delete: the restored element, and the pending removals if the subnet or interface
-        // stays in the zone.
         elements.retain(|other| is_restored(other) || (is_needed && PendingRemoval::parse(other).is_some()));
         let mut steps: Vec<Step> = elements.into_iter().map(Step::DeleteElement).collect();
         if must_add {
@@ -290,12 +284,10 @@ pub(crate) fn remove_reference_addresses(
 
 /// Whether an element of the set `firewalld_subnets` is for this subnet or interface.
 fn is_for_member(element: &Element, member: &Member) -> bool {
-    // An element's key is a table handle (4 bytes), followed by a hash of the subnet or interface. Only the hashes are
-    // compared, so any handle will do, such as 0.
+    // Only the hashes are compared, so any handle will do, such as 0.
     element.key[4..] == zone_member_element(0, member).key[4..]
 }
 
-/// Returns the elements of the set `firewalld_subnets` for a subnet or interface.
 fn elements_of(nft: &mut Nft, member: &Member) -> Result<Vec<Element>, KernelError> {
     let mut elements = nft.elements(&[&FIREWALLD_SUBNETS])?;
     elements.retain(|element| is_for_member(element, member));
@@ -334,8 +326,6 @@ impl<'a> PendingRemoval<'a> {
     }
 }
 
-/// Collects the pending removals among these elements of the set `firewalld_subnets`, and returns the firewalld zone of
-/// each removal.
 fn leaving_zones(elements: &[Element]) -> BTreeSet<&str> {
     elements.iter().filter_map(PendingRemoval::parse).map(|leaving| leaving.zone).collect()
 }
@@ -350,12 +340,10 @@ pub(super) fn leaving_members(nft: &mut Nft) -> Result<BTreeSet<Member>, KernelE
 /// Returns the nftables steps that store each pending removal in the set `firewalld_subnets`.
 ///
 /// `accepts` are the network's accept rules that the caller is about to delete. The caller must commit the steps in the
-/// same transaction as that deletion, and then call [`remove_leaving`]. If the process is killed in between, the
-/// pending removals stay stored, and a later call can carry them out.
+/// same transaction as that deletion, and then call [`remove_leaving`].
 pub(crate) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let elements = nft.elements(&[&FIREWALLD_SUBNETS])?;
     let mut leaving = BTreeSet::from_iter(required_members(accepts));
-    // Remove only the subnets and interfaces that cnm has listed in the set.
     leaving.retain(|member| elements.iter().any(|element| is_for_member(element, member)));
     if leaving.is_empty() {
         return Ok(Vec::new());

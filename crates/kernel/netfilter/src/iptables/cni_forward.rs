@@ -1,5 +1,4 @@
-//! The iptables backend of the plugin `firewall`. It creates the same rules as the CNI project's `firewall` plugin (the
-//! *reference plugin*):
+//! The iptables backend of the plugin `firewall`. It creates the same rules as the reference plugin `firewall`:
 //!
 //! - For each container address, two rules in the chain `CNI-FORWARD` accept its outgoing packets and their responses.
 //! - With the key `ingressPolicy`, rules in two more chains isolate bridges from each other.
@@ -9,8 +8,7 @@
 //! comment identifies the attachment that owns the address. DEL and GC read the addresses from the owner rules, and
 //! then find the other rules by address.
 //!
-//! cnm can also accept *inbound* connections, which go to published ports. The module `iptables_inbound` plans the
-//! rules for them.
+//! cnm can also accept connections to published ports. The module `iptables_inbound` plans the rules for them.
 
 use std::collections::HashSet;
 
@@ -28,8 +26,7 @@ use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables, cha
 use crate::upgrade::outdated_rules::{outdated_address_rule, outdated_address_rules};
 use crate::wire::{Nft, Reply, Request, Verdict};
 
-/// The chain that lists which attachment has which address: one rule per address, with the attachment in its comment.
-/// No packet passes the chain.
+/// The chain that lists which attachment has which address.
 const CNM_FORWARD: &str = "CNM-FORWARD";
 /// The first of the two chains that isolate bridges from each other (`ingressPolicy`). It sends the packets that leave
 /// an isolated bridge to [`STAGE_2`].
@@ -51,7 +48,7 @@ pub(crate) fn entry_rules(admin: &str) -> [RequiredRule; 2] {
 }
 
 /// Returns the two rules in `CNI-FORWARD` for a container's address. One accepts the container's outgoing packets, and
-/// the other accepts the responses. The CNI reference plugin `firewall` creates the same rules.
+/// the other accepts the responses.
 fn accept_rules(address: IpNet) -> [RequiredRule; 2] {
     [
         RequiredRule::last(
@@ -94,8 +91,7 @@ impl FamilyForwarding<'_> {
         addresses.filter(|address| Family::of(*address) == self.family).map(IpNet::from)
     }
 
-    /// Returns the bridge that `ingressPolicy` isolates: the container's bridge. Returns `None` if the policy is
-    /// `open`, which isolates nothing.
+    /// Returns the bridge that `ingressPolicy` isolates: the container's bridge, unless the policy is `open`.
     fn bridge(&self) -> Option<&str> {
         if self.forwarding.ingress == Ingress::Open {
             return None;
@@ -104,7 +100,7 @@ impl FamilyForwarding<'_> {
     }
 
     /// Returns the rules that the CNI reference plugin `firewall` creates for this attachment, in the order in which it
-    /// adds them. cnm creates the same rules.
+    /// adds them.
     fn reference_rules(&self) -> Vec<RequiredRule> {
         let mut rules = Vec::from(entry_rules(&self.forwarding.admin_chain));
         rules.extend(self.addresses().flat_map(accept_rules));
@@ -113,8 +109,6 @@ impl FamilyForwarding<'_> {
         let policy_comment = comment(&format!("CNI firewall plugin rules (ingressPolicy: {policy})"));
         let shared_comment = comment("CNI firewall plugin rules (ingressPolicy: same-bridge|isolated)");
 
-        // Isolate the bridge in two stages. Stage 1 selects the packets that leave this bridge for another interface.
-        // Stage 2 drops such packets if they go to a bridge that `ingressPolicy` isolates, too.
         rules.push(RequiredRule::first(FILTER, FORWARD, &format!("{shared_comment} -j {STAGE_1}")));
         let leaving_bridge = format!("-i {bridge} ! -o {bridge} {policy_comment} -j {STAGE_2}");
         rules.push(RequiredRule::first(FILTER, STAGE_1, &leaving_bridge));
@@ -137,7 +131,6 @@ impl FamilyForwarding<'_> {
         outdated: OutdatedRules,
     ) -> Result<Correction, KernelError> {
         let mut accepts_published = self.forwarding.accepts_published.or(settings.accepts_published);
-        // Accept no published ports if `cnm-firewall.json` forbids cnm to add rules to the table `filter`.
         if iptables_inbound::is_forbidden(self.family)? {
             accepts_published = Some(false);
         }
@@ -184,9 +177,8 @@ impl FamilyForwarding<'_> {
         settings: Option<&FirewallSettings>,
     ) -> Result<Vec<Change>, KernelError> {
         let mut rules = tables.missing(self.reference_rules())?;
-        // For each address, add a rule to the bookkeeping chain `CNM-FORWARD`. The rule's comment identifies the
-        // attachment. If `ingressPolicy` isolates the bridge, the rule also names the bridge, so that DEL can tell
-        // which bridges still need their isolation rules.
+        // If `ingressPolicy` isolates the bridge, the owner rule also names the bridge, so that DEL can tell which
+        // bridges still need their isolation rules.
         let bridge = self.bridge().map(|bridge| format!("-o {} ", quote(bridge))).unwrap_or_default();
         let comment = comment(&attachment.comment());
         let mut has_owner_rule = false;
@@ -208,7 +200,6 @@ impl FamilyForwarding<'_> {
             None => Vec::new(),
         };
         changes.extend(tables.create(rules)?);
-        // Delete rules last. Some new rules are inserted by rule number, and a deletion renumbers the rules after it.
         Change::move_deletions_to_end(&mut changes);
         Ok(changes)
     }
@@ -250,7 +241,7 @@ fn plan_deletion(
     let addresses = addresses.chain(known.iter().flat_map(FamilyForwarding::addresses));
     let addresses: HashSet<IpNet> = addresses.filter(|address| !kept_addresses.contains(address)).collect();
     // COMPAT(0.2.0): releases before 0.3.0 add a third rule for each address, which accepts connections to published
-    // ports (`outdated_address_rule`). Delete that rule along with the address's two accept rules.
+    // ports (`outdated_address_rule`).
     let accepts: HashSet<Rule> = addresses
         .iter()
         .flat_map(|address| {
@@ -287,12 +278,11 @@ fn plan_deletion(
 
 /// Returns the `ingressPolicy` rules of the bridges that lose their last attachment.
 ///
-/// The bookkeeping chain `CNM-FORWARD` stores the bridge of each isolated attachment. The parameters say which
-/// attachments go and which stay:
+/// The parameters say which attachments go and which stay:
 ///
-/// - `removed`: that chain's rules for the attachments that are being deleted.
-/// - `known`: attachments that are being deleted, too, but that the chain may not list.
-/// - `kept`: that chain's rules for the attachments that stay.
+/// - `removed`: the owner rules for the attachments that are being deleted.
+/// - `known`: attachments that are being deleted, too, but that `CNM-FORWARD` may not list.
+/// - `kept`: the owner rules for the attachments that stay.
 fn unused_policy_rules(
     tables: &mut Tables<'_>,
     known: &[FamilyForwarding<'_>],
@@ -347,8 +337,7 @@ pub(crate) fn compare(mut nft: Option<&mut Nft>, forwarding: &Forwarding) -> Res
     Ok(differences)
 }
 
-/// Whether an attachment has a complete set of rules from the CNI reference plugin `firewall`. Rules that cnm has
-/// created do not count.
+/// Whether an attachment has a complete set of rules from the CNI reference plugin `firewall`.
 ///
 /// `programs` are the iptables variants (nft, legacy) to search. For each address family of the attachment, at least
 /// one variant must have all the rules.
@@ -382,7 +371,7 @@ pub(crate) const REQUESTS: [Request<'static>; 4] = [
 /// Returns the iptables variants (nft, legacy) that may hold forwarding rules to delete.
 ///
 /// `replies` are the kernel's replies to [`REQUESTS`]. In `known`, the caller passes the attachments to delete, if it
-/// knows their container addresses. The CNI reference plugin's rules can be found only by those addresses.
+/// knows their container addresses.
 pub(crate) fn find_programs_with_rules(
     mut nft: Option<&mut Nft>,
     replies: &[Reply],
@@ -418,11 +407,7 @@ pub(crate) fn find_programs_with_rules(
     candidate_variants(&families_with_rules, FILTER)
 }
 
-/// Deletes the forwarding rules of some attachments. Two arguments select them:
-///
-/// - `to_remove` selects among the attachments that cnm has set up, which the chain `CNM-FORWARD` lists.
-/// - `known` names attachments by their container addresses. This is the only way to find the rules of the CNI
-///   reference plugin, which does not write to `CNM-FORWARD`.
+/// Deletes the forwarding rules of the attachments that `to_remove` and `known` select (see [`plan_deletion`]).
 pub(crate) fn remove(
     nft: Option<&mut Nft>,
     programs: &[Program],

@@ -1,8 +1,5 @@
 //! Encodes and decodes iptables matches and targets (*extensions*) as the kernel's C structures
 //! (`linux/netfilter/xt_*.h`). `iptables-nft` embeds these structures in nf_tables rules.
-//!
-//! Each structure is built by a call of the form `Extension::new(name, revision, size, &[(offset, bytes), …])`. The
-//! list gives the structure's fields by their byte offsets, and all other bytes are zero.
 
 use model::{Family, Protocol};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -252,8 +249,7 @@ impl Target {
 
     /// Decodes an iptables target that was read from the kernel.
     ///
-    /// Only the fields that cnm uses are decoded. To detect any further options, the result is encoded again and
-    /// compared with `data`. If the bytes differ, or the target is unknown, the function returns [`Target::Other`].
+    /// As in [`Match::from_kernel`], further options or an unknown target give [`Target::Other`].
     pub(super) fn from_kernel(name: &[u8], revision: u32, data: &[u8], family: Family) -> Self {
         let parse = || {
             Some(match name {

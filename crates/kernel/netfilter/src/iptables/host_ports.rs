@@ -10,10 +10,6 @@
 //! The first rule is called the container's *jump*. The second marks connections from the container's own subnet for
 //! masquerading (hairpin NAT). The third redirects the connections to the container.
 //!
-//! The code uses these types:
-//! - A `Publication` holds the ports to publish for one address of the container.
-//! - A `Redirection` describes one DNAT rule: a host port, and the container address and port that it leads to.
-//!
 //! cnm differs from the reference plugin in three ways:
 //!
 //! - It drops packets from outside whose source or destination is a loopback address.
@@ -42,8 +38,7 @@ use crate::iptables::tables::{Iptables, RequiredRule, Tables, change_all, find_i
 use crate::redirection::Redirection;
 use crate::wire::Nft;
 
-/// Returns the changes that delete a container's published ports in one network. Appends a `Redirection` to `deleted`
-/// for each DNAT rule that these changes delete.
+/// Returns the changes that delete a container's published ports in one network.
 fn plan_deletion(
     tables: &mut Tables<'_>,
     attachment: &AttachmentId,
@@ -64,8 +59,7 @@ fn plan_deletion(
     Ok(changes)
 }
 
-/// Returns the stale containers of `network` that still have rules for published ports. `keep` gets a container id, and
-/// returns true if that container is still valid.
+/// Returns the stale containers of `network` that still have rules for published ports.
 fn find_stale_attachments(
     tables: &mut Tables<'_>,
     network: &str,
@@ -116,7 +110,6 @@ pub(crate) fn compare(
 /// Lists the DNAT rules of all containers' published ports, from both `iptables-legacy` and `iptables-nft`.
 pub(crate) fn list_redirections(mut nft: Option<&mut Nft>) -> Result<Vec<Redirection>, KernelError> {
     let mut redirections = Vec::new();
-    // Search each variant of iptables (legacy or nft, IPv4 or IPv6) in which `CNI-HOSTPORT-DNAT` may exist.
     for program in find_iptables_variants(nft.as_deref_mut(), NAT, Some(HOSTPORT_DNAT))? {
         let mut iptables = Iptables::new(program, nft.as_deref_mut());
         let rules = iptables.read(&[NAT], |tables| tables.all_rules(NAT, &|rule| parse_redirection(rule).is_some()))?;
@@ -151,8 +144,7 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
 
 /// Deletes the rules of an attachment's published ports.
 ///
-/// Appends a `Redirection` to `deleted` for each deleted DNAT rule. If the deletion has to be retried, `deleted` gets
-/// duplicates.
+/// Appends a `Redirection` to `deleted` for each deleted DNAT rule.
 pub(crate) fn remove(
     mut nft: Option<&mut Nft>,
     attachment: &AttachmentId,
@@ -163,10 +155,7 @@ pub(crate) fn remove(
 }
 
 /// Deletes the rules of published ports for the stale containers of `network`. `keep` gets a container id, and returns
-/// true if that container is still valid.
-///
-/// Appends a `Redirection` to `deleted` for each deleted DNAT rule. If the deletion has to be retried, `deleted` gets
-/// duplicates.
+/// true if that container is still valid. `deleted` is as in [`remove`].
 pub(crate) fn remove_invalid(
     mut nft: Option<&mut Nft>,
     network: &str,

@@ -31,8 +31,7 @@ pub(crate) struct Masqueraded {
     pub(crate) outbound: Vec<IpAddr>,
 }
 
-/// Returns the iptables rules that masquerade a container's `addresses`, which must all be of one family. If `outbound`
-/// is set, outgoing packets get that source address.
+/// Returns the iptables rules that masquerade a container's `addresses`, which must all be of one family.
 fn required_rules(attachment: &AttachmentId, addresses: &[IpNet], outbound: Option<IpAddr>) -> Vec<RequiredRule> {
     let chain = attachment.masquerade_chain();
     let comment = comment(&attachment.iptables_comment());
@@ -84,7 +83,7 @@ fn plan_deletion(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> R
     Ok(changes)
 }
 
-/// Returns the masquerading chains of a network's containers. Skips a container if `keep` returns true for its id.
+/// Returns the masquerading chains of a network's containers.
 fn unused_chains(
     tables: &mut Tables<'_>,
     network: &str,
@@ -171,7 +170,6 @@ pub(crate) fn remove(
     addresses: &[IpNet],
 ) -> Result<(), KernelError> {
     let chain = attachment.masquerade_chain();
-    // Find the variants of iptables (legacy or nft, IPv4 or IPv6) that may have the chain.
     let programs = find_iptables_variants(nft.as_deref_mut(), NAT, Some(&chain))?;
     change_all(nft, &programs, NAT, |program, tables| {
         plan_deletion(tables, &chain, &of_family(addresses, program.family))

@@ -91,7 +91,7 @@ pub(crate) fn steps(nft: &mut Nft, family: Family, changes: &[Change]) -> Result
     let mut steps = Vec::new();
     for change in changes {
         let table = nft_table(family, change.table());
-        // Create a missing built-in chain before its first rule. The `""` in `AddTable` is an empty table comment.
+        // Create a missing built-in chain before its first rule.
         if let Change::Append(name, chain, _) | Change::Insert(name, chain, _) = change
             && let Some(hook) = hook(name, chain)
         {

@@ -25,7 +25,7 @@ pub(crate) enum Variant {
     Legacy,
 }
 
-/// The `-save` and `-restore` binaries of one iptables variant (nft or legacy) and one address family.
+/// The `-save` and `-restore` binaries of one iptables variant and one address family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Program {
     pub(crate) variant: Variant,
@@ -33,7 +33,7 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    /// Returns the variant (nft or legacy) that the host's `iptables` or `ip6tables` command uses.
+    /// Returns the variant that the host's `iptables` or `ip6tables` command uses.
     pub(crate) fn default(family: Family) -> Self {
         let host_default = Self { variant: Variant::Default, family };
         let file = host_default.find("restore").ok().and_then(|path| path.canonicalize().ok());
@@ -56,7 +56,6 @@ impl Program {
             Variant::Nft => "-nft",
             Variant::Legacy => "-legacy",
         };
-        // The second argument is the package to suggest if the binary is missing.
         programs::find(&format!("{family}{suffix}-{command}"), "iptables")
     }
 
@@ -76,7 +75,7 @@ impl Program {
             Err(error) if is_legacy && !error.is_temporary() => return Ok(String::new()),
             found => found?,
         };
-        // `-t` takes only one table, so list all tables if several are wanted. `""` is the program's stdin.
+        // `-t` takes only one table, so list all tables if several are wanted.
         match tables {
             [table] => programs::run(&program, &["-t", table], ""),
             _ => programs::run(&program, &[], ""),
@@ -114,8 +113,8 @@ impl Program {
 /// Returns the iptables variants that may hold rules of cnm or the reference plugins:
 ///
 /// - `iptables-legacy`, for each address family in which the legacy table `table` exists.
-/// - `iptables-nft`, for each address family in `found_in_nft`. This function does not search nf_tables itself. The
-///   caller does that, and passes the families in which it has found a relevant table, chain or rule.
+/// - `iptables-nft`, for each address family in `found_in_nft`, in which the caller has found a relevant table, chain
+///   or rule.
 pub(crate) fn candidate_variants(found_in_nft: &[Family], table: &str) -> Result<Vec<Program>, KernelError> {
     let mut programs = Vec::new();
     for family in Family::BOTH {
@@ -134,8 +133,7 @@ pub(crate) fn has_legacy_table(family: Family, table: &str) -> Result<bool, Kern
     Ok(list_legacy_tables(family)?.lines().any(|name| name == table))
 }
 
-/// Returns the names of the tables of `iptables-legacy`, one in each line. Reads /proc, because listing a table with
-/// iptables would create it.
+/// Returns the names of the tables of `iptables-legacy`, one in each line.
 fn list_legacy_tables(family: Family) -> Result<String, KernelError> {
     // /proc/net would show the network namespace of the main thread, not of this thread.
     let file = format!("/proc/thread-self/net/{}", if family.is_v6() { "ip6_tables_names" } else { "ip_tables_names" });

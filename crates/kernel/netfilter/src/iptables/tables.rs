@@ -12,8 +12,6 @@
 //!   `conditionsV4` and `conditionsV6`.
 //! - The netlink transaction fails. For example, the kernel refuses to delete a chain while rules of other programs
 //!   jump to it. `iptables-save` finds these jumps in every chain.
-//!
-//! A [`Program`] selects one set of rules: a variant together with an address family.
 
 use std::collections::{BTreeSet, HashSet};
 use std::fmt::{self, Display, Formatter};
@@ -27,7 +25,6 @@ use crate::iptables::programs::{Program, Variant, candidate_variants};
 use crate::iptables::rule::Rule;
 use crate::wire::{ChainState, Nft, Request};
 
-/// The table with the chain `FORWARD`.
 pub(crate) const FILTER: &str = "filter";
 
 /// Where in its chain a missing rule is added.
@@ -56,7 +53,7 @@ impl RequiredRule {
         Self { table, chain: chain.to_owned(), place: Place::First, rule: Rule::parse(rule) }
     }
 
-    /// Returns a rule that is added at the end of a chain. `rule` is the text after the chain's name.
+    /// Returns a rule that is added at the end of a chain.
     pub(crate) fn last(table: &'static str, chain: &str, rule: &str) -> Self {
         Self { place: Place::Last, ..Self::first(table, chain, rule) }
     }
@@ -69,7 +66,7 @@ impl Display for RequiredRule {
     }
 }
 
-/// The existing rules of one iptables variant (nft or legacy) and address family.
+/// The existing rules of one iptables variant and address family.
 #[derive(Debug)]
 pub(crate) enum Tables<'a> {
     /// Each chain is read by netlink when it is needed.
@@ -105,7 +102,6 @@ impl<'a> Tables<'a> {
             } else if let Some(name) = word.strip_prefix(':') {
                 chains.push(SavedChain { table, name, policy: second });
             } else if word == "-A" {
-                // `iptables-save` prints no handles, so 0 is a placeholder.
                 rules.push((table, ListedRule { chain: second.to_owned(), handle: 0, rule: Rule::parse(third) }));
             }
         }
@@ -129,7 +125,6 @@ impl<'a> Tables<'a> {
             || rules.iter().any(|(rule_table, listed)| (*rule_table, listed.chain.as_str()) == (table, name))
     }
 
-    /// Whether a built-in chain has the policy `DROP`.
     pub(crate) fn has_policy_drop(&mut self, table: &'static str, name: &str) -> Result<bool, KernelError> {
         match self {
             Self::Netlink { nft, family } => {
@@ -290,7 +285,7 @@ fn insert_after(table: &'static str, chain: String, preceding: &[ListedRule], ru
 /// modifies the rules before these changes are applied.
 pub(crate) type Plan<'a> = &'a mut dyn FnMut(&mut Tables<'_>) -> Result<Vec<Change>, KernelError>;
 
-/// Reads and changes the rules of one iptables variant (nft or legacy) and address family.
+/// Reads and changes the rules of one iptables variant and address family.
 #[derive(Debug)]
 pub(crate) struct Iptables<'a> {
     program: Program,
@@ -303,7 +298,7 @@ impl<'a> Iptables<'a> {
         Self { program, nft: if program.variant == Variant::Nft { nft } else { None } }
     }
 
-    /// Uses the same variant (nft or legacy) as the host's `iptables` or `ip6tables` command.
+    /// Uses the same variant as the host's `iptables` or `ip6tables` command.
     pub(crate) fn host_default(family: Family, nft: Option<&'a mut Nft>) -> Self {
         Self::new(Program::default(family), nft)
     }
@@ -328,7 +323,7 @@ impl<'a> Iptables<'a> {
         if let Some(nft) = &mut self.nft {
             let mut has_plan_failed = false;
             let result = nft.transact(|nft| {
-                // Read the ruleset's version counter before `plan` runs, so that a concurrent change is detected.
+                // Read the generation before `plan` runs, so that a concurrent change is detected.
                 let generation = nft.generation()?;
                 let changes = plan(&mut Tables::Netlink { nft, family }).inspect_err(|_| has_plan_failed = true)?;
                 Ok((Some(generation), nf_tables_variant::steps(nft, family, &changes)?))

@@ -25,8 +25,7 @@ pub(crate) fn delete_forward_chains(mut nft: Option<&mut Nft>, admin: &str) -> R
     nft_programs.try_for_each(|program| delete_empty_table(nft, program.family))
 }
 
-/// Plans to delete `CNI-FORWARD`, the jumps to it, and the administrator's chain `admin`. Plans nothing if the two
-/// chains contain any rule besides the jump from `CNI-FORWARD` to `admin`.
+/// Plans to delete `CNI-FORWARD`, the jumps to it, and the administrator's chain `admin`.
 fn plan_deletion(tables: &mut Tables<'_>, admin: &str) -> Result<Vec<Change>, KernelError> {
     let has_admin = tables.has_chain(FILTER, admin)?;
     if !tables.has_chain(FILTER, CNI_FORWARD)?
@@ -55,8 +54,8 @@ fn delete_empty_table(nft: &mut Nft, family: Family) -> Result<(), KernelError> 
             && nft.rules(table, FORWARD)?.is_empty()
             && nft.sets(table)?.is_empty();
         let steps = if is_empty { vec![Step::DeleteTable(table)] } else { Vec::new() };
-        // Another program may add a rule before the table is deleted. `generation`, the ruleset's version counter, lets
-        // `transact` notice that and run this check again.
+        // Another program may add a rule before the table is deleted. `generation` lets `transact` notice that and run
+        // this check again.
         Ok((Some(generation), steps))
     })
 }

@@ -4,8 +4,8 @@
 //! For example, a map sends each bridge's packets to one chain. If two networks on one bridge have different values of
 //! `internal`, they need different chains, so the second network cannot add its element.
 //!
-//! cnm writes the owner of an element (a network or an endpoint) into the element's comment. The errors use these
-//! comments to name the network or endpoint that is in the way.
+//! cnm writes the owner of an element into the element's comment. The errors use these comments to name the owner that
+//! is in the way.
 
 use model::KernelError;
 use model::errno::EEXIST;
@@ -31,17 +31,13 @@ pub(super) fn find_overlap(nft: &mut Nft, wanted: &Element, steps: &[Step]) -> R
     Ok(all.find(|other| wanted.overlaps(other)))
 }
 
-/// Builds the error for two elements of a verdict map that have the same key, but jump to different chains. `existing`
-/// is in the kernel, and `wanted` is the element that cnm needs to add.
+/// Builds the error for two elements of a verdict map that have the same key, but jump to different chains.
 ///
 /// The message names the networks that use the existing element's chain.
 ///
 /// The conflict's error is returned as `Ok`. An `Err` means that these networks could not be read from the kernel.
 pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element) -> Result<KernelError, KernelError> {
     let name = wanted.target().unwrap_or_default();
-    // Find out from the wanted chain's name what the chain is for. For example, `ipmasq-cni0-10.1.2.0/24` masquerades a
-    // subnet on the device `cni0`. The chain's `kind` provides the templates for the error message. If the name matches
-    // no known kind, use a general message.
     let Some(SharedChain { kind, device, .. }) = SharedChain::parse(name, &KINDS) else {
         return Ok(owner_conflict(wanted, existing));
     };
@@ -54,8 +50,7 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element
         );
         return Ok(KernelError::new(what, EEXIST, message));
     };
-    // Each element of `CHAIN_OWNERS` says that one network or endpoint needs one chain. The element's comment ends
-    // with the network's name.
+    // An element's comment ends with the network's name.
     let owners = nft.elements(&[&CHAIN_OWNERS])?;
     let owners = owners.iter().filter(|chain_owner| chain_owner.target() == Some(other));
     let networks: Vec<&str> =

@@ -1,22 +1,17 @@
 //! Types that describe the contents of cnm's nftables tables. Each firewall feature, such as masquerading, declares its
 //! sets and chains with them. The module `ruleset` creates, compares and deletes these objects in the kernel.
 //!
-//! - A [`Base`] holds the objects that all networks share when they use a feature: sets, maps, and the chains that are
-//!   attached to netfilter hooks. These chains look each packet up in the sets and maps.
-//! - A [`SharedChain`] has the rules for one bridge or subnet. A verdict map of the `Base` sends packets to this chain:
-//!   the key is the bridge or subnet, and the verdict is a jump to the chain.
-//! - The map [`CHAIN_OWNERS`] lists which networks need each shared chain. No rule uses this map. Each network adds
-//!   an element that refers to the chain, and the kernel refuses to delete the chain while such an element exists.
-//! - If a set element belongs to a single endpoint (a container's interface), its comment begins with the endpoint's
-//!   [`OwnerTag`], a hash that identifies the endpoint.
+//! - A [`Base`] has a feature's sets, maps and base chains.
+//! - A verdict map of the `Base` sends packets to a [`SharedChain`]: the key is the bridge or subnet, and the verdict
+//!   is a jump to the chain.
+//! - Each network that needs a shared chain adds an element to [`CHAIN_OWNERS`]. The element refers to the chain, and
+//!   the kernel refuses to delete the chain while such an element exists.
+//! - If a set element belongs to a single endpoint, its comment begins with the endpoint's [`OwnerTag`].
 //!
-//! Methods like [`Chain::create`] do not change the kernel. They return [`Step`]s: the operations of an nftables
-//! transaction, which the caller commits.
+//! Methods like [`Chain::create`] do not change the kernel. They return [`Step`]s, which the caller commits.
 //!
 //! Deleting is slow: closing the netlink socket afterwards takes 10 to 20 ms, because the kernel waits for an RCU grace
 //! period. So rules belong to networks rather than endpoints wherever possible, and most DELs delete nothing.
-//!
-//! A change of a name, a set or a rule needs a new [`VERSION`].
 
 use ipnet::IpNet;
 use model::{AttachmentId, Family, KernelNames, OwnerTag};
@@ -42,8 +37,8 @@ pub(super) const COMPATIBLE_VERSIONS: [&str; 2] = ["layout-2", "layout-3"];
 /// The comment on the tables `inet cnm` and `bridge cnm`.
 pub(super) const TABLE_COMMENT: &str = "container networks; made by cnm 0.4.0 or newer";
 
-/// Returns the steps that create one of cnm's tables with its version markers. A marker is an empty chain that is named
-/// after a layout version. The table gets one for [`VERSION`], and one for each of [`COMPATIBLE_VERSIONS`].
+/// Returns the steps that create one of cnm's tables with its version markers: one empty chain for [`VERSION`], and one
+/// for each of [`COMPATIBLE_VERSIONS`].
 pub(super) fn create_versioned_table(table: Table) -> impl Iterator<Item = Step> {
     let chains =
         COMPATIBLE_VERSIONS.into_iter().chain([VERSION]).map(move |name| Step::EnsureChain(table, name.into()));
@@ -89,7 +84,6 @@ impl Chain {
         Self { table: INET, name: name.to_owned(), hook: Some(hook), rules }
     }
 
-    /// Returns the steps that create the chain.
     pub(crate) fn create(&self) -> impl Iterator<Item = Step> {
         let add = Step::AddChain(self.table, self.name.clone(), self.hook);
         std::iter::once(add).chain(self.add_rules())
@@ -108,7 +102,6 @@ impl Chain {
 /// to the chain. This function knows only the jumps that come from `chains`, so its result is wrong if any other chain
 /// jumps to one of them.
 pub(crate) fn have_all_rules(chains: &[Chain], replies: &[Reply]) -> bool {
-    // A chain's use count is the number of its rules plus the number of jumps to it.
     let use_count = |chain: &Chain| {
         let rules = chains.iter().flat_map(|other| &other.rules);
         chain.rules.len() + rules.filter(|rule| rule.target() == Some(&chain.name)).count()
@@ -236,7 +229,6 @@ impl SharedChain {
         Chain { table: INET, name: self.name(), hook: None, rules: (self.kind.rules)(self) }
     }
 
-    /// Returns the set elements that direct packets to the chain.
     pub(crate) fn elements(&self) -> Vec<Element> {
         (self.kind.elements)(self)
     }
@@ -262,8 +254,7 @@ impl SharedChain {
         self.owner_element(hash_to_key(&OwnerTag::short_hash(&attachment.tag().to_string())), attachment.comment())
     }
 
-    /// Returns the element of [`CHAIN_OWNERS`] that says that a network or endpoint needs this chain. `hash` is the
-    /// 8-byte hash of that network or endpoint.
+    /// Returns the element of [`CHAIN_OWNERS`] for the network or endpoint with the 8-byte `hash`.
     ///
     /// The element gets a flag in its nftables user data (`has_writer_mark`). `nft list` does not print this flag, so
     /// an element that `nft -f` has restored from a saved ruleset lacks it. That is how cnm recognises a restored

@@ -4,7 +4,7 @@
 //! rules. The following modules serve all features:
 //!
 //! - `definition` has the types in which the objects are declared.
-//! - `required` selects the objects that a plugin's request needs, for example a request to masquerade a subnet.
+//! - `required` selects the objects that an intent needs.
 //! - `ruleset` creates the selected objects, compares them with the kernel's, and deletes them.
 //! - `upgrade` replaces tables that have an outdated layout.
 //!

@@ -1,17 +1,15 @@
 //! Lists the networks and endpoints that use cnm's nftables tables, and finds the stale chains of a network.
 //!
-//! Several networks or endpoints can need the same chain, such as the chain for a bridge or subnet. They are the
-//! chain's *owners*, and the chain is deleted when its last owner is removed. The nftables map `chain_users` (in the
-//! code: [`CHAIN_OWNERS`]) has one element for each owner of each chain. The element's comment names the owner, and its
-//! value refers to the chain. Variables named `chain_owner` hold one such element.
+//! A shared chain is deleted when its last owner is removed. The nftables map `chain_users` (in the code:
+//! [`CHAIN_OWNERS`]) has one element for each owner of each chain. The element's comment names the owner, and its value
+//! refers to the chain. Variables named `chain_owner` hold one such element.
 //!
-//! A plugin describes the firewall rules that it needs as a list of *intents*, such as "masquerade this subnet". A
-//! chain is *stale* if it was created for an earlier configuration of the network, and contradicts the current intents.
+//! A chain is *stale* if it was created for an earlier configuration of the network, and contradicts the current
+//! intents.
 //!
 //! Stale chains appear mainly on hosts that load a saved ruleset at boot with `nft -f`. For example, the ruleset was
 //! saved while a network had `"internal": true`, and the user has since removed that option. Loading the ruleset brings
-//! back the chain that cuts the network off. [`is_loaded`] recognises the elements of `chain_users` that come from such
-//! a ruleset.
+//! back the chain that cuts the network off.
 
 use std::ptr;
 
@@ -49,14 +47,12 @@ pub(crate) fn list(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
     Ok(owners)
 }
 
-/// Returns the chain that `chain_owner` refers to. `chain_owner` is an element of the map that lists who needs each
-/// chain ([`CHAIN_OWNERS`]). Returns `None` if the chain's name cannot be parsed.
+/// Returns the chain that `chain_owner` refers to. Returns `None` if the chain's name cannot be parsed.
 fn chain_of(chain_owner: &Element) -> Option<SharedChain> {
     SharedChain::parse(chain_owner.target()?, &KINDS)
 }
 
-/// Whether an element of the map `chain_users` seems to come from a saved ruleset that `nft -f` has loaded. That map
-/// lists who needs each chain. For an element of any other set or map, the result is false.
+/// Whether an element of the map `chain_users` seems to come from a saved ruleset that `nft -f` has loaded.
 ///
 /// cnm attaches private user data, the [writer mark](Element::has_writer_mark), to the elements that it writes. nft(8)
 /// does not save that data, so a loaded element lacks the mark. Releases before 0.3.0 set no mark, so their elements
@@ -65,14 +61,12 @@ pub(crate) fn is_loaded(chain_owner: &Element) -> bool {
     chain_owner.set.name == CHAIN_OWNERS.name && !chain_owner.has_writer_mark
 }
 
-/// Finds the stale chains of `attachment` and of its network. These are chains from an earlier configuration
-/// that contradict `intents`, the firewall rules that the current configuration needs. There are two causes:
+/// Finds the stale chains of `attachment` and of its network. There are two causes:
 ///
 /// - `nft -f` has [loaded](is_loaded) a ruleset that was saved before the network's options or subnet changed.
 /// - The option `acceptPublishedPorts` has changed.
 ///
-/// `chain_owners` are elements of the map that lists who needs each chain ([`CHAIN_OWNERS`]). The function returns
-/// the elements that refer to stale chains.
+/// `chain_owners` are elements of [`CHAIN_OWNERS`]. The function returns the elements that refer to stale chains.
 pub(crate) fn find_contradicting(
     chain_owners: &[Element],
     attachment: &AttachmentId,
@@ -93,8 +87,7 @@ pub(crate) fn find_contradicting(
     contradicting
 }
 
-/// Whether `intent` shows that a chain is stale. An intent describes firewall rules that the running plugin needs.
-/// `chain_owner` is the map element that refers to the chain.
+/// Whether `intent` shows that a chain is stale.
 ///
 /// The caller has already found that the running plugin does not need the chain. That alone does not make the chain
 /// stale, because it may serve another plugin or another subnet of the network. So each plugin judges only its own
@@ -112,15 +105,10 @@ fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
     // `ingressPolicy` belong to the plugin `firewall`, and all others belong to the main plugin.
     let is_policy = ptr::eq(chain.kind.base, &ingress_policy::POLICY_BASE);
     let is_main_option = chain.kind.scope == Scope::Interface && !is_policy;
-    // Some chains are *marker chains*: empty chains with a name like `accept-cni0-10.1.2.0/24`. The name says that
-    // cnm has added accept rules for this subnet to other programs' firewalls. `inbound` says whether those rules
-    // accept all new inbound connections, or only the ones that DNAT has redirected. It is `None` if the chain is not a
-    // marker chain.
     let inbound = marker_chains::accept_of(chain).map(|accept| accept.inbound);
     match intent {
         Intent::Forward(forwarding) => {
-            // `firewall` stores the value of `acceptPublishedPorts` in the name of an empty chain. For example, the
-            // suffix `//outbound` means false. `stored` is `None` if this chain's name stores no value.
+            // `stored` is `None` if this chain's name stores no value of `acceptPublishedPorts`.
             let stored = marker_chains::accept_of(chain).and_then(|accept| accept.accepts_published);
             let has_other_accept_setting = stored.is_some() && stored != forwarding.accepts_published;
             has_other_accept_setting
@@ -130,8 +118,7 @@ fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
         Intent::Masquerade { device, address, .. } | Intent::Inbound { device, address, .. } => {
             // Two kinds of per-subnet chains belong to the main plugin:
             // - the chain that masquerades the subnet
-            // - the empty chain `acceptall-…`, which says that other programs' firewalls must accept all inbound
-            //   connections to the subnet, as in the gateway mode `routed`
+            // - the marker chain `acceptall-…`, as in the gateway mode `routed`
             let is_subnet_option = masquerade::is_masquerading_chain(chain) || inbound == Some(InboundConnections::All);
             *device == chain.device && (is_main_option || (is_subnet_option && overlaps(address)))
         }

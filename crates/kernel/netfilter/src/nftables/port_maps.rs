@@ -56,8 +56,7 @@ pub(crate) struct PortMaps {
     pub(crate) hairpins: Set,
     /// The published ports for which connections from all clients are masqueraded (portmap's key `masqAll`).
     ///
-    /// An element consists of the host's interface to the container, the container's address, the protocol and the
-    /// container's port.
+    /// An element has the same fields as in `hairpins`.
     pub(crate) masqueraded: Set,
 }
 
@@ -180,18 +179,13 @@ fn dnat_rules(family: Family) -> Vec<Rule> {
         Rule::default().family(family).lookup(key, map).then([Expression::Dnat { family }]).comment(reason)
     };
     vec![
-        // A container may publish the same port in two networks, A and B. Clients are normally redirected to one of its
-        // addresses, say the one in A. But a client in B ("another network") must get the address in B. The input
-        // interface identifies the client's network. This rule handles such ports if they have a `hostIP`.
+        // The input interface identifies the client's network (see `PortMaps::interface_ports`).
         dnat(&[interface, address, protocol, port], &maps.interface_host_ports, FROM_NETWORK),
-        // Redirect a client in B to the container's address in B, for the ports without a `hostIP`.
         dnat(&[interface, protocol, port], &maps.interface_ports, FROM_NETWORK),
-        // Redirect the ports that are published at only one address of the host, as with `-p 192.0.2.1:8080:80`.
         dnat(&[address, protocol, port], &maps.host_ports, "to a port with hostIP"),
         // Exempt addresses like 127.0.0.53 only after the look-ups for ports with a hostIP, so that a port can still be
         // published explicitly at such an address.
         loopback_exemption(family),
-        // Redirect the ports without a `hostIP`, which are published at all addresses of the host.
         dnat(&[protocol, port], &maps.ports, "to a port of all addresses"),
     ]
 }
@@ -228,10 +222,9 @@ fn masquerade_rules() -> Vec<Rule> {
         let hairpins = &maps(family).hairpins;
         let redirected = || Rule::default().family(family).redirected().has_label(TO_HOST_LABEL);
 
-        // Masquerade every connection to a port that is published with `masqAll`.
         rules.push((redirected().lookup(&output_key, &maps(family).masqueraded), "masqAll"));
-        // Masquerade connections from the container's own network. Their packets arrive on the same interface through
-        // which the host reaches the container, for example the network's bridge.
+        // Packets from the container's own network arrive on the same interface through which the host reaches the
+        // container, for example the network's bridge.
         rules.push((redirected().lookup(&input_key, hairpins), "from the container's own network"));
         // Masquerade connections from the container's own bridge if `bridge-nf-call-iptables` is on. Their packets are
         // then bridged after DNAT, and reach postrouting without an input interface (index 0), so a look-up by input

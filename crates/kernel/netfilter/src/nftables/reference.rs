@@ -1,5 +1,5 @@
-//! Finds and deletes the nftables rules of the reference plugins (containernetworking/plugins), for containers that
-//! were started before cnm replaced these plugins. The module `iptables` handles their iptables rules.
+//! Finds and deletes the nftables rules of the reference plugins, for containers that were started before cnm replaced
+//! these plugins. The module `iptables` handles their iptables rules.
 //!
 //! This module recognises an attachment's rules by their comments, which contain the container id or a hash of the
 //! attachment.
@@ -87,7 +87,7 @@ pub(crate) fn delete(nft: &mut Nft, attachment: &AttachmentId) -> Result<(), Ker
 }
 
 /// Deletes the stale masquerading rules that the reference plugin `bridge` has left in `network`. A rule is stale if
-/// its attachment is not in `valid`, the attachments that the runtime has passed to GC.
+/// its attachment is not in `valid`.
 ///
 /// The reference plugin's `macspoofchk` chains stay, because they do not say which network they belong to.
 pub(crate) fn remove_invalid(nft: &mut Nft, network: &str, valid: &HashSet<OwnerTag>) -> Result<(), KernelError> {

@@ -1,13 +1,5 @@
-//! Maps intents (a plugin's requests, such as "masquerade this subnet") to the chains, sets and elements that they need
-//! in cnm's tables. The result is a [`RequiredObjects`]; nothing in this file changes the kernel.
-//!
-//! Each firewall feature has a `Base`: its sets and base chains, which exist once per host. A `SharedChain` holds the
-//! feature's rules for one bridge or subnet. The map `chain_users` lists the networks and endpoints that use each
-//! shared chain, so that the chain can be deleted with its last user.
-//!
-//! Some shared chains are empty, and serve only as notes. For example, the name `accept-cni0-10.1.2.0/24` means that
-//! this subnet needs accept rules in other programs' firewalls. The module [`marker_chains`] defines these
-//! *marker chains*.
+//! Maps intents to the chains, sets and elements that they need in cnm's tables. The result is a [`RequiredObjects`];
+//! nothing in this file changes the kernel.
 //!
 //! To add a firewall feature, describe its objects in a new module, and add entries to [`BASES`], [`KINDS`] and
 //! [`RequiredObjects::for_intents`].
@@ -80,20 +72,20 @@ pub(super) fn endpoint_elements(attachment: &AttachmentId, intents: &[Intent]) -
     elements.flatten().collect()
 }
 
-/// The chains, sets and elements that must exist in cnm's tables to fulfil a plugin's requests.
+/// The chains, sets and elements that must exist in cnm's tables to fulfil a plugin's intents.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RequiredObjects {
     pub(crate) bases: Vec<&'static Base>,
     pub(crate) chains: Vec<SharedChain>,
     /// The set elements to create. There are two kinds:
     ///
-    /// - Elements of the map `chain_users`, which lists the networks and endpoints that use each chain.
+    /// - Elements of the map `chain_users`.
     /// - Elements that belong to one endpoint, such as its permitted MAC address for `macspoofchk`.
     pub(crate) elements: Vec<Element>,
 }
 
 impl RequiredObjects {
-    /// Returns the chains, sets and elements that an attachment needs for a plugin's requests (`intents`).
+    /// Returns the chains, sets and elements that an attachment needs for `intents`.
     ///
     /// The result omits published ports and the filter for incoming VXLAN packets, which other modules handle. It also
     /// omits the objects for the backend iptables: see [`Self::filter_beside_iptables`] and [`Self::beside_iptables`].
@@ -120,9 +112,7 @@ impl RequiredObjects {
                     required.add_inbound(attachment, device, *address, *mode, trusted);
                 }
                 Intent::Ingress { device, family } => {
-                    // The routing mesh reaches containers on other hosts through stand-in addresses from a reserved
-                    // range (240.0.0.0/4 for IPv4). Like a container subnet, this range needs accept rules in other
-                    // programs' firewalls.
+                    // Like a container subnet, the range of the ingress addresses needs accept rules.
                     let addresses = ingress_addresses(*family);
                     required.add_network_chain(
                         attachment,
@@ -150,16 +140,12 @@ impl RequiredObjects {
         self.bases.is_empty() && self.elements.is_empty()
     }
 
-    /// Returns the accept rules that cnm must add to other programs' firewalls, so that these let the containers'
-    /// packets through.
     pub(crate) fn accepts(&self) -> Vec<ForwardAccept> {
         marker_chains::accepts(&self.chains)
     }
 
-    /// Stops requiring accept rules in other programs' firewalls.
-    ///
-    /// In `self`, such rules are represented by empty marker chains (`accept-…`). This function removes these chains,
-    /// and the elements of the map `chain_users` that refer to them.
+    /// Stops requiring accept rules: removes the marker chains, and the elements of the map `chain_users` that refer to
+    /// them.
     pub(crate) fn remove_accepts(&mut self) {
         for marker in self.chains.extract_if(.., |chain| marker_chains::accept_of(chain).is_some()) {
             self.elements.retain(|owner_element| owner_element.target() != Some(&marker.name()));
@@ -175,15 +161,13 @@ impl RequiredObjects {
     }
 
     /// Returns the base chains and sets of the firewall features in `bases`, and of the features that they depend on.
-    /// The result has no chains for individual bridges or subnets, and no set elements.
     pub(super) fn of_bases(bases: &[&'static Base]) -> Self {
         let mut required = Self::default();
         bases.iter().for_each(|base| required.add_base(base));
         required
     }
 
-    /// Adds a firewall feature's base chains and sets to the required objects. If the feature depends on another
-    /// feature, adds that feature's base chains and sets, too.
+    /// Adds a firewall feature's base chains and sets to the required objects, with the features that it depends on.
     pub(super) fn add_base(&mut self, base: &'static Base) {
         if ptr::eq(base, &masquerade::BASE) || ptr::eq(base, &port_maps::BASE) {
             self.add_base(&forward_filter::BASE);
@@ -215,14 +199,12 @@ impl RequiredObjects {
         required
     }
 
-    /// Adds `chain` to the required objects. Also adds an element of the map `chain_users`, which lists `attachment`'s
-    /// network as a user of the chain.
+    /// Adds `chain` with `attachment`'s network as its owner.
     fn add_network_chain(&mut self, attachment: &AttachmentId, chain: SharedChain) {
         self.add_chain(chain.network_owner_element(&attachment.network), chain);
     }
 
-    /// Adds `chain`, and the base chains and sets that it needs. Also adds `owner_element`, the element of the map
-    /// `chain_users` that lists a network or an endpoint as a user of the chain.
+    /// Adds `chain`, and the base chains and sets that it needs. Also adds `owner_element` for the map `chain_users`.
     fn add_chain(&mut self, owner_element: Element, chain: SharedChain) {
         self.add_base(chain.kind.base);
         if !self.elements.iter().any(|element| element.has_same_key(&owner_element)) {
@@ -236,9 +218,9 @@ impl RequiredObjects {
     /// Up to two chains are added:
     ///
     /// - A chain that filters these connections in cnm's table.
-    /// - An empty marker chain, whose name says that the subnet needs accept rules in other programs' firewalls. If
-    ///   clients can reach the containers only through ports of the host (DNAT), the name begins with `accept`.
-    ///   Otherwise it begins with `acceptall`, and those firewalls must accept all new connections to the subnet.
+    /// - A marker chain. If clients can reach the containers only through ports of the host (DNAT), its name begins
+    ///   with `accept`. Otherwise it begins with `acceptall`, and other programs' firewalls must accept all new
+    ///   connections to the subnet.
     fn add_inbound(
         &mut self,
         attachment: &AttachmentId,
@@ -279,8 +261,7 @@ impl RequiredObjects {
 
     /// Adds the `chains` of the plugin `firewall` to the required objects.
     ///
-    /// The map `chain_users` lists who uses each chain, so that a chain can be deleted with its last user. For these
-    /// chains, it lists either the network or the endpoint:
+    /// For these chains, the map `chain_users` lists either the network or the endpoint:
     ///
     /// - The network, if a cnm plugin such as `bridge` has created the container's interface (`forwarding.shared`).
     ///   That plugin deletes the chains when the network's last endpoint is removed.

@@ -1,27 +1,10 @@
 //! Creates, compares and deletes the chains and set elements in cnm's nftables tables. A plugin lists the objects that
 //! it needs in `RequiredObjects`, and `install` creates the missing ones.
 //!
-//! # Shared chains and their owners
+//! This module creates and compares the accept rules together with their marker chains.
 //!
-//! The rules for one interface or subnet are in a *shared chain*, which several containers may need. To know when a
-//! chain can be deleted, cnm lists its *owners*: the networks and endpoints (containers' interfaces) that need it.
-//! The map `CHAIN_OWNERS`, named `chain_users` in the kernel, has one element for each pair of a chain and an owner.
-//!
-//! A set element can have an owner, too. The element's comment then begins with the owner's *tag*, which consists of a
-//! hash of the network and a hash of the endpoint.
-//!
-//! # Accept rules
-//!
-//! If another program's nftables table would drop the containers' packets, cnm adds *accept rules* to that table. To
-//! remember which accept rules a subnet needs, cnm creates an empty shared chain in its own table as a marker. For
-//! example, the chain `accept-cni0-10.1.2.0/24` stands for the accept rules of the subnet 10.1.2.0/24 on `cni0`. This
-//! module creates and compares the accept rules together with the chains.
-//!
-//! # Transactions
-//!
-//! Every change is one transaction, and a *step* is one of its netlink messages. A transaction is planned from a
-//! snapshot of the kernel's objects. It normally carries the snapshot's generation id, so the kernel refuses it if
-//! another program has changed the ruleset meanwhile.
+//! Every change is one transaction, which is planned from a snapshot of the kernel's objects. It normally carries the
+//! snapshot's generation id, so the kernel refuses it if another program has changed the ruleset meanwhile.
 
 mod deletion;
 mod snapshot;
@@ -49,10 +32,9 @@ pub(crate) type PlanMore<'a> = &'a mut dyn FnMut(&mut Nft, &[Reply]) -> Result<V
 /// The state that [`install`] found before it made its changes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct InstallFindings {
-    /// Whether `install` had to create a shared chain, which holds the rules for one interface or subnet.
+    /// Whether `install` had to create a shared chain.
     pub(crate) has_new_chains: bool,
-    /// Whether `install` had to add an element to `CHAIN_OWNERS`, the map that lists which networks and containers
-    /// need each chain.
+    /// Whether `install` had to add an element to `CHAIN_OWNERS`.
     pub(crate) has_new_owners: bool,
     /// Whether cnm's rules seem to have been restored from a saved ruleset with `nft -f`. [`owners::is_loaded`]
     /// explains how such a restore is recognised.
@@ -66,8 +48,7 @@ pub(crate) fn install(nft: &mut Nft, required: &RequiredObjects) -> Result<Insta
 
 /// Creates the missing objects like [`install`], and lets the caller add its own changes to the same transaction.
 ///
-/// The callback `plan_more` returns the caller's changes. If it needs to know the kernel's state, pass the lookups in
-/// `requests`. The callback then gets the kernel's replies to them.
+/// If the callback `plan_more` needs to know the kernel's state, pass the lookups in `requests`.
 pub(crate) fn install_with(
     nft: &mut Nft,
     required: &RequiredObjects,
@@ -85,10 +66,9 @@ pub(crate) fn install_with(
             findings.has_new_owners |= existing.is_none();
             findings.had_loaded_owners |= existing.as_ref().is_some_and(owners::is_loaded);
         }
-        // If another program's table would drop a subnet's packets, cnm adds accept rules to that table. Normally, it
-        // does so only when it creates the subnet's chain (`new_chains`). But `nft -f` can restore cnm's chains without
-        // the accept rules. After such a restore, treat all required chains as new, so that their accept rules are
-        // checked, too.
+        // Normally, cnm adds a subnet's accept rules only when it creates the subnet's chain (`new_chains`). But
+        // `nft -f` can restore cnm's chains without the accept rules. After such a restore, treat all required chains
+        // as new, so that their accept rules are checked, too.
         if findings.had_loaded_owners {
             new_chains.clone_from(&required.chains);
         }
@@ -106,9 +86,8 @@ pub(crate) fn install_with(
 
 /// Returns the conflicts with existing chains and set elements that would make [`install`] fail. Changes nothing.
 ///
-/// `attachment` is the endpoint that is about to be connected, and `intents` are the rules that its current
-/// configuration requests. A chain that is left over from an earlier configuration of the same network does not count
-/// as a conflict, because ADD would delete that chain.
+/// A chain that is left over from an earlier configuration of the same network does not count as a conflict, because
+/// ADD would delete that chain.
 pub(crate) fn find_conflicts(
     nft: &mut Nft,
     required: &RequiredObjects,
@@ -127,16 +106,13 @@ pub(crate) fn find_conflicts(
             Err(error) => return Err(error),
         };
 
-        // The conflicting element jumps to a chain. Find the chain's owners: the networks and containers that need it.
-        // Each owner gets its own `RuleConflict`, so that the caller can ignore the owners that no longer exist.
+        // Each owner of the conflicting element's chain gets its own `RuleConflict`, so that the caller can ignore the
+        // owners that no longer exist.
         let mut chain_owners = nft.elements(&[&CHAIN_OWNERS])?;
         chain_owners.retain(|chain_owner| chain_owner.target() == existing.target());
-        // If the network of `attachment` needed the chain only in an earlier configuration, ADD would remove the
-        // network from the chain's owners. Report no conflict for such outdated entries (`contradicting`).
         let contradicting = owners::find_contradicting(&chain_owners, attachment, intents);
         for chain_owner in chain_owners.iter().filter(|chain_owner| !contradicting.contains(chain_owner)) {
-            // The element's comment names the network or container that needs the chain. Only its id matters here, so
-            // pass no interface (`""`) and no address (`None`) to the parser.
+            // Only the owner's id matters here, so pass no interface (`""`) and no address (`None`) to the parser.
             let rule_owner = RuleOwner::of_comment(&chain_owner.comment, "", None).map(|rule_owner| rule_owner.id);
             conflicts.push(RuleConflict { error: error.clone(), rule_owner });
         }
@@ -171,7 +147,6 @@ fn plan_element(
 
     match existing {
         None => Ok(vec![Step::AddElement(wanted)]),
-        // The existing element belongs to another network or container.
         Some(existing) if OwnerTag::read(&existing.comment) != OwnerTag::read(&wanted.comment) => {
             Err(owner_conflict(&wanted, &existing))
         }

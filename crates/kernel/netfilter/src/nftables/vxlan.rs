@@ -96,7 +96,6 @@ impl Senders {
 }
 
 impl Overlay {
-    /// Parses the name of an overlay's chain.
     pub(super) fn parse(chain: &str) -> Option<Self> {
         let (port, vni) = chain.strip_prefix("vxlan-")?.split_once('-')?;
         Some(Self { port: port.parse().ok()?, vni: vni.parse().ok()? })
@@ -116,10 +115,7 @@ impl Overlay {
                 from_host(Family::V6, hosts6).lookup(&[Selector::IIFNAME], underlays6),
                 "from a host of the overlay, by the usual interface",
             ),
-            // IPv6 packets that arrive on any other interface must pass the reverse path check.
             (from_host(Family::V6, hosts6).by_reverse_path(), "from a host of the overlay"),
-            // Accept any sender on the interfaces in the set `devices`. That set is for overlays whose hosts are not
-            // known, for example with multicast.
             (Rule::default().lookup(&[Selector::IIFNAME], devices), "from any host behind the interface"),
         ];
 
@@ -193,7 +189,7 @@ impl Overlay {
     }
 }
 
-/// Returns the string that identifies a control plane (the program that finds an overlay's hosts).
+/// Returns the string that identifies a control plane.
 ///
 /// cnm stores a hash of this string in the nftables comment of the overlay's element in [`OVERLAYS`]. Other cnm
 /// processes read the hash to find out whether `overlay-agent` manages the overlay.

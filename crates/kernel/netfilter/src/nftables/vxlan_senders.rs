@@ -8,8 +8,8 @@
 //! holds the network's name and a hash of the senders. An overlay may have too many senders for ADD to look up each
 //! one. So ADD hashes the configured senders, and assumes that the sets are complete if the comment has the same hash.
 //!
-//! The hosts may instead be discovered at run time by a *control plane*: `overlay-agent` or an EVPN daemon
-//! ([`VxlanSenders::Dynamic`]). ADD then creates the chain, and `overlay-agent` adds the hosts later ([`set_hosts`]).
+//! The hosts may instead be discovered at run time by a control plane ([`VxlanSenders::Dynamic`]). ADD then creates the
+//! chain, and `overlay-agent` adds the hosts later ([`set_hosts`]).
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -26,9 +26,7 @@ use crate::wire::{Element, Key, MAX_STEPS, Nft, Reply, Request, Step, View};
 /// The nftables set elements that one overlay needs in order to filter its VXLAN packets by sender.
 struct RequiredOverlay {
     overlay: Overlay,
-    /// The element that the overlay should have in the set `vxlan_overlays`. The element's nftables comment contains a
-    /// hash of the allowed senders. If the element in the kernel has a different hash, ADD knows that the senders have
-    /// changed.
+    /// The registration that the overlay should have.
     registration: Element,
     /// The set elements for the hosts and interfaces from which the overlay's VXLAN packets are accepted.
     senders: Vec<Element>,
@@ -36,10 +34,6 @@ struct RequiredOverlay {
 
 impl RequiredOverlay {
     fn new(network: &str, overlay: Overlay, from: &VxlanSenders) -> Self {
-        // Two of the overlay's sets hold interface names:
-        // - `devices`: VXLAN packets that arrive on these interfaces are accepted from any source address.
-        // - `underlays6`: IPv6 packets from the overlay's hosts that arrive on these interfaces are accepted without a
-        //   reverse path check, which is slow for IPv6.
         let Senders { devices, underlays6, .. } = Senders::of(overlay);
         let interface = |set, name: &String| Element::new(set, Key::default().ifname(name));
         let mut senders = match from {
@@ -71,7 +65,6 @@ impl RequiredOverlay {
         Self { overlay, registration: overlay.registration(comment), senders }
     }
 
-    /// Returns one `RequiredOverlay` for each [`Intent::Vxlan`] among a plugin's firewall requests (`intents`).
     fn of(network: &str, intents: &[Intent]) -> impl Iterator<Item = Self> {
         intents.iter().filter_map(move |intent| match intent {
             Intent::Vxlan { port, vni, from } => Some(Self::new(network, Overlay { port: *port, vni: *vni }, from)),
@@ -89,11 +82,9 @@ impl RequiredOverlay {
         let required = self.required();
         let mut snapshot = look_up(nft, &required, &[Request::Chain(INET, &chain.name)])?;
         let mut steps = snapshot.create_chains(nft)?;
-        // Get the overlay's current element in the set `vxlan_overlays`, if it has one. It is the only element that was
-        // looked up, so `pop` returns it.
+        // The registration is the only element that was looked up, so `pop` returns it.
         let existing = snapshot.elements.pop().and_then(|(_, existing)| existing);
-        // Detect missing rules without listing them. The kernel's use count of a chain is the number of its rules plus
-        // the jumps to it, and this chain should have one jump.
+        // Detect missing rules without listing them. The chain's use count should include one jump.
         let use_count = snapshot.replies.first().and_then(Reply::chain).map_or(0, |chain| chain.use_count as usize);
         let has_all_rules = use_count > chain.rules.len();
 
@@ -101,13 +92,9 @@ impl RequiredOverlay {
             // COMPAT(0.1.0-beta): the overlay still uses the chain that 0.1.0-beta shares among all overlays. Change
             // nothing until `upgrade::overlays` has given the overlay its own chain.
             None if upgrade::overlays::uses_old_rules(nft, network)? => return Ok((snapshot.generation, Vec::new())),
-            // The existing element's comment contains the hash of the wanted senders, so the sender sets are up to
-            // date.
             Some(existing) if existing.comment == registration.comment && has_all_rules => {
                 return Ok((snapshot.generation, steps));
             }
-            // The existing element's comment names a different network, so that network already uses this UDP port and
-            // VNI.
             Some(existing) if OwnerTag::read(&existing.comment) != OwnerTag::read(&registration.comment) => {
                 return Err(overlay.conflict(existing));
             }
@@ -201,8 +188,7 @@ pub(crate) fn set_hosts(
     let overlay = Overlay { port, vni };
     let dynamic_comments =
         [ControlPlane::OverlayAgent, ControlPlane::Evpn].map(|control_plane| dynamic_comment(network, control_plane));
-    // This element serves to look up the overlay in the set `vxlan_overlays`. A lookup uses only the key, so the
-    // element's comment can be empty.
+    // A lookup uses only the key, so the element's comment can be empty.
     let lookup_key = overlay.registration(String::new());
     let Senders { hosts4, hosts6, devices, .. } = Senders::of(overlay);
     let senders = overlay.host_elements(hosts);

@@ -40,7 +40,6 @@ pub(super) fn chain(filter: &Filter, number: u32, sets: &BTreeMap<Condition, Con
         for family in Family::BOTH {
             let mut rule = Rule::default().family(family);
             for condition in &permit.conditions {
-                // Make the rule match only packets whose address or port is in the condition's nftables set.
                 rule = sets[condition].look_up(rule, condition, filter.direction, family);
             }
             rules.push(finish(rule, Verdict::Return, &permit.origin));
@@ -53,7 +52,6 @@ pub(super) fn chain(filter: &Filter, number: u32, sets: &BTreeMap<Condition, Con
     let refuse = |comment: &str| finish(Rule::default(), Verdict::Jump(REFUSE.into()), comment);
     rules.extend(filter.policies.iter().map(|policy| refuse(&format!("{ISOLATED_BY}{policy}"))));
     if filter.policies.is_empty() {
-        // The Kubernetes API does not list the pod, so its labels, and thus its policies, are unknown.
         rules.push(refuse("the pod is unknown to the Kubernetes API"));
     }
     Chain { table: TABLE, name: chain_name(filter, number), hook: None, rules }
@@ -81,7 +79,6 @@ impl Decision {
         }
         let Some(direction) = Direction::BOTH.into_iter().find(is_prefix) else { return Ok(None) };
 
-        // Open a netlink socket, and list the chain's rules. `&[]` means that `open` itself queries nothing.
         let rules = Nft::open(&[])?.0.rules(TABLE, &matched.chain)?;
         let Some(rule) = rules.iter().find(|rule| Some(rule.handle) == matched.handle) else { return Ok(None) };
         let policies = rules.iter().filter_map(|rule| rule.comment.strip_prefix(ISOLATED_BY));

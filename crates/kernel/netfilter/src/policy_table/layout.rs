@@ -6,8 +6,8 @@
 //!
 //! - `prerouting` drops the packets of a pod that forges its source address.
 //! - `input` applies a pod's egress rules to its connections to the node.
-//! - `postrouting` applies the egress rules of the pod that opens a connection (the *client*), and then the ingress
-//!   rules of the pod that receives it (the *server*).
+//! - `postrouting` applies the egress rules of the pod that opens a connection (the client), and then the ingress rules
+//!   of the pod that receives it (the server).
 
 use model::Family;
 use model::pod_policy::Direction;
@@ -61,14 +61,11 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
     const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
     let rule = Rule::default;
     let accept = |rule: Rule, reason| rule.verdict(Verdict::Accept).comment(reason);
-    // Accept the packets of established connections: the policies were applied when each connection was opened.
     let established = accept(rule().established(), "policies decide only about new connections");
-    // If the packet comes from a pod (the client) that has egress rules, jump to those rules.
     let egress = rule().lookup(&[Selector::IIFNAME], &EGRESS).comment("the client's policies");
 
     let mut refuse = drop_probes();
     refuse.extend([
-        // Count the refused connections. cnm reports this counter as a metric.
         rule().new_connection().then([Expression::Counter]).comment("for the metrics"),
         rule().verdict(Verdict::Drop).comment("no NetworkPolicy allows it"),
     ]);
@@ -94,7 +91,6 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
         // one of the node's addresses. This rule misses neighbour discovery packets, which the previous rule accepts.
         accept(rule().is(Selector::IIF, [0; 4]).saddr_local(), "a node always reaches its pods"),
         egress,
-        // If the packet goes to a pod (the server) that has ingress rules, jump to those rules.
         rule().lookup(&[Selector::OIFNAME], &INGRESS).comment("the server's policies"),
     ];
 

@@ -2,13 +2,11 @@
 //!
 //! The caller passes a `Ruleset`, which has two kinds of parts:
 //!
-//! - A `Filter` is what the policies allow a pod in one direction. It becomes a numbered chain, like `ingress_7`.
-//! - A `Condition` is one test in a filter, such as "the client is one of these pods". It becomes numbered sets, like
-//!   `peers4_3`.
+//! - A `Filter` becomes a numbered chain, like `ingress_7`.
+//! - A `Condition` becomes numbered sets, like `peers4_3`.
 //!
 //! The table's base chains are the same for all policies. They look the pod's interface (link) up in a verdict map,
-//! which sends the packet to the chain of the pod's filter. The constant `LINK_SETS` lists all maps and sets whose keys
-//! are pod interfaces.
+//! which sends the packet to the chain of the pod's filter.
 //!
 //! The pods must be filtered at every moment, so a filter's chain is never edited. It is replaced in three steps:
 //!
@@ -183,7 +181,7 @@ impl PolicyTable {
     /// Creates the sets and chains that `ruleset` needs and that are not in `written` yet, and adds them to `written`.
     /// Objects that `ruleset` does not need are removed from `written`, but stay in the kernel.
     ///
-    /// The new objects get numbered names, like `ingress_7`. The numbers in `taken_numbers` are skipped.
+    /// The numbers in `taken_numbers` are skipped.
     fn create_sets_and_chains(
         &mut self,
         written: &mut WrittenObjects,
@@ -219,9 +217,7 @@ impl PolicyTable {
         self.commit(&steps)
     }
 
-    /// Returns the steps that bring the elements of `LINK_SETS` in line with `ruleset`. These sets and verdict maps
-    /// have the pods' interfaces (links) as keys. The maps send a pod's packets to the chain that enforces the pod's
-    /// policies.
+    /// Returns the steps that bring the elements of `LINK_SETS` in line with `ruleset`.
     fn plan_links(&mut self, written: &WrittenObjects, ruleset: &Ruleset) -> Result<Vec<Step>, KernelError> {
         let key = |element: &Element| (element.set.name, element.key.clone());
         let mut missing = BTreeMap::new();
@@ -252,7 +248,7 @@ impl PolicyTable {
             return Ok(if is_empty { Integrity::Damaged } else { Integrity::Intact });
         };
 
-        // `self.written` is put back only if all checks pass. While it is `None`, `apply` rewrites the whole table.
+        // `self.written` is put back only if all checks pass.
         let written = self.written.take();
         for chain in &self.fixed_chains {
             if !has_rules(&mut self.nft, chain)? {
@@ -270,7 +266,6 @@ impl PolicyTable {
     /// mismatch, the next [`PolicyTable::apply`] rewrites the whole table.
     pub fn check_thoroughly(&mut self, ruleset: &Ruleset) -> Result<Integrity, KernelError> {
         let Some(written) = self.written.take() else { return Ok(Integrity::Unknown) };
-        // On a mismatch, return without putting `self.written` back. The next `apply` then rewrites the whole table.
         for (filter, number) in &written.chains {
             if !has_rules(&mut self.nft, &filter::chain(filter, *number, &written.sets))? {
                 return Ok(Integrity::Damaged);

@@ -1,7 +1,7 @@
 //! The nftables sets with which the rules of Kubernetes NetworkPolicies match packets.
 //!
 //! A policy rule consists of [`Condition`]s, such as "the peer is one of these pods" or "the port is in this range".
-//! The *peer* is the other end of the filtered pod's connection. The kernel checks a condition by one set look-up.
+//! The kernel checks a condition by one set look-up.
 //!
 //! Each condition has a number N, which is part of the names of its sets. There are four kinds of sets:
 //!
@@ -24,8 +24,7 @@ use crate::nftables::definition::set;
 use crate::wire::DataType::{self, Ipv4, Ipv6, Port};
 use crate::wire::{Element, Key, Rule, Selector, Set};
 
-/// The nftables sets for one condition of a NetworkPolicy rule. A condition that involves addresses has an IPv4 set and
-/// an IPv6 set. A condition on port numbers alone has a single set.
+/// The nftables sets for one condition of a NetworkPolicy rule.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ConditionSets {
     /// The number at the end of the sets' names.
@@ -85,7 +84,6 @@ impl ConditionSets {
                 Box::new(ruleset.members[condition].iter().map(move |member| self.element(*member)))
             }
             Condition::AddressRanges(ranges) => Box::new(ranges.iter().map(move |&(first, last)| {
-                // A set of ranges has the same field twice in its key (see `new`).
                 let key = |address| Key::default().address(address).address(address);
                 range(self.set_for(first), key(first), key(last))
             })),
@@ -105,14 +103,13 @@ impl ConditionSets {
             Condition::NamedPort(protocol, _) => {
                 rule.l4proto(protocol.number()).lookup(&[Selector::daddr(family), Selector::DPORT], set)
             }
-            // A set of ranges has the same field twice in its key, as in `ip saddr . ip saddr` (see `new`).
             Condition::AddressRanges(_) => rule.lookup(&[peer; 2], set),
             Condition::PortRanges(protocol, _) => rule.l4proto(protocol.number()).lookup(&[Selector::DPORT; 2], set),
         }
     }
 }
 
-/// Returns the conditions (on peers, addresses or ports) of all allow rules in `ruleset`, without duplicates.
+/// Returns the conditions of all allow rules in `ruleset`, without duplicates.
 pub(super) fn conditions(ruleset: &Ruleset) -> BTreeSet<&Condition> {
     ruleset.filters.keys().flat_map(|filter| &filter.permits).flat_map(|permit| &permit.conditions).collect()
 }

@@ -2,10 +2,6 @@
 //!
 //! The kernel sends an event whenever a rule or a chain's policy applies to a packet that has the flag `nftrace`.
 //!
-//! The `Tracer`, on which `cnm trace` is built, has its own nftables table with two chains in each hook. One runs
-//! before all other chains of the hook, and one after them. These chains set `nftrace` on each packet that matches one
-//! of the tracer's *patterns*, which describe the packets to trace.
-//!
 //! An event from the tracer's own chains becomes a [`Checkpoint`], which shows where the packet is and which headers it
 //! has. An event from any other chain becomes a [`MatchedRule`], which shows what a firewall has decided.
 

@@ -8,9 +8,6 @@
 //! The events do not show how the kernel translates a packet's addresses, how it routes the packet, or whether legacy
 //! iptables drops the packet. The caller infers that by comparing the packet at consecutive checkpoints. For example, a
 //! changed destination address shows DNAT.
-//!
-//! A [`Pattern`] selects the packets to trace. It can also make the tracer drop these packets once they have passed the
-//! firewalls, so that a test packet is not delivered.
 
 mod event;
 mod rule_text;
@@ -93,9 +90,6 @@ pub enum Stop {
 
 impl Stop {
     /// Whether the tracer drops the packet at the end of `hook`, in a table of `family`.
-    ///
-    /// `BeforeLeaving` drops only in the IP postrouting hook. `BeforeDelivery` also drops in the IP input hook and in
-    /// the bridge's postrouting hook.
     fn applies_to(self, family: TableFamily, hook: HookPoint) -> bool {
         match (family, hook) {
             (TableFamily::Inet, HookPoint::Postrouting) => self != Self::Never,
@@ -111,7 +105,7 @@ impl Stop {
 /// they disappear even if the process is killed.
 #[derive(Debug)]
 pub struct Tracer {
-    /// The netlink socket that owns the tracer's nftables tables. Closing it deletes them.
+    /// The netlink socket that owns the tracer's nftables tables.
     nft: Nft,
     /// The netlink socket that receives the kernel's trace events.
     events: Netlink,
@@ -236,8 +230,7 @@ impl Tracer {
         }
     }
 
-    /// Creates the tracer's table of `family`, with two base chains (checkpoints) in each hook: one that runs first,
-    /// and one that runs last.
+    /// Creates the tracer's table of `family`, with two checkpoints in each hook.
     fn add_checkpoints(&mut self, family: TableFamily) -> Result<(), KernelError> {
         let (table, mut steps) = self.plan_table(family);
         for hook in HOOKS {

@@ -43,9 +43,8 @@ impl MatchedRule {
 
     /// Whether the rule's table is off limits to cnm.
     ///
-    /// cnm normally adds rules to other firewalls' tables, to accept container traffic. It leaves a table alone if the
-    /// host's firewall settings list the table in `forbiddenTables`. It also leaves alone a table that looks like a
-    /// VPN's kill switch, unless the settings list that table in `allowedTables`.
+    /// cnm leaves a table alone if the host's firewall settings list the table in `forbiddenTables`. It also leaves
+    /// alone a table that looks like a VPN's kill switch, unless the settings list that table in `allowedTables`.
     pub fn is_in_excluded_table(&self, family: Family) -> Result<bool, KernelError> {
         let (mut nft, _) = Nft::open(&[])?;
         match ForwardChain::list(&mut nft)?.iter().find(|chain| chain.table == self.table) {
@@ -93,7 +92,6 @@ fn list_chain(rule: &MatchedRule) -> Result<HashMap<u64, String>, KernelError> {
         return Ok(texts);
     }
 
-    // Neither program could list the chain. Describe the rules that have a comment by their handle and comment.
     rules.retain(|rule| !rule.comment.is_empty());
     let mut texts = HashMap::new();
     for rule in rules {
@@ -111,7 +109,6 @@ fn list_with_iptables(rule: &MatchedRule) -> Option<Vec<String>> {
         TableFamily::Ipv6 => "ip6tables-nft",
         _ => return None,
     };
-    // `"iptables"` is the Debian package that provides the program. The `""` passed to `run` is the program's stdin.
     let program = programs::find(name, "iptables").ok()?;
     let output = programs::run(&program, &["-t", rule.table.name, "-S", &rule.chain], "").ok()?;
     Some(output.lines().filter(|line| line.starts_with("-A ")).map(str::to_owned).collect())

@@ -1,5 +1,4 @@
-//! Upgrades the *accept rules* of cnm versions before 0.3.0. These are the rules that cnm adds to other programs'
-//! firewalls, to let the containers' packets through.
+//! Upgrades the accept rules of cnm versions before 0.3.0.
 //!
 //! Those versions put the accept rules for published ports at the top of a forward chain. There the rules accept a
 //! client even if the administrator has banned that client further down in the chain. This module moves the accept
@@ -30,10 +29,8 @@ const SUBNETS_PER_TRANSACTION: usize = 32;
 /// Upgrades the accept rules that cnm versions before 0.3.0 have added to iptables and to other programs' nftables
 /// tables.
 pub(crate) fn upgrade_accepts(nft: &mut Nft) -> Result<(), KernelError> {
-    // `programs` are the variants of iptables (nft, legacy) that may have the chain `CNI-FORWARD`.
     let programs = find_iptables_variants(Some(nft), FILTER, Some(CNI_FORWARD))?;
     let mut errors = Errors::default();
-    // First upgrade the rules for whole subnets: in other programs' nftables tables, and then in iptables.
     for chunk in existing_accepts(nft)?.chunks(SUBNETS_PER_TRANSACTION) {
         errors.add(nft.transact(|nft| Ok((Some(nft.generation()?), other_tables::plan_correction(nft, chunk)?))));
         errors.add(change_all(Some(nft), &programs, FILTER, |program, tables| {
@@ -42,7 +39,6 @@ pub(crate) fn upgrade_accepts(nft: &mut Nft) -> Result<(), KernelError> {
     }
     errors.into_result()?;
 
-    // Then upgrade the rules for single addresses, one batch per transaction, until none is left.
     let mut has_more = true;
     while has_more {
         has_more = false;
@@ -66,8 +62,6 @@ fn plan_subnet_upgrade(
             outdated.push(accept);
         }
     }
-    // `plan_correction` can also create the jumps to `CNI-FORWARD` and `CNI-ADMIN`, if its last argument lists them.
-    // The upgrade does not create these jumps, so it passes an empty list.
     if outdated.is_empty() { Ok(Vec::new()) } else { iptables_accept::plan_correction(tables, &outdated, Vec::new()) }
 }
 
@@ -87,8 +81,7 @@ fn plan_address_upgrade(tables: &mut Tables<'_>, count: usize) -> Result<Vec<Cha
 
     let addresses: HashSet<IpNet> = outdated.iter().map(|(address, _)| *address).collect();
     let accepts = Vec::from_iter(addresses.into_iter().map(ForwardAccept::of_address));
-    // Plan the new accept rules for the addresses whose old rules are deleted below. `tables` is either IPv4 or IPv6,
-    // so the first address gives the family of all.
+    // `tables` is either IPv4 or IPv6, so the first address gives the family of all.
     let mut changes =
         IptablesForward::read(tables, accepts[0].family())?.plan_correction(tables, &Vec::from_iter(&accepts))?.changes;
     changes.extend(outdated.into_iter().map(|(_, rule)| Change::Delete(FILTER, rule)));

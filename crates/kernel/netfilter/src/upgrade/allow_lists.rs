@@ -1,5 +1,4 @@
-//! Keeps ufw's allow-lists in force after an upgrade from cnm 0.3.0. An *allow-list* is a ufw rule that opens a port
-//! only to certain clients.
+//! Keeps ufw's allow-lists in force after an upgrade from cnm 0.3.0.
 //!
 //! Each subnet has an iptables chain `CNM-IN-<hash>` that accepts connections to its published ports. 0.3.0 adds a
 //! RETURN rule to this chain for each port with an allow-list, so that ufw decides who may connect to that port.
@@ -16,15 +15,10 @@ use crate::iptables::rule::Target;
 use crate::iptables::tables::{FILTER, Tables};
 
 /// Whether a subnet still has an iptables chain of cnm 0.3.0 that respects a ufw allow-list.
-///
-/// An allow-list is a ufw rule that opens a port only to certain clients. 0.3.0's chain accepts connections to all
-/// published ports, except the ports that have an allow-list. If such a chain exists, the caller must not add the
-/// current version's accept rules, because they would open the restricted ports to everyone.
 pub(crate) fn has_old_allow_list(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<bool, KernelError> {
     // Compute the name of the chain that 0.3.0 has created. A chain's name is derived from the comment of its subnet's
     // accept rules. The current comment looks like `cnm accept-cni0-10.1.2.0/24//published`, and 0.3.0 uses the same
     // comment without the suffix `//published`.
     let Some(old) = accept.comment.strip_suffix("//published").and_then(parse_comment) else { return Ok(false) };
-    // A RETURN rule in the old chain means that ufw restricts a port.
     Ok(!tables.rules(FILTER, &old.inbound_chain(), &|rule| rule.target == Some(Target::Return))?.is_empty())
 }

@@ -1,7 +1,6 @@
 //! Caches the lists of nftables chains and set elements, to avoid repeated netlink dumps.
 //!
-//! nf_tables increases a counter, the ruleset's *generation*, with every transaction. A cached list is valid as long as
-//! the generation stays the same.
+//! A cached list is valid as long as the ruleset's generation stays the same.
 //!
 //! Only processes that handle many containers enable the cache. They must not list dynamic sets, because a packet can
 //! add an element to such a set without changing the generation.
@@ -53,8 +52,8 @@ impl<K: PartialEq, T> Cache<K, T> {
         Self(Mutex::new(Vec::new()))
     }
 
-    /// Returns the cached list for `key`, or else calls `list` and caches the result. `generation` is the current value
-    /// of nf_tables' transaction counter. Lists that were cached at another value are discarded.
+    /// Returns the cached list for `key`, or else calls `list` and caches the result. Lists that were cached at another
+    /// `generation` are discarded.
     pub(crate) fn get(
         &self,
         key: K,

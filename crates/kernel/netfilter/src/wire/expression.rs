@@ -3,8 +3,8 @@
 //! The kernel runs a rule as a list of expressions that pass values in registers. For example, `th dport 53` is a
 //! `Load` of the port into a register, followed by a `Compare` of that register with 53.
 //!
-//! An expression that names no register uses the *first register*, [`FIRST_REGISTER`]. In the attribute names, `SREG`
-//! is the source register, and `DREG` is the destination register.
+//! An expression that names no register uses [`FIRST_REGISTER`]. In the attribute names, `SREG` is the source register,
+//! and `DREG` is the destination register.
 
 use model::Family;
 use netlink::Batch;

@@ -1,7 +1,7 @@
 //! The netlink protocol of nf_tables (`linux/netfilter/nf_tables.h`). This module knows nothing about cnm's tables.
 //!
-//! [`Nft`] is the socket through which cnm reads and changes the ruleset. A [`Step`] is one change, such as creating a
-//! chain. [`Nft`] commits a list of steps as one transaction.
+//! [`Nft`] is the socket through which cnm reads and changes the ruleset. It commits a list of [`Step`]s as one
+//! transaction.
 
 pub(crate) mod attributes;
 pub(crate) mod cache;

@@ -146,7 +146,6 @@ const GOTO: i32 = -4;
 const RETURN: i32 = -5;
 
 impl Verdict {
-    /// Returns the kernel's number for the verdict.
     const fn code(&self) -> i32 {
         match self {
             Self::Drop => DROP,

@@ -82,7 +82,7 @@ pub(super) fn table_comment(message: &Message<'_>) -> String {
     message.attributes(HEADER).find(NFTA_TABLE_USERDATA).map(read_comment).unwrap_or_default()
 }
 
-/// Reads `NFTA_GEN_ID`, the ruleset's generation: a counter that the kernel increments with each change.
+/// Reads `NFTA_GEN_ID`, the ruleset's generation.
 pub(super) fn generation(message: &Message<'_>) -> u32 {
     message.attributes(HEADER).find(NFTA_GEN_ID).map_or(0, be32)
 }
@@ -257,8 +257,6 @@ fn element(set: &'static Set, attributes: Attributes<'_>) -> Option<Element> {
         verdict: verdict(attributes),
         data: value(NFTA_SET_ELEM_DATA).unwrap_or_default(),
         comment: read_comment(user_data),
-        // cnm puts `WRITER_MARK` into the user data of the elements that it writes. An element that `nft -f` has
-        // restored from a saved ruleset lacks this marker, and may be outdated.
         has_writer_mark: find_user_data(user_data, WRITER_MARK).is_some(),
     })
 }

@@ -55,8 +55,7 @@ impl Reply {
 /// The kernel's replies to a batch of requests.
 #[derive(Debug)]
 pub(crate) struct View {
-    /// The generation of nf_tables just before the first reply. The kernel increases this counter with each
-    /// transaction.
+    /// The generation of nf_tables just before the first reply.
     pub(crate) generation: u32,
     /// One reply for each request, in order.
     pub(crate) replies: Vec<Reply>,

@@ -1,8 +1,7 @@
 //! A builder for nftables rules. Its methods are chained in the order in which nft(8) writes the parts of a rule. It
 //! produces the same expressions as nft(8), so `nft list` shows cnm's rules as a person would write them.
 //!
-//! Most methods are documented with the nft(8) syntax that they append. A `Selector` names a property of the packet,
-//! like `meta l4proto` or `ip daddr`.
+//! Most methods are documented with the nft(8) syntax that they append.
 
 use std::net::IpAddr;
 
@@ -22,12 +21,11 @@ pub(crate) struct Rule {
     /// The rule's comment, which `nft list` shows. It says why the rule exists, in at most 128 bytes. Empty if the rule
     /// has no comment.
     pub(crate) comment: String,
-    /// The transport protocol (`-p` in iptables). The kernel needs it if the rule uses an iptables match or target.
+    /// The transport protocol (`-p` in iptables).
     protocol: Option<u8>,
 }
 
 impl Rule {
-    /// Appends `expressions` to the rule.
     pub(crate) fn then(mut self, expressions: impl IntoIterator<Item = Expression>) -> Self {
         self.expressions.extend(expressions);
         self

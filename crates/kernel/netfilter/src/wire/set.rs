@@ -100,7 +100,7 @@ impl Value {
     }
 }
 
-/// The maximum number of elements in a dynamic set, which rules fill as packets pass.
+/// The maximum number of elements in a dynamic set.
 const MAX_DYNAMIC_ELEMENTS: u32 = 65535;
 
 /// A set's flags and data types as the kernel stores them. Sets with equal `SetType`s can hold the same elements.
@@ -280,7 +280,6 @@ impl Key {
         key
     }
 
-    /// Appends an IP address.
     pub(crate) fn address(self, address: IpAddr) -> Self {
         self.bytes(&octets(address))
     }

@@ -1,12 +1,9 @@
 //! The netlink socket through which cnm reads and changes the nftables ruleset. It looks up single objects, lists
 //! (*dumps*) all objects of a kind, and commits transactions.
 //!
-//! A transaction is a batch of changes (`Step`) that the kernel applies completely or not at all. The *generation* is a
-//! counter that the kernel increases with every transaction of any program. A transaction can carry the generation at
-//! which cnm has read the ruleset. The kernel then refuses it with `ERESTART` if the ruleset has changed since.
-//!
-//! A process can enable a cache for the dumps of chains and set elements. A cached dump is reused until the generation
-//! changes.
+//! The *generation* is a counter that the kernel increases with every transaction of any program. A transaction can
+//! carry the generation at which cnm has read the ruleset. The kernel then refuses it with `ERESTART` if the ruleset
+//! has changed since.
 
 use std::sync::Arc;
 
@@ -38,13 +35,11 @@ const DUMP_TRIES: usize = 30;
 
 /// The maximum number of attempts that [`Nft::transact`] makes while other programs keep changing the ruleset.
 const TRIES: usize = 60;
-/// The number of initial attempts in which [`Nft::transact`] sends the ruleset's generation (its version counter) along
-/// with the changes. The kernel refuses such an attempt with `ERESTART` if anything in the ruleset has changed since
-/// cnm read it.
+/// The number of initial attempts in which [`Nft::transact`] sends the ruleset's generation along with the changes.
 ///
-/// On a busy host, that can happen every time, so the later attempts omit the generation. They fail only on a real
-/// conflict, with an error like `EEXIST`. Such a failure is slow, because the kernel first waits for an RCU grace
-/// period.
+/// On a busy host, each of them can fail with `ERESTART`, so the later attempts omit the generation. They fail only on
+/// a real conflict, with an error like `EEXIST`. Such a failure is slow, because the kernel first waits for an RCU
+/// grace period.
 const TRIES_WITH_GENERATION: usize = 40;
 /// How many times [`Nft::transact`] retries after `ENOENT`, `EBUSY` or `EEXIST`, which a concurrent change may have
 /// caused.
@@ -105,7 +100,7 @@ impl Nft {
         }
     }
 
-    /// Returns the generation of nf_tables, which increases with every transaction.
+    /// Returns the generation of nf_tables.
     pub(crate) fn generation(&mut self) -> Result<u32, KernelError> {
         self.ask(&[]).map(|view| view.generation)
     }
@@ -150,8 +145,7 @@ impl Nft {
     ///
     /// Each attempt calls `plan`, which reads the ruleset and returns two values:
     ///
-    /// - The generation (the ruleset's version counter) that it has read, or `None` if the changes are valid for any
-    ///   generation.
+    /// - The generation that it has read, or `None` if the changes are valid for any generation.
     /// - The changes to commit. If there are none, this function succeeds at once.
     ///
     /// `plan` should check which objects exist instead of provoking errors like `EEXIST`. Such an error takes the
@@ -239,7 +233,7 @@ impl Nft {
         self.socket.send(&batch).map_err(io)?;
         trace.print(steps.iter().map(Step::describe));
 
-        // Collect the replies. If the kernel has refused several messages of the batch, keep the earliest refusal.
+        // If the kernel has refused several messages of the batch, keep the earliest refusal.
         let mut acknowledged = false;
         let mut refusal: Option<(usize, Refusal)> = None;
         let mut read = |message: Message<'_>| {

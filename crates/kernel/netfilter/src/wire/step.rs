@@ -1,7 +1,4 @@
 //! The changes that an nf_tables transaction consists of, such as "create this chain".
-//!
-//! Each `Step` is encoded as one netlink message. `Nft::commit` sends a list of steps, and the kernel applies all of
-//! them or none.
 
 use netlink::{Batch, flags};
 
@@ -79,7 +76,6 @@ impl Step {
             Self::DeleteElement(element) => (MessageType::DelElement, 0, element.set.table),
             Self::FlushSet(table, _) => (MessageType::DelElement, 0, *table),
         };
-        // Write the message's header and the table's name. The step's own attributes follow.
         begin(batch, kind, flags, table);
         match self {
             Self::AddTable(_, "") | Self::DeleteTable(_) => {}

@@ -1,7 +1,6 @@
 //! Creates and deletes single conntrack entries, for the test packets with which cnm checks what a firewall drops.
 //!
-//! A firewall treats a test packet as a response only if conntrack knows its connection. `create_tcp` creates the entry
-//! for such a connection without sending a packet.
+//! A firewall treats a test packet as a response only if conntrack knows its connection.
 
 use std::net::SocketAddr;
 

@@ -25,7 +25,7 @@ pub(crate) fn dnat_chain(attachment: &AttachmentId) -> String {
     format!("CNI-DN-{}", chain_hash(attachment))
 }
 
-/// Returns the name of a container's SNAT chain, which only reference plugins before 0.7 create.
+/// Returns the name of a container's SNAT chain.
 pub(super) fn old_snat_chain(attachment: &AttachmentId) -> String {
     format!("CNI-SN-{}", chain_hash(attachment))
 }

@@ -1,9 +1,6 @@
 //! Plans the iptables rules that publish the ports of one container address. The [parent module](super) shows an
 //! example.
 //!
-//! For each of its networks, a container has a chain `CNI-DN-<hash>` with its DNAT rules. The container's *jumps* are
-//! the rules in the shared chain `CNI-HOSTPORT-DNAT` that match its host ports and lead to its chain.
-//!
 //! The order of the jumps matters if several chains publish the same host port, because the first matching jump wins.
 //! That happens when one container publishes a port on several networks, or when a container waits for a port that
 //! another container still publishes. [`Planner::install`] chooses the order.
@@ -33,7 +30,6 @@ const MAX_MULTIPORT_PORTS: usize = 15;
 /// should be forwarded through a network that has a default route.
 pub(super) const NO_DEFAULT_ROUTE: &str = "CNI portfwd no default route";
 
-/// Plans the iptables rules for the published ports of one container address.
 pub(super) struct Planner<'a> {
     attachment: &'a AttachmentId,
     publication: &'a Publication,
@@ -117,8 +113,7 @@ impl<'a> Planner<'a> {
             rules.push(format!("{packets} -j DNAT --to-destination {target}"));
         }
         // If all ports have a `hostIP`, the loop has not added `loopback_rule`. A network without a default route needs
-        // that rule anyway, because the rule carries the comment `NO_DEFAULT_ROUTE`. A later ADD reads this comment to
-        // choose the network that serves outside clients.
+        // that rule anyway, because the rule carries the comment `NO_DEFAULT_ROUTE`.
         if !self.publication.has_default_route && !has_loopback_rule {
             rules.push(self.loopback_rule());
         }
@@ -127,9 +122,6 @@ impl<'a> Planner<'a> {
 
     /// Returns the RETURN rule that exempts loopback destinations from DNAT: 127.0.0.2 to 127.255.255.255, or `::1`.
     /// A host service like the DNS server at 127.0.0.53 then stays reachable even if a container publishes its port.
-    ///
-    /// The rule has a second purpose: if the network gives the container no default route, the rule gets the comment
-    /// [`NO_DEFAULT_ROUTE`], so that a later ADD can read this fact from the chain.
     fn loopback_rule(&self) -> String {
         let addresses =
             if self.family.is_v6() { "-d ::1/128" } else { "-m iprange --dst-range 127.0.0.2-127.255.255.255" };
@@ -145,8 +137,7 @@ impl<'a> Planner<'a> {
     /// For example, the IPv6 rules also list a port whose `hostIP` is an IPv4 address.
     fn jumps(&self) -> Vec<RequiredRule> {
         let comment = comment_with_ellipsis(&format!("dnat {}", self.attachment.iptables_comment()));
-        // The conditions are the iptables arguments from `conditionsV4` or `conditionsV6`. Quote those that contain
-        // special characters.
+        // The conditions are the iptables arguments from `conditionsV4` or `conditionsV6`.
         let is_plain = |word: &str| word.chars().all(|c| c.is_ascii_alphanumeric() || "!-_./:,@=+%".contains(c));
         let conditions = self.publication.conditions.iter();
         let conditions: Vec<String> =
@@ -267,8 +258,6 @@ impl<'a> Planner<'a> {
         };
         let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| rule.matches.iter().any(is_wanted))?;
 
-        // Group the jumps for the requested host ports by their target, a `CNI-DN-<hash>` chain. Skip this container's
-        // chain for this network.
         let mut chains: BTreeMap<&str, ChainJumps<'_>> = BTreeMap::new();
         for rule in jumps.iter().map(|jump| &jump.rule) {
             if let Some(chain) = rule.jump().filter(|chain| *chain != self.chain) {
@@ -288,8 +277,6 @@ impl<'a> Planner<'a> {
             for redirection in rules.iter().filter_map(|listed| parse_redirection(&listed.rule)) {
                 let mut same_port = wanted.get(&redirection.host_port()).into_iter().flatten();
                 let Some(port) = same_port.find(|port| share_host_address(&redirection, port)) else { continue };
-                // The chain forwards a requested host port. It belongs either to another network of this container, or
-                // to another container.
                 if owner_comment.ends_with(&container_suffix) {
                     existing.redirections.push(redirection);
                     is_same_container_and_port = true;
@@ -313,7 +300,6 @@ impl<'a> Planner<'a> {
         Ok(existing)
     }
 
-    /// Returns the required rules that do not exist.
     pub(super) fn missing(&self, tables: &mut Tables<'_>) -> Result<Vec<RequiredRule>, KernelError> {
         let mut missing = tables.missing([self.shared_rules(), self.container_rules(), self.jumps()].concat())?;
         // Do not require the RETURN rule for loopback addresses: it is missing if the reference plugin has created the
@@ -361,7 +347,6 @@ struct ExistingPorts {
     interface_jumps: Vec<ListedRule>,
 }
 
-/// Whether a rule in `CNI-HOSTPORT-DNAT` matches packets only by their protocol and destination port.
 fn is_unconditional(rule: &Rule) -> bool {
     let Rule { source, destination, in_interface, out_interface, matches, .. } = rule;
     (source, destination, in_interface, out_interface) == (&None, &None, &None, &None)

@@ -88,7 +88,6 @@ pub(crate) enum Target {
 const PROTOCOLS: [(u8, &str); 3] = [(6, "tcp"), (17, "udp"), (132, "sctp")];
 
 impl Rule {
-    /// Returns the chain that the rule jumps to.
     pub(crate) fn jump(&self) -> Option<&str> {
         match &self.target {
             Some(Target::Jump(chain) | Target::Goto(chain)) => Some(chain),
@@ -110,7 +109,6 @@ impl Rule {
         fn name(text: &str) -> &str {
             text.split(' ').find(|word| !word.starts_with('-')).unwrap_or_default()
         }
-        // Remove the target and the comments. What remains are the conditions that a packet must meet.
         let mut conditions = Self { target: None, ..self.without_comments() };
         let is_unconditional = conditions == Self::default();
         // Logging rules often have a rate limit (`-m limit`). Ignore that limit when deciding whether a rule logs all
@@ -131,7 +129,6 @@ impl Rule {
         }
     }
 
-    /// Returns a copy of the rule without its comments.
     pub(crate) fn without_comments(&self) -> Self {
         let matches = self.matches.iter().filter(|rule_match| !matches!(rule_match, Match::Comment(_)));
         Self { matches: matches.cloned().collect(), ..self.clone() }

@@ -7,8 +7,6 @@
 //!
 //! Masquerading, published ports and the plugin `firewall` each need some of these rules. They share one chain, because
 //! separate base chains would cost new connections 3 % more CPU time.
-//!
-//! A [`Base`] is a group of chains and sets that cnm creates together, when the first endpoint needs them.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -18,17 +16,15 @@ use model::Family;
 use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, INET, set};
 use crate::wire::{DataType, Expression, Hook, Operator, Rule, Selector, Set, Verdict};
 
-/// The name of the forward filter's base chain.
 const CHAIN: &str = "firewall-forward";
-/// The chain for the administrator's rules.
 pub(crate) const ADMIN: &str = "admin";
 /// The chain that drops packets from masqueraded subnets if they would leave without NAT (`ct state invalid`).
 const INVALID_CHAIN: &str = "masqueraded-invalid";
 /// The chain that gets the TCP packets with the SYN flag, and clamps their MSS.
 const SYN_CHAIN: &str = "masqueraded-syn";
 
-/// The endpoints for which DEL must search the map [`CHAIN_OWNERS`]. That map lists who needs each chain. The search
-/// is slow, so DEL skips it for all other endpoints.
+/// The endpoints for which DEL must search the map [`CHAIN_OWNERS`]. The search is slow, so DEL skips it for all other
+/// endpoints.
 ///
 /// The plugin `firewall` usually lists the whole network as the owner of its chains. But if another project's plugin
 /// has created the container's interface, `firewall` lists the endpoint as the owner, and adds it to this set. The
@@ -76,7 +72,6 @@ pub(crate) const LOOPBACK: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(12
 /// The comment of the rules that drop packets with a forged loopback address.
 pub(crate) const FORGED_LOOPBACK: &str = "loopback addresses do not come from other machines (RFC 1122)";
 
-/// Returns the set of the masqueraded subnets of a family.
 pub(crate) fn masqueraded(family: Family) -> &'static Set {
     if family.is_v6() { &MASQUERADED6 } else { &MASQUERADED4 }
 }
@@ -94,8 +89,6 @@ fn forward_rules() -> Vec<Rule> {
     vec![
         loopback.verdict(Verdict::Drop).comment(FORGED_LOOPBACK),
         jump_to_admin(),
-        // NAT skips packets with `ct state invalid`. Send them to the chain `masqueraded-invalid`, which drops the ones
-        // that should have been masqueraded.
         Rule::default().invalid().verdict(Verdict::Jump(INVALID_CHAIN.into())).comment("NAT does not change it"),
         // TCP announces its MSS only in packets with the SYN flag, so only these go to the chain that clamps the MSS.
         syn.verdict(Verdict::Jump(SYN_CHAIN.into())).comment("a SYN of TCP announces the MSS"),
@@ -132,20 +125,16 @@ fn syn_rules() -> Vec<Rule> {
     };
     let clamp = |rule: Rule| rule.then(Expression::CLAMP_MSS).verdict(Verdict::Return);
     let mut rules = vec![
-        // Leave a packet that goes to a container unchanged.
         match_cnm_link(Selector::OIFGROUP).verdict(Verdict::Return).comment("to a container"),
-        // Clamp the MSS of a packet from a container. The host's route, for example through a VPN, may have a smaller
-        // MTU than the container's interface.
+        // The host's route, for example through a VPN, may have a smaller MTU than the container's interface.
         clamp(match_cnm_link(Selector::IIFGROUP)).comment("from a container: a VPN may have a smaller MTU"),
     ];
-    // Also clamp the MSS of a packet from a masqueraded subnet whose bridge belongs to another program.
     rules.extend(
         Family::BOTH.map(|family| clamp(from_masqueraded(family)).comment("the same on another program's bridge")),
     );
     rules
 }
 
-/// Returns a rule without a verdict that matches packets from a masqueraded subnet.
 fn from_masqueraded(family: Family) -> Rule {
     Rule::default().family(family).lookup(&[Selector::IIFNAME, Selector::saddr(family)], masqueraded(family))
 }

@@ -8,8 +8,7 @@
 //! - `nat-unprotected`: all connections, so this mode needs no chain.
 //!
 //! In the modes `nat` and `routed`, a bridge has one chain per IP family that enforces the mode. The base chain
-//! `gateway-mode-forward` selects that chain through a verdict map, whose key is the packet's output interface. All
-//! networks on a bridge share its chain (`SharedChain`). Each mode and family has a template for it (`ChainKind`).
+//! `gateway-mode-forward` selects that chain through a verdict map, whose key is the packet's output interface.
 
 use model::{Family, Inbound};
 
@@ -36,12 +35,12 @@ pub(crate) static BASE: Base = Base {
     },
 };
 
-/// The template for the IPv4 chain of a bridge in the gateway mode `nat` ([`Inbound::HostPorts`]).
+/// The IPv4 chain of a bridge in the gateway mode `nat` ([`Inbound::HostPorts`]).
 pub(crate) static NAT4: ChainKind =
     kind("gateway-mode4-nat", nat_rules, |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT4)]);
 pub(crate) static NAT6: ChainKind =
     kind("gateway-mode6-nat", nat_rules, |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT6)]);
-/// The template for the IPv4 chain of a bridge in the gateway mode `routed` ([`Inbound::PublishedPorts`]).
+/// The IPv4 chain of a bridge in the gateway mode `routed` ([`Inbound::PublishedPorts`]).
 pub(crate) static ROUTED4: ChainKind = kind(
     "gateway-mode4-routed",
     |chain| routed_rules(chain, Family::V4),
@@ -52,9 +51,9 @@ pub(crate) static ROUTED6: ChainKind = kind(
     |chain| routed_rules(chain, Family::V6),
     |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT6)],
 );
-/// The template for the IPv4 chain of a bridge that has the gateway mode `nat` and `trustedInterfaces`. Clients on a
-/// trusted interface may also connect to a published port directly at the container's address. The chain's name lists
-/// the trusted interfaces.
+/// The IPv4 chain of a bridge that has the gateway mode `nat` and `trustedInterfaces`. Clients on a trusted interface
+/// may also connect to a published port directly at the container's address. The chain's name lists the trusted
+/// interfaces.
 pub(crate) static TRUSTED4: ChainKind = kind(
     "gateway-mode4-trusted",
     |chain| trusted_rules(chain, Family::V4),
@@ -82,13 +81,11 @@ pub(crate) fn chain(device: &str, mode: Inbound, family: Family, trusted: &[Stri
     Some(SharedChain::of_device(kind, device).with_arguments(arguments.iter().cloned()))
 }
 
-/// Returns the rules of the mode `nat`.
 fn nat_rules(chain: &SharedChain) -> Vec<Rule> {
     allow_only(common_matches(chain))
 }
 
-/// Returns the rules of the mode `nat` for a bridge with trusted interfaces, which `chain.arguments` lists. Clients on
-/// these interfaces may also connect to a published port directly at the container's address.
+/// Returns the rules of the mode `nat` for a bridge with trusted interfaces, which `chain.arguments` lists.
 fn trusted_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
     const COMMENT: &str = "to a published port at the container's address, from a trusted interface";
     let mut allowed = common_matches(chain);
@@ -104,7 +101,6 @@ fn routed_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
     const ICMP: u8 = 1;
     const ICMPV6: u8 = 58;
     let mut allowed = common_matches(chain);
-    // Allow all ICMP packets, so that pings and ICMP error messages reach the containers.
     allowed.push(Rule::default().l4proto(if family.is_v6() { ICMPV6 } else { ICMP }).comment("ping, and errors"));
     allowed.extend(
         match_published_ports(family).map(|rule| rule.comment("to a published port at the container's address")),
@@ -115,11 +111,8 @@ fn routed_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
 /// Returns rules without verdicts that match the packets which every gateway mode allows.
 fn common_matches(chain: &SharedChain) -> Vec<Rule> {
     vec![
-        // Packets that come from the bridge itself, for example from one of its containers to another.
         Rule::default().iifname(&chain.device).comment("inside of the network"),
-        // Packets of established connections, such as the responses to a container's outgoing connections.
         Rule::default().established().comment("answers"),
-        // Connections that DNAT has redirected from a published port of the host to a container.
         Rule::default().redirected().comment("to a published port of the host"),
     ]
 }
@@ -131,8 +124,7 @@ fn allow_only(allowed: Vec<Rule>) -> Vec<Rule> {
     rules
 }
 
-/// Returns the template for the chains of one gateway mode and IP family. The chains' names begin with `prefix`.
-/// `rules` builds the rules of such a chain, and `elements` builds the verdict map entries that jump to it.
+/// Returns the template for the chains of one gateway mode and IP family.
 const fn kind(
     prefix: &'static str,
     rules: fn(&SharedChain) -> Vec<Rule>,

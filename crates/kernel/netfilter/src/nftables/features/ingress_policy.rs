@@ -24,7 +24,6 @@ pub(crate) static POLICY_BASE: Base = Base {
     sets: &[&CHAIN_OWNERS, &CHAINS_BY_INPUT, &POLICY_BRIDGES],
     empty_chains: &[],
     chains: || {
-        // If the packet comes from a bridge with a policy, jump to that bridge's chain.
         let rule = Rule::default()
             .lookup(&[Selector::IIFNAME], &CHAINS_BY_INPUT)
             .comment("from a network with an ingressPolicy");
@@ -32,8 +31,7 @@ pub(crate) static POLICY_BASE: Base = Base {
     },
 };
 
-/// Defines the chain that enforces the policy `same-bridge` for one bridge. The chain drops a packet from this bridge
-/// if the packet goes to a different bridge that also has an `ingressPolicy`.
+/// Defines the chain that enforces the policy `same-bridge` for one bridge.
 pub(crate) static SAME_BRIDGE: ChainKind = ChainKind {
     prefix: "ingress-same-bridge",
     rules: |chain| {
@@ -43,13 +41,10 @@ pub(crate) static SAME_BRIDGE: ChainKind = ChainKind {
     },
     ..ISOLATED_KIND
 };
-/// Defines the chain that enforces the policy `isolated` for one bridge. The chain drops a packet from this bridge if
-/// the packet goes to any bridge with an `ingressPolicy`. That includes this bridge itself, so its containers cannot
-/// reach each other.
+/// Defines the chain that enforces the policy `isolated` for one bridge.
 pub(crate) static ISOLATED: ChainKind = ISOLATED_KIND;
 
-/// The definition of the chain for the policy `isolated`. It serves as the value of [`ISOLATED`], and as the template
-/// for [`SAME_BRIDGE`], which replaces only the name prefix and the rules.
+/// The value of [`ISOLATED`], and the template for [`SAME_BRIDGE`].
 const ISOLATED_KIND: ChainKind = ChainKind {
     prefix: "ingress-isolated",
     scope: Scope::Interface,
@@ -61,7 +56,6 @@ const ISOLATED_KIND: ChainKind = ChainKind {
                networks on a bridge, and cannot change while containers are connected",
 };
 
-/// Returns a rule that drops packets to any bridge with an `ingressPolicy`. `reason` becomes the rule's comment.
 fn drop_to_bridges(reason: &str) -> Rule {
     Rule::default().lookup(&[Selector::OIFNAME], &POLICY_BRIDGES).verdict(Verdict::Drop).comment(reason)
 }

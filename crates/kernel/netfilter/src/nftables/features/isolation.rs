@@ -3,9 +3,9 @@
 //! As in Docker, `"internal": true` blocks traffic between the network and the outside, and `"icc": false` blocks
 //! traffic between the network's containers.
 //!
-//! Each bridge with such a restriction has its own chain, such as `isolate-internal-cni0`. The chain is built from one
-//! of three templates (`ChainKind`), depending on the options. Two verdict maps lead to these chains: the base chain
-//! `isolate-forward` looks up a packet's input interface in one map, and its output interface in the other.
+//! Each bridge with such a restriction has its own chain, such as `isolate-internal-cni0`. Two verdict maps lead to
+//! these chains: the base chain `isolate-forward` looks up a packet's input interface in one map, and its output
+//! interface in the other.
 
 use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, map};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
@@ -22,11 +22,9 @@ pub(crate) static BASE: Base = Base {
     empty_chains: &[],
     chains: || {
         let rules = vec![
-            // If the packet comes from an isolated bridge, jump to that bridge's chain.
             Rule::default()
                 .lookup(&[Selector::IIFNAME], &CHAINS_BY_INPUT)
                 .comment("from a network with internal or without icc"),
-            // If the packet goes to an isolated bridge, jump to that bridge's chain.
             Rule::default()
                 .lookup(&[Selector::OIFNAME], &CHAINS_BY_OUTPUT)
                 .comment("to a network with internal or without icc"),
@@ -35,21 +33,18 @@ pub(crate) static BASE: Base = Base {
     },
 };
 
-/// The chain for a network with `"internal": true`. It drops packets between the network's bridge and other interfaces.
+/// The chain for a network with `"internal": true`.
 pub(crate) static INTERNAL: ChainKind = kind("isolate-internal", |chain| {
     vec![
-        // Let a packet pass if it stays on the bridge, going from one container to another.
         within_bridge(chain).verdict(Verdict::Return).comment("inside of the network"),
-        // Any other packet in this chain enters or leaves the network, so drop it.
         Rule::default().verdict(Verdict::Drop).comment("internal: no packets from and to others"),
     ]
 });
-/// The chain for a network with `"icc": false`. It drops packets between containers on the network's bridge.
+/// The chain for a network with `"icc": false`.
 pub(crate) static WITHOUT_ICC: ChainKind = kind("isolate-icc", |chain| {
     vec![within_bridge(chain).verdict(Verdict::Drop).comment("icc is false: containers do not reach each other")]
 });
-/// The chain for a network with both `"internal": true` and `"icc": false`. It drops all forwarded packets from and to
-/// the network's bridge.
+/// The chain for a network with both `"internal": true` and `"icc": false`.
 pub(crate) static INTERNAL_WITHOUT_ICC: ChainKind =
     kind("isolate-all", |_| vec![Rule::default().verdict(Verdict::Drop).comment("internal, and icc is false")]);
 

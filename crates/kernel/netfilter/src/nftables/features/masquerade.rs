@@ -5,11 +5,8 @@
 //! `ipmasq-postrouting` sends a packet to its subnet's chain through a verdict map, whose key is the input interface
 //! and the source address.
 //!
-//! Masqueraded subnets are also listed in the sets of the *forward filter* ([`forward_filter`]), cnm's base chain in
-//! the forward hook. That chain drops the subnets' invalid packets, and clamps their TCP MSS.
-//!
-//! The `ChainKind` values in this file are templates for the subnets' chains. Each defines a chain's name prefix, its
-//! rules, and the map and set elements that are created with the chain.
+//! Masqueraded subnets are also listed in the sets of [`forward_filter`], which drops the subnets' invalid packets, and
+//! clamps their TCP MSS.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -39,7 +36,6 @@ pub(crate) static BASE: Base = Base {
         let lookup = |family: Family| {
             let set = if family.is_v6() { &SUBNETS6 } else { &SUBNETS4 };
             let rule = Rule::default().family(family).lookup(&[Selector::IIFNAME, Selector::saddr(family)], set);
-            // If the packet comes from a masqueraded subnet, the map sends it to that subnet's chain.
             rule.comment("from a subnet with ipMasq")
         };
         let rules = vec![multicast(MULTICAST4), multicast(MULTICAST6), lookup(Family::V4), lookup(Family::V6)];
@@ -53,7 +49,6 @@ pub(crate) static SUBNET: ChainKind = ChainKind {
     scope: Scope::Subnet,
     base: &BASE,
     rules: |chain| {
-        // Replace the container's source address with the address of the host's outgoing interface.
         subnet_rules(chain, Rule::default().then([Expression::Masquerade]).comment("others see the host's address"))
     },
     elements,
@@ -66,11 +61,9 @@ pub(crate) static SUBNET: ChainKind = ChainKind {
 pub(crate) static TO_ADDRESS: ChainKind = ChainKind {
     prefix: "snat",
     rules: |chain| {
-        // Read the address from the chain's name, in which `_` stands for the `:` of an IPv6 address.
         let address = chain.arguments.first().and_then(|text| text.replace('_', ":").parse::<IpAddr>().ok());
         let Some(address) = address else { return Vec::new() };
         let snat = [Expression::Immediate(octets(address)), Expression::Snat { family: Family::of(address) }];
-        // Replace the container's source address with the configured address.
         subnet_rules(chain, Rule::default().then(snat).comment("others see this address"))
     },
     ..SUBNET
@@ -78,9 +71,8 @@ pub(crate) static TO_ADDRESS: ChainKind = ChainKind {
 
 /// The template of an empty chain, for a subnet that is masqueraded by iptables instead of nftables.
 ///
-/// Even for such a subnet, cnm's nftables rules in [`forward_filter`] drop invalid packets and clamp the TCP MSS. Those
-/// rules apply to the subnets that are listed in a set. cnm always creates and deletes a subnet's set element together
-/// with the subnet's chain, so the empty chain exists only to manage that element.
+/// Such a subnet is in the sets of [`forward_filter`], too. cnm always creates and deletes a subnet's set element
+/// together with the subnet's chain, so the empty chain exists only to manage that element.
 pub(crate) static BESIDE_IPTABLES: ChainKind = ChainKind {
     prefix: "nftmasq",
     base: &forward_filter::BASE,
@@ -89,7 +81,6 @@ pub(crate) static BESIDE_IPTABLES: ChainKind = ChainKind {
     ..SUBNET
 };
 
-/// The error message for a subnet whose chain conflicts with the chain of another subnet.
 const CONFLICT: &str = "this network's subnet overlaps a subnet of {networks} (chain {other}) on the same interface; \
                         give each network a bridge or a subnet of its own. If you are changing a network's subnet or \
                         outbound address, disconnect its containers first";
@@ -104,8 +95,7 @@ pub(crate) fn chain(device: &str, address: IpNet, outbound: Option<IpAddr>) -> S
     SharedChain::of_subnet(kind, device, address).with_arguments(outbound)
 }
 
-/// Returns the two rules of a subnet's chain. The first exempts packets that stay inside the subnet from NAT. The
-/// second is `source_nat`, which rewrites the source address of all other packets.
+/// Returns the two rules of a subnet's chain.
 fn subnet_rules(chain: &SharedChain, source_nat: Rule) -> Vec<Rule> {
     // Skip NAT for packets that stay inside the subnet, so that a container sees its peer's real address.
     let inside = chain.subnet.map(|subnet| {
@@ -122,7 +112,7 @@ pub(crate) fn is_masquerading_chain(chain: &SharedChain) -> bool {
 /// Returns the two elements that are created together with a subnet's chain:
 ///
 /// - A verdict map element, which sends the subnet's packets to the chain.
-/// - A set element, which makes [`forward_filter`] drop the subnet's invalid packets and clamp its TCP MSS.
+/// - The [`filter_element`].
 fn elements(chain: &SharedChain) -> Vec<Element> {
     let jump = chain.subnet.map(|subnet| {
         let set = if subnet.addr().is_ipv6() { &SUBNETS6 } else { &SUBNETS4 };

@@ -1,5 +1,4 @@
-//! One module per firewall feature, such as masquerading. These modules only declare their nftables sets, chains and
-//! rules. The module `ruleset` creates and deletes these objects in the kernel.
+//! One module per firewall feature, such as masquerading.
 
 pub(crate) mod forward_filter;
 pub(crate) mod gateway_mode;

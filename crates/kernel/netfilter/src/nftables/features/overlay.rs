@@ -1,13 +1,12 @@
 //! Keeps the host from forwarding packets between overlays ([`Intent::SeparateOverlays`](model::Intent)).
 //!
-//! Each overlay network has a bridge on the host. The base chain `overlays-forward` sends the packets from such a
-//! bridge to the chain `overlay-<bridge>`, which drops them if they would leave through another overlay's bridge.
+//! The base chain `overlays-forward` sends the packets from an overlay's bridge to the chain `overlay-<bridge>`, which
+//! drops them if they would leave through another overlay's bridge.
 
 use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, map, set};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 
-/// A verdict map that sends the packets from each overlay's bridge to the chain `overlay-<bridge>`. That chain drops
-/// the packets that are going to another overlay.
+/// A verdict map that sends the packets from each overlay's bridge to the chain `overlay-<bridge>`.
 static CHAINS_BY_INPUT: Set = map("overlay_from", &[DataType::Ifname]);
 /// The bridges of all overlays.
 static OVERLAY_BRIDGES: Set = set("overlays", &[DataType::Ifname]);

@@ -1,5 +1,4 @@
-//! Builds the nftables chains that load-balance the connections to an ingress port: a port that all hosts of an overlay
-//! publish. The port's *targets* are the addresses and ports of the containers that serve it.
+//! Builds the nftables chains that load-balance the connections to an ingress port.
 //!
 //! Each port is handled by a chain with one DNAT rule per address family. The rule hashes the client's address and
 //! port, and looks the hash up in an anonymous map of the targets. Because the choice depends only on that hash, a
@@ -61,7 +60,6 @@ pub(super) fn port_chains(ports: &IngressPorts) -> BTreeMap<String, PortChain<'_
     chains.into_iter().map(|chain| (chain.name(), chain)).collect()
 }
 
-/// Returns the nftables map key `protocol . port` for a host port.
 pub(super) fn port_key((protocol, port): (Protocol, u16)) -> Key {
     Key::default().bytes(&[protocol.number()]).bytes(&port.to_be_bytes())
 }
@@ -82,12 +80,10 @@ impl PortChain<'_> {
         self.ports.start() != self.ports.end()
     }
 
-    /// Returns each host port that the chain load-balances, paired with the protocol.
     pub(super) fn host_ports(&self) -> impl Iterator<Item = (Protocol, u16)> {
         self.ports.clone().map(|port| (self.protocol, port))
     }
 
-    /// Whether all containers in `targets` listen on the same container port.
     fn has_one_target_port(&self) -> bool {
         self.targets.iter().all(|target| Some(target.port()) == self.targets.first().map(SocketAddr::port))
     }
@@ -173,7 +169,6 @@ impl PortChain<'_> {
             Expression::Map(&TARGET_PORTS, register(address_len)),
         ];
         let rule = if self.is_range() { rule.then(target_port) } else { rule };
-        // Forward the connection to the container that the hash has selected.
         rule.then([Expression::Dnat { family }]).comment("the containers that publish the port")
     }
 }

@@ -4,8 +4,8 @@
 //! through host 1, because only that host can undo its DNAT. Host 2 finds the way back without any state per
 //! connection:
 //!
-//! 1. Each host has its own range of *ingress addresses*, such as 240.16.0.0/12. It assigns one of them to each
-//!    container on another host, and uses that address as the target of its DNAT.
+//! 1. Each host has its own range of ingress addresses, such as 240.16.0.0/12. It assigns one of them to each container
+//!    on another host, and uses that address as the target of its DNAT.
 //! 2. NAT rules inside the container translate the ingress address to the container's real address, and back. So the
 //!    responses leave the container with host 1's ingress address as their source.
 //! 3. On host 2, this module's rule looks up the source address in a map, and sets the destination MAC address to the
@@ -22,12 +22,7 @@ use crate::wire::{
     register,
 };
 
-/// The map that finds the host to which a container's response must return. In the routing mesh, that is the
-/// *forwarding host*: the host that has received the client's connection and forwarded it to the container.
-///
-/// The forwarding host DNATs the connection to an *ingress address*, a stand-in for the container's real address. The
-/// container responds from that same address. Each host has its own range of ingress addresses, such as 240.16.0.0/12,
-/// so the response's source address identifies the forwarding host.
+/// The map that finds the forwarding host, to which a container's response must return.
 ///
 /// - Key: the link group (`IFLA_GROUP`) of the overlay's veths, and the forwarding host's range of ingress addresses.
 /// - Value: the MAC address of the forwarding host's gateway interface in the overlay.
@@ -39,9 +34,7 @@ const fn hosts(name: &'static str, key: &'static [DataType]) -> Set {
     Set { table: BRIDGE, name, key, value: Value::Data(&[DataType::Ether]), intervals: true, anonymous_id: 0 }
 }
 
-/// The nftables objects that send a container's response back to the host that has forwarded the connection. They are
-/// the maps `ingress_hosts4` and `ingress_hosts6`, and a chain that looks up each packet in these maps when the packet
-/// enters a bridge.
+/// The nftables objects that send a container's response back to the host that has forwarded the connection.
 pub(crate) static BASE: Base = Base {
     table: BRIDGE,
     sets: &[&HOSTS4, &HOSTS6],
@@ -73,7 +66,6 @@ fn rule(family: Family) -> Rule {
             Expression::Lookup(hosts),
             Expression::SetPayload { field: Selector::ETHER_DADDR, checksum: None },
         ])
-        // Send the container's response to the host that has done the DNAT, because only that host can undo it.
         .comment("answers go to the host that has redirected the connection")
 }
 
@@ -82,8 +74,7 @@ fn rule(family: Family) -> Rule {
 pub struct IngressHost {
     /// The link group (`IFLA_GROUP`) of the overlay's veths, which identifies the overlay ([`model::network_group`]).
     pub group: u32,
-    /// The host's range of ingress addresses, such as 240.16.0.0/12. Each of these addresses stands in for a container
-    /// on another host. The host forwards a connection to such a container by DNAT to the container's ingress address.
+    /// The host's range of ingress addresses, such as 240.16.0.0/12.
     pub addresses: IpNet,
     /// The MAC address of the host's gateway interface in the overlay.
     pub mac: Mac,
@@ -98,8 +89,7 @@ impl IngressHost {
     }
 }
 
-/// Writes `hosts` to the maps `ingress_hosts4` and `ingress_hosts6`. When another host has forwarded a connection to a
-/// local container, these maps direct the container's responses back to that host.
+/// Writes `hosts` to the maps `ingress_hosts4` and `ingress_hosts6`.
 ///
 /// All other elements are deleted, so `hosts` must cover all overlays. Does nothing if no ADD has created the chain
 /// that uses these maps.

@@ -3,12 +3,9 @@
 //! A host that receives a connection to such a port may forward it by DNAT to a container on another host. The replies
 //! must return through the forwarding host, because only that host can undo the DNAT.
 //!
-//! For that reason, the DNAT target is not the container's own address, but a stand-in called an *ingress address*
-//! (from 240.0.0.0/4 for IPv4). Each host has its own range of ingress addresses, and assigns one address to each
-//! remote container. The container's replies have the ingress address as their source. From the range in which that
-//! address lies, the container's host can tell which host has forwarded the connection.
+//! For that reason, the DNAT target is not the container's own address, but an ingress address (see `hosts`).
 //!
-//! This file defines three groups of rules. Each group has a [`Base`]: the sets and chains that exist once per host.
+//! This file defines three groups of rules.
 //!
 //! - [`BASE`] and [`ADDRESSES`] keep machines outside the overlay from sending directly to ingress addresses. ADD
 //!   creates these rules (see [`Intent::Ingress`](model::Intent)).
@@ -34,13 +31,12 @@ use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Sc
 use crate::nftables::port_maps::{CONDITIONAL_CHAIN, TO_HOST_LABEL};
 use crate::wire::{DataType, Hook, HookPoint, Nft, Rule, Selector, Set, Value, Verdict};
 
-/// Maps the name of an overlay's bridge to the overlay's [`ADDRESSES`] chain. That chain keeps outside machines from
-/// sending directly to ingress addresses (the routing mesh's DNAT targets for containers on other hosts).
+/// Maps the name of an overlay's bridge to the overlay's [`ADDRESSES`] chain.
 static CHAINS_BY_OUTPUT4: Set = map("ingress_addresses4", &[DataType::Ifname]);
 static CHAINS_BY_OUTPUT6: Set = map("ingress_addresses6", &[DataType::Ifname]);
 
-/// The chain at the forward hook that picks out packets to ingress addresses (the routing mesh's DNAT targets for
-/// containers on other hosts). It looks up a packet's output bridge, and jumps to that bridge's [`ADDRESSES`] chain.
+/// The chain at the forward hook that picks out packets to ingress addresses. It looks up a packet's output bridge, and
+/// jumps to that bridge's [`ADDRESSES`] chain.
 pub(super) static BASE: Base = Base {
     table: INET,
     sets: &[&CHAIN_OWNERS, &CHAINS_BY_OUTPUT4, &CHAINS_BY_OUTPUT6],
@@ -58,8 +54,7 @@ pub(super) static BASE: Base = Base {
 /// The ports of the routing mesh that a container on this host serves.
 static LOCAL_PORTS: Set = set("ingress_local_ports", &[DataType::Protocol, DataType::Port]);
 
-/// The chains that start the load balancing for [`LOCAL_PORTS`]: the ingress ports that a container on this host
-/// serves.
+/// The chains that start the load balancing for [`LOCAL_PORTS`].
 ///
 /// If Docker has published such a port, it has its own DNAT rule in iptables, which would send all connections to the
 /// local container. These chains therefore run before iptables.
@@ -83,8 +78,7 @@ pub(super) static LOCAL_PORTS_BASE: Base = Base {
     },
 };
 
-/// The TCP ports of the routing mesh on which a refused connection gets a second try. If a container answers a SYN with
-/// a reset, the firewall drops the reset. The client then repeats its SYN, and can reach another container.
+/// The TCP ports of the routing mesh on which a refused connection gets a second try.
 static RETRY_PORTS: Set = set("ingress_retry_ports", &[DataType::Port]);
 /// The clients (address and port) that have recently got a second try: a container refused their connection, and the
 /// firewall dropped the TCP reset. While a client is in this set, the firewall lets further resets through to it.
@@ -92,7 +86,6 @@ static RETRIED4: Set = retried("ingress_retried4", &[DataType::Ipv4, DataType::P
 static RETRIED6: Set = retried("ingress_retried6", &[DataType::Ipv6, DataType::Port]);
 
 const fn retried(name: &'static str, key: &'static [DataType]) -> Set {
-    // Elements expire after 10 seconds.
     Set { value: Value::Timeout(10), ..set(name, key) }
 }
 
@@ -125,9 +118,8 @@ static RETRY_BASE: Base = Base {
 
 /// The chain that keeps machines outside an overlay from reaching container ports that are not published.
 ///
-/// The routing mesh reaches a container on another host by DNAT to a stand-in address, the *ingress address*. An
-/// outside machine could reach any port of the container by sending directly to that address. The chain drops such
-/// packets.
+/// An outside machine could reach any port of a container by sending directly to its ingress address. The chain drops
+/// such packets.
 ///
 /// The chain lets two kinds of packets pass: packets from the overlay itself, and packets that were sent to a published
 /// port of this host and then redirected by DNAT.
@@ -138,8 +130,6 @@ pub(super) static ADDRESSES: ChainKind = ChainKind {
     rules: |chain| {
         let to_ingress_address = chain.subnet.map(|subnet| Rule::default().daddr(subnet)).unwrap_or_default();
         vec![
-            // Let packets pass that come from the overlay itself, or that DNAT has redirected from a published port.
-            // Drop all other packets to ingress addresses.
             Rule::default().iifname(&chain.device).verdict(Verdict::Return).comment("inside of the overlay"),
             Rule::default().redirected().verdict(Verdict::Return).comment("to a published port of the host"),
             to_ingress_address
@@ -162,8 +152,7 @@ pub(crate) fn has_overlay(nft: &mut Nft) -> Result<bool, KernelError> {
     Ok(!nft.elements(&[&CHAINS_BY_OUTPUT4, &CHAINS_BY_OUTPUT6])?.is_empty())
 }
 
-/// Returns the [`ADDRESSES`] chain for the overlay whose bridge is `device`. The chain keeps machines outside the
-/// overlay from sending directly to ingress addresses, the routing mesh's DNAT targets for containers on other hosts.
+/// Returns the [`ADDRESSES`] chain for the overlay whose bridge is `device`.
 pub(crate) fn addresses_chain(device: &str, family: Family) -> SharedChain {
     SharedChain::of_subnet(&ADDRESSES, device, ingress_addresses(family))
 }

@@ -1,8 +1,8 @@
-//! Writes the nftables rules for ingress ports: ports that all hosts of an overlay publish (routing mesh).
+//! Writes the nftables rules for ingress ports.
 //!
 //! The map [`PORTS`] (`ingress_ports` in the kernel) sends each port's connections to a chain that load-balances
 //! between the port's containers. A range of consecutive ports can share one chain. In these rules, a container on
-//! another host appears with its *ingress address*: a stand-in address by which this host reaches that container.
+//! another host appears with its ingress address.
 //!
 //! Besides that map, the ports have elements in these sets and maps:
 //!
@@ -44,8 +44,8 @@ const MAX_RACE_RETRIES: usize = 3;
 /// A group of nftables operations that must be committed in the same transaction.
 type Change = Vec<Step>;
 
-/// Updates the firewall so that it publishes the `wanted` ingress ports (the ports of the routing mesh), and no others.
-/// Returns the ports whose rules were written or deleted.
+/// Updates the firewall so that it publishes the `wanted` ingress ports, and no others. Returns the ports whose rules
+/// were written or deleted.
 ///
 /// `earlier` is the list that the previous call received as `wanted`. If a port is the same in both lists, its rules
 /// are written only if they are missing in the kernel.
@@ -76,15 +76,13 @@ pub(crate) fn set(
     }
 }
 
-/// Returns the ingress ports (the ports of the routing mesh) that the firewall currently publishes.
+/// Returns the ingress ports that the firewall currently publishes.
 pub(crate) fn list(nft: &mut Nft) -> Result<Vec<(Protocol, u16)>, KernelError> {
     Ok(nft.elements(&[&PORTS])?.iter().filter_map(port_of).collect())
 }
 
 /// Creates the sets, chains and rules that all ingress ports share, unless they exist already.
 fn create_bases(nft: &mut Nft) -> Result<(), KernelError> {
-    // A `Base` is the part of a firewall feature that exists once per host: its sets, and the chains that use them.
-    // Ingress needs three features: published ports, ports with a local container, and retries of refused connections.
     let required = RequiredObjects::of_bases(&[&port_maps::BASE, &LOCAL_PORTS_BASE, &RETRY_BASE]);
     nft.transact(|nft| {
         let snapshot = look_up(nft, &required, &[])?;
@@ -130,11 +128,9 @@ fn plan_chains(
     let mut jumps = JumpCounts::count(existing.values(), wanted);
 
     let mut changes = Vec::new();
-    // The DNAT rules contain anonymous sets, each of which needs its own id.
     let mut last_set_id = 0;
     for ((name, chain), reply) in wanted.iter().zip(replies) {
-        // Find out whether the chain has rules, without listing them. The kernel's use count of a chain is the number
-        // of its rules plus the number of jumps to it.
+        // Find out whether the chain has rules, without listing them.
         let has_rules = reply.chain().is_some_and(|state| state.use_count > jumps.count_to_wanted(name));
         let mut change = Change::new();
         if !has_rules || earlier_chains.get(name) != Some(chain) {
@@ -157,7 +153,6 @@ fn plan_chains(
         }
     }
 
-    // The elements that remain in `existing` belong to ports that are not wanted, so delete them.
     written.extend(existing.values().filter_map(port_of));
     changes.extend(existing.into_values().map(|old| jumps.delete(old)));
     Ok(changes)
@@ -210,12 +205,8 @@ fn port_of(element: &Element) -> Option<(Protocol, u16)> {
     Some((Protocol::of_number(protocol)?, u16::from_be_bytes([high, low])))
 }
 
-/// Returns the elements that the ingress `ports` need in these sets and maps:
-///
-/// - `hairpins4` and `hairpins6`: the containers on other hosts, for hairpin NAT.
-/// - `LOCAL_PORTS`: the ports that have a container on this host.
-/// - `RETRY_PORTS`: the TCP ports on which a refused connection gets a second try.
-/// - `TARGET_PORTS`: the container port for each host port of a range.
+/// Returns the elements that the ingress `ports` need in `hairpins4`, `hairpins6`, `LOCAL_PORTS`, `RETRY_PORTS` and
+/// `TARGET_PORTS`.
 ///
 /// The elements of the main map [`PORTS`] are not included; `plan_chains` creates those.
 fn required_elements(ports: &IngressPorts, chains: &BTreeMap<String, PortChain<'_>>) -> Vec<Element> {
@@ -229,15 +220,9 @@ fn required_elements(ports: &IngressPorts, chains: &BTreeMap<String, PortChain<'
             elements
                 .push(Element::new(&maps(Family::of(target.ip())).hairpins, key.bytes(&target.port().to_be_bytes())));
         }
-        // List the port in `LOCAL_PORTS` if one of its containers is on this host. cnm load-balances the ports in this
-        // set before Docker's rules see the packets. Otherwise, Docker's own DNAT rule for the port could send every
-        // connection to the local container.
         if port.reachable().any(|target| !is_ingress_address(target.ip())) {
             elements.push(Element::new(&LOCAL_PORTS, port_key((protocol, number))));
         }
-        // List the port in `RETRY_PORTS` if refused connections get a second try. When a container refuses a connection
-        // to such a port, the firewall drops the container's first TCP reset. The client then repeats its SYN, which
-        // can be load-balanced to another container.
         if port.retries && protocol == Protocol::Tcp {
             elements.push(Element { key: number.to_be_bytes().into(), ..Element::new(&RETRY_PORTS, Key::default()) });
         }
@@ -275,7 +260,7 @@ fn plan_elements(nft: &mut Nft, required: Vec<Element>) -> Result<(Vec<Change>, 
 /// Whether an element of a set for hairpin NAT (`hairpins4` or `hairpins6`) is for a container on another host.
 ///
 /// An element's key consists of an interface name, and a container's address, protocol and port. For a container on
-/// another host, the address is an ingress address: the stand-in address by which this host reaches that container.
+/// another host, the address is an ingress address.
 fn is_remote(element: &Element) -> bool {
     let address = element.key.get(DataType::Ifname.length()..).unwrap_or_default();
     let v4 = || address.get(..4).and_then(|bytes| <[u8; 4]>::try_from(bytes).ok()).map(IpAddr::from);

@@ -1,19 +1,18 @@
 //! The types with which `overlay-agent` describes the routing mesh to the firewall code: the ingress ports, and the
-//! containers that serve each port. An *ingress port* is published on every host of an overlay, and its connections are
-//! load-balanced over the containers.
+//! containers that serve each port.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use model::Protocol;
 
-/// The ports that all hosts of an overlay publish. Maps a protocol and host port to the containers that serve it.
+/// Maps each ingress port (protocol and number) to the containers that serve it.
 pub type IngressPorts = BTreeMap<(Protocol, u16), PortTargets>;
 
-/// The containers that serve one ingress port, which is a port that all hosts of an overlay publish.
+/// The containers that serve one ingress port.
 ///
 /// Each container is listed with its IP address and port. For a container on another host, the IP address is its
-/// ingress address: a stand-in address by which this host reaches that container.
+/// ingress address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PortTargets {
     /// Name of the overlay's bridge.
@@ -24,8 +23,7 @@ pub struct PortTargets {
     pub standby: BTreeSet<SocketAddr>,
     /// The containers on unreachable hosts. Their established connections are kept, in case the host comes back.
     pub unreachable: BTreeSet<SocketAddr>,
-    /// Whether a TCP connection gets a second try when a container refuses it. If true, the firewall drops the
-    /// container's first TCP reset. The client then repeats its SYN, which can be load-balanced to another container.
+    /// Whether a TCP connection gets a second try when a container refuses it.
     pub retries: bool,
 }
 

@@ -1,14 +1,12 @@
 //! Publishes ports that only certain packets may reach. The keys `conditionsV4` and `conditionsV6` of the plugin
 //! `portmap` select these packets with nft matches, such as `["ip", "saddr", "192.0.2.0/24"]`.
 //!
-//! Each *attachment* (one container's connection to one network) gets its own chain `published-TAG` with the DNAT
-//! rules. `TAG` consists of hashes that identify the attachment. A rule in the shared chain `publish-conditional` tests
-//! the conditions, and jumps to the attachment's chain. The comment of that jump rule begins with `TAG`, too.
+//! Each attachment gets its own chain `published-TAG` with the DNAT rules. `TAG` is the attachment's tag. A rule in the
+//! shared chain `publish-conditional` tests the conditions, and jumps to the attachment's chain. The comment of that
+//! jump rule begins with `TAG`, too.
 //!
 //! The conditions are written in the syntax of nft(8), so ADD runs that binary to add the rules. DEL needs only
 //! netlink: it finds the chain by its name, and the jump rules by their comment.
-//!
-//! A `Publication` holds the ports and conditions for one address of the container.
 
 use model::{AttachmentId, Family, KernelError, KernelNames, OwnerTag, Publication};
 
@@ -17,7 +15,6 @@ use crate::nftables::port_maps::CONDITIONAL_CHAIN;
 use crate::wire::{Nft, Request, Step};
 use system::programs;
 
-/// Returns the name of the chain with the DNAT rules for an attachment's published ports.
 pub(super) fn chain_name(tag: &OwnerTag) -> String {
     format!("published-{tag}")
 }
@@ -29,7 +26,7 @@ fn with_conditions<'a>(publications: &[&'a Publication]) -> Vec<&'a Publication>
 /// Adds the rules for an attachment's ports that are published with portmap's `conditionsV4` or `conditionsV6`. The
 /// chain [`CONDITIONAL_CHAIN`] must exist.
 ///
-/// Each item of `publications` holds the ports for one address of the container. Items without conditions are ignored.
+/// Publications without conditions are ignored.
 pub(crate) fn install(
     nft: &mut Nft,
     attachment: &AttachmentId,

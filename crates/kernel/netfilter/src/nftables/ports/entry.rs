@@ -1,7 +1,6 @@
 //! Stores published ports in nftables maps, and derives the map elements that perform the NAT.
 //!
-//! An [`Entry`] says that one attachment (a container's connection to a network) publishes one host port. Two kinds of
-//! maps keep track of the entries:
+//! Two kinds of maps keep track of the [entries](Entry):
 //!
 //! - `published4` and `published6` store a list of entries for each host port, because several attachments can publish
 //!   the same port.
@@ -24,19 +23,16 @@ use crate::nftables::port_maps::{PUBLISHERS, maps};
 use crate::redirection::{HostPort, Redirection};
 use crate::wire::{DataType, Element, Key};
 
-/// Encodes a list index as the last field of a map key. A map stores a list as one element per index.
+/// Encodes a list index as the last field of a map key.
 fn encode_index(index: usize) -> [u8; 4] {
     u32::try_from(index).unwrap_or(u32::MAX).to_ne_bytes()
 }
 
-/// Appends a protocol number and a port to the key of an nftables element.
 fn add_port(key: Key, protocol: Protocol, port: u16) -> Key {
     key.bytes(&[protocol.number()]).bytes(&port.to_be_bytes())
 }
 
-/// Returns the key under which the nftables map `published4` or `published6` stores an [`Entry`]. Several attachments
-/// may publish the same host `port`, and `index` selects one of their entries. The returned [`Element`] has only this
-/// key, and no value.
+/// Returns the key under which the nftables map `published4` or `published6` stores an [`Entry`].
 pub(super) fn slot(port: HostPort, index: usize) -> Element {
     Element::new(
         &maps(port.family).published,
@@ -74,17 +70,12 @@ impl PortRange {
         (first.port..=self.last).map(move |port| HostPort { port, ..first })
     }
 
-    /// Returns the key under which the nftables map `publishers` stores one of an attachment's port ranges. `tag`
-    /// identifies the attachment, and `index` is the range's position among the attachment's ranges. The returned
-    /// [`Element`] has only this key, and no value.
+    /// Returns the key under which the nftables map `publishers` stores one of an attachment's port ranges.
     pub(super) fn slot(tag: &OwnerTag, index: usize) -> Element {
-        // `tag` is a pair of hexadecimal hashes that identifies the attachment. `hash_to_key` packs them into 32-bit
-        // fields.
         Element::new(&PUBLISHERS, hash_to_key(&format!("{}{}", tag.network, tag.endpoint)).bytes(&encode_index(index)))
     }
 
-    /// Encodes the port range as an element of the nftables map `publishers`. `tag` identifies the attachment, and
-    /// `index` is the range's position among the attachment's ranges.
+    /// Encodes the port range as an element of the nftables map `publishers`.
     ///
     /// The value begins with a 32-bit field: the IP version in the low half, and the number of ports minus one in the
     /// high half. The protocol and the first port follow.
@@ -141,7 +132,7 @@ pub(super) struct Entry {
     pub(super) conditional: bool,
     /// Whether the container has a default route in the network through which the port is published.
     pub(super) has_default_route: bool,
-    /// Whether all hosts of the overlay publish this port (routing mesh). Several containers may then share the port.
+    /// Whether all hosts of the overlay publish this port. Several containers may then share the port.
     pub(super) ingress: bool,
     /// The element's comment, which identifies the attachment and its container ([`KernelNames::container_comment`]).
     pub(super) comment: String,
@@ -151,7 +142,7 @@ pub(super) struct Entry {
 const CONDITIONAL_FLAG: u32 = 0x100;
 /// The bit in a stored [`Entry`]'s flags that is set if [`Entry::has_default_route`] is false.
 const NO_DEFAULT_ROUTE_FLAG: u32 = 0x200;
-/// The bit in a stored [`Entry`]'s flags that is set for an ingress port, which all hosts of the overlay publish.
+/// The bit in a stored [`Entry`]'s flags that is set for an ingress port.
 const INGRESS_FLAG: u32 = 0x400;
 
 impl Entry {
@@ -187,7 +178,6 @@ impl Entry {
         publication.ports.iter().filter(|port| port.is_of(family)).map(entry).collect()
     }
 
-    /// Whether the entry belongs to the attachment that `tag` identifies.
     pub(super) fn is_of(&self, tag: &OwnerTag) -> bool {
         OwnerTag::read(&self.comment).as_ref() == Some(tag)
     }
@@ -365,8 +355,6 @@ pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
         }
     };
 
-    // An entry must wait if an earlier, conflicting entry already has the port, at the same host address or at all
-    // addresses. Collect the entries that need not wait in `active`.
     let mut active: Vec<&Entry> = Vec::with_capacity(entries.len());
     for entry in entries {
         let covers_address = |earlier: &Entry| earlier.host.is_none() || earlier.host == entry.host;
@@ -388,8 +376,6 @@ pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
             if preferred == Some(entry) {
                 add(entry.dnat_element(Clients::All));
             } else if !entry.device.is_empty() && preferred.is_some_and(|preferred| preferred.device != entry.device) {
-                // The entry that is the default for all clients (`preferred`) belongs to another network. Clients in
-                // this entry's network are redirected to this entry's address instead.
                 add(entry.dnat_element(Clients::SameNetwork));
             }
         }

@@ -2,21 +2,15 @@
 //!
 //! The ports are stored in three kinds of nftables maps:
 //!
-//! - `published4` and `published6` have an *entry* for each host port of each attachment. The entry says to which
-//!   container address and port the host port leads.
+//! - `published4` and `published6` have an entry for each host port of each attachment.
 //! - The NAT maps (see `port_maps`) redirect the packets. Their elements are derived from the entries: ADD and DEL
 //!   compute the elements for the old and for the new entries, and apply the difference.
-//! - `publishers` stores which host ports each attachment has, as a list of port ranges. Each range is one element,
-//!   whose key is the attachment and a list index (0, 1, 2, …). DEL thus finds the ports without dumping a map.
+//! - `publishers` stores which host ports each attachment has, as a list of port ranges. DEL thus finds the ports
+//!   without dumping a map.
 //!
-//! Terms:
-//!
-//! - `tag` is the hash that identifies an attachment.
-//! - A host port can have several publishers, for example if a container publishes it on two networks.
-//! - With `may_wait`, ADD accepts a host port that another container already uses. The new publisher then *waits*: it
-//!   gets the port's traffic once the other container is deleted.
-//! - A *redirection* is a host port together with its target, such as TCP port 8080 to 10.1.2.3:80.
-//! - A [`Registry`] is a partial copy of the maps: one attachment's port ranges, and the publishers of some host ports.
+//! A host port can have several publishers, for example if a container publishes it on two networks. With `may_wait`,
+//! ADD accepts a host port that another container already uses. The new publisher then *waits*: it gets the port's
+//! traffic once the other container is deleted.
 
 pub(crate) mod conditions;
 mod entry;
@@ -57,16 +51,15 @@ fn required_base() -> RequiredObjects {
     RequiredObjects::of_bases(&[&BASE])
 }
 
-/// Returns the elements that store the port `ranges` of the attachment `tag` in the map `publishers`. The map stores a
-/// list of ranges for each attachment, and these ranges get the list indexes from `first_index` onwards.
+/// Returns the elements that store the port `ranges` of the attachment `tag` in the map `publishers`.
 fn range_elements(tag: &OwnerTag, ranges: &[PortRange], first_index: usize) -> impl Iterator<Item = Element> {
     ranges.iter().zip(first_index..).map(move |(range, index)| range.element(tag, index))
 }
 
 /// Publishes an attachment's ports.
 ///
-/// Returns a redirection (a host port with the container address and port to which it leads) for each published port.
-/// If another attachment publishes one of the same host ports, that attachment's redirection is returned, too.
+/// Returns a redirection for each published port. If another attachment publishes one of the same host ports, that
+/// attachment's redirection is returned, too.
 pub(crate) fn install(
     nft: &mut Nft,
     attachment: &AttachmentId,
@@ -84,7 +77,6 @@ pub(crate) fn install(
     let mut range_count = 0;
     // The host ports that an earlier ADD of this attachment has already listed in the map `publishers`.
     let mut listed_ports = BTreeSet::new();
-    // The ports may not fit into one transaction, so publish them in chunks.
     for chunk in ports.chunks(PORTS_PER_TRANSACTION) {
         let mut entries = Entries::new();
         let mut new_range_count = 0;
@@ -112,7 +104,6 @@ pub(crate) fn install(
                 ));
             }
 
-            // `before` and `after` are the map elements that these host ports need before and after this ADD.
             let before = derive_elements(&registry.entries);
             entries = registry.entries;
             for (port, publishers) in &mut entries {
@@ -199,8 +190,6 @@ pub(crate) fn check_ports_free(
 ) -> Result<(), KernelError> {
     let wanted = wanted_entries(attachment, &[publication]);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
-    // Read which attachments publish `ports`. `Registry::read` also returns the port ranges of `attachment`, which are
-    // not needed here.
     for (port, publishers) in Registry::read(nft, &RequiredObjects::default(), &attachment.tag(), 0, &ports)?.entries {
         for entry in &wanted[&port] {
             if let Some(publisher) = publishers.iter().find(|publisher| publisher.conflicts(entry)) {
@@ -213,13 +202,11 @@ pub(crate) fn check_ports_free(
 
 /// Whether an attachment has published ports.
 pub(crate) fn exist(nft: &mut Nft, tag: &OwnerTag) -> Result<bool, KernelError> {
-    // `has_conditions` means that the attachment has rules for portmap's `conditionsV4` or `conditionsV6`.
     let Registry { ranges, has_conditions, .. } = Registry::read(nft, &RequiredObjects::default(), tag, 0, &[])?;
     Ok(!ranges.is_empty() || has_conditions)
 }
 
-/// Deletes an attachment's published ports. Returns each deleted host port together with the container address and port
-/// to which it led.
+/// Deletes an attachment's published ports. Returns the deleted redirections.
 ///
 /// For an attachment without ports, this takes only one netlink round trip.
 pub(crate) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<Redirection>, KernelError> {
@@ -260,7 +247,6 @@ fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> 
                 return Ok((None, Vec::new()));
             }
 
-            // Compute the map elements with and without the attachment's entries, and apply the difference.
             let mut before = derive_elements(&registry.entries);
             before.extend(range_elements(tag, &chunk, first));
             let lists = registry.entries.values_mut();
@@ -275,15 +261,14 @@ fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> 
         }
         deleted.extend(removed_entries.iter().map(Entry::redirection));
     }
-    // With portmap's `conditionsV4` or `conditionsV6`, the attachment has its own chain of DNAT rules.
     if has_conditions {
         conditions::delete(nft, tag)?;
     }
     Ok(true)
 }
 
-/// For GC: deletes the published ports of all attachments of `network`, except the attachments in `valid`. Returns each
-/// deleted host port together with the container address and port to which it led.
+/// For GC: deletes the published ports of all attachments of `network`, except the attachments in `valid`. Returns the
+/// deleted redirections.
 pub(crate) fn remove_invalid(
     nft: &mut Nft,
     network: &str,
@@ -360,8 +345,7 @@ pub(crate) fn compare(
     for _ in 0..MAX_COMPARISONS {
         let registry = Registry::read(nft, &required_base(), &attachment.tag(), 0, &ports)?;
         differences = compare_entries(nft, &wanted, &registry)?;
-        // The kernel increments the ruleset's generation with each transaction. If the generation has changed, a
-        // concurrent transaction may have caused the differences, so compare again.
+        // If the generation has changed, a concurrent transaction may have caused the differences, so compare again.
         if differences.is_empty() || nft.generation()? == registry.snapshot.generation {
             break;
         }

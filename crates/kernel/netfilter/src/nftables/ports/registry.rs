@@ -1,13 +1,9 @@
 //! Reads from the kernel which attachments publish which host ports, and plans the changes of the map elements.
 //!
-//! cnm stores two kinds of lists in nftables maps:
-//!
-//! - For each attachment, the map `publishers` lists the port ranges that it publishes.
-//! - For each host port, the map `published4` or `published6` lists the attachments that publish it.
-//!
-//! Each list item is a map element whose key ends with the item's index (a *slot*). For example, the publishers of port
-//! 80 have the keys `tcp . 80 . 0`, `tcp . 80 . 1` and so on. So a list can be read by looking up its keys until one is
-//! missing, without dumping the whole map.
+//! The maps `publishers`, `published4` and `published6` store lists. Each list item is a map element whose key ends
+//! with the item's index (a *slot*). For example, the publishers of port 80 have the keys `tcp . 80 . 0`,
+//! `tcp . 80 . 1` and so on. So a list can be read by looking up its keys until one is missing, without dumping the
+//! whole map.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -31,12 +27,10 @@ const PREFETCHED_PUBLISHERS: usize = 2;
 /// For each host port, the attachments that publish it, in order of precedence.
 pub(super) type Entries = BTreeMap<HostPort, Vec<Entry>>;
 
-/// The result of [`Registry::read`], which looks up published ports in the nftables maps. It holds the ports that one
-/// attachment publishes. For each host port that the caller has asked about, it also lists all attachments that publish
-/// the port.
+/// The result of [`Registry::read`], which looks up published ports in the nftables maps.
 pub(super) struct Registry {
     /// The kernel's state of the chains and set elements that the caller needs (the parameter `required` of `read`).
-    /// The snapshot also holds the generation (transaction counter) of nf_tables at the time of reading.
+    /// The snapshot also holds the generation of nf_tables at the time of reading.
     pub(super) snapshot: Snapshot,
     /// The host port ranges that the attachment publishes. If `read` was called with a `first_range_index` above 0, the
     /// ranges before that index are left out.
@@ -87,7 +81,6 @@ impl Registry {
         Ok(Self { snapshot, ranges, has_conditions, entries })
     }
 
-    /// Expands the attachment's published port ranges into single host ports.
     pub(super) fn listed_ports(&self) -> impl Iterator<Item = HostPort> {
         self.ranges.iter().flat_map(PortRange::ports)
     }
@@ -151,8 +144,6 @@ pub(super) fn plan_replacement(
 ) -> Result<Vec<Step>, KernelError> {
     let mut existing: HashMap<_, Element> = before.into_iter().map(|element| (identity(&element), element)).collect();
     if is_uncertain {
-        // Any of the old and new elements may or may not be in the kernel. Collect them all in `existing`, look up
-        // their keys, and then replace `existing` with the elements that the kernel really has.
         for new in &after {
             existing.entry(identity(new)).or_insert_with(|| new.clone());
         }

@@ -1,17 +1,9 @@
 //! Deletes a network's or an endpoint's chains and set elements from cnm's nftables tables, for DEL and GC.
 //!
-//! A *shared chain* has the rules for one interface or subnet. Several networks or endpoints may need the same chain.
-//! They are the chain's *owners*, and the map `CHAIN_OWNERS` (`chain_users` in the kernel) lists them. A chain is
-//! deleted when its last owner is removed from that map.
+//! A shared chain is deleted with its last owner, and accept rules with their marker chain.
 //!
-//! cnm also adds *accept rules* to other programs' firewalls, to let a subnet's packets through. An empty shared chain,
-//! the *marker chain*, says that a subnet has such rules. The accept rules are deleted together with that chain.
-//!
-//! A set element's comment begins with an [`OwnerTag`], which identifies the element's network or endpoint.
-//!
-//! The functions first read the ruleset and plan a list of changes (each a [`Step`]). `Nft::transact` then commits the
-//! list as one nf_tables transaction. A plan that deletes chains includes the ruleset's *generation* (its version
-//! counter). If another program has changed the ruleset since that generation, `Nft::transact` starts over.
+//! A plan that deletes chains includes the ruleset's generation. If another program has changed the ruleset since that
+//! generation, `Nft::transact` starts over.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -25,14 +17,13 @@ use crate::nftables::features::spoof_check::port_element;
 use crate::nftables::required::{ENDPOINT_SETS, KINDS, RequiredObjects, endpoint_elements};
 use crate::wire::{Element, MAX_STEPS, Nft, Reply, Request, Set, Step};
 
-/// A predicate that selects set elements by the network or endpoint to which they belong. Its argument is the
-/// `OwnerTag` from an element's comment, which identifies that network or endpoint.
+/// A predicate that selects set elements by the `OwnerTag` in their comment.
 pub(crate) type OwnerFilter<'a> = &'a dyn Fn(&OwnerTag) -> bool;
 
 /// Deletes the set elements that restrict a container to its MAC address (the option `macspoofchk`).
 ///
-/// `known` lists the firewall rules that the endpoint's ADD has requested. From this list, the function can usually
-/// compute the elements' keys. If `known` is `None`, the function must search the whole sets.
+/// `known` lists the intents of the endpoint's ADD. From this list, the function can usually compute the elements'
+/// keys. If `known` is `None`, the function must search the whole sets.
 pub(crate) fn delete_endpoint(
     nft: &mut Nft,
     attachment: &AttachmentId,
@@ -49,11 +40,9 @@ pub(crate) fn delete_endpoint(
         let requests: Vec<Request<'_>> = std::iter::once(&port).chain(&elements).map(Request::Element).collect();
         let replies = nft.ask(&requests)?.replies;
 
-        // If no element exists, there is nothing to delete.
         if !replies.iter().any(Reply::exists) {
             return Ok(());
         }
-        // If all expected elements exist, delete them by key.
         if !elements.is_empty() && replies.iter().all(Reply::exists) {
             return delete_existing(nft, &elements, &is_endpoint_tag);
         }
@@ -63,8 +52,7 @@ pub(crate) fn delete_endpoint(
     delete_elements(nft, &ENDPOINT_SETS, &is_endpoint_tag)
 }
 
-/// A callback that removes subnets from iptables and firewalld, where cnm has added rules to accept their packets. Each
-/// [`ForwardAccept`] describes the rules for one subnet.
+/// A callback that deletes the subnets' accept rules from iptables, and removes the subnets from firewalld.
 ///
 /// The caller must add the returned steps to its nf_tables transaction. The work is divided like this:
 ///
@@ -76,7 +64,7 @@ pub(crate) type DeleteAccepts<'a> = &'a dyn Fn(&mut Nft, &[ForwardAccept]) -> Re
 /// Cleans up for the CNI command GC:
 /// - Deletes the set elements that restrict `network`'s containers to their MAC addresses (the option `macspoofchk`),
 ///   except for the endpoints in `valid`.
-/// - Deletes cnm's per-interface and per-subnet chains that no network or endpoint needs.
+/// - Deletes the shared chains that no network or endpoint needs.
 pub(crate) fn remove_invalid(
     nft: &mut Nft,
     network: &str,
@@ -153,8 +141,8 @@ pub(crate) fn delete_owners(
 /// Deletes the elements of the map [`CHAIN_OWNERS`] for which `select` returns true, and deletes each chain that loses
 /// its last owner.
 ///
-/// An element of the map says "this network or endpoint needs this chain". `select` sees both parts, so the caller can
-/// release just some of an owner's chains. [`delete_owners`] releases all of them.
+/// `select` sees both the owner and the chain, so the caller can release just some of an owner's chains.
+/// [`delete_owners`] releases all of them.
 pub(crate) fn delete_owner_elements(
     nft: &mut Nft,
     select: &dyn Fn(&Element) -> bool,
@@ -179,7 +167,7 @@ pub(crate) fn delete_owner_elements(
 }
 
 /// Returns the shared chains among `names` that no network or endpoint needs. `owners` has the elements of the map
-/// [`CHAIN_OWNERS`], each of which says that one network or endpoint needs one chain.
+/// [`CHAIN_OWNERS`].
 ///
 /// It would be simpler to check the kernel's use count of each chain, but that is unreliable. The count includes the
 /// chain's own rules, and the administrator may have added or deleted some.
@@ -195,7 +183,7 @@ fn unused_chains<'a>(names: impl Iterator<Item = &'a str>, owners: &[Element]) -
 ///
 /// - the elements `owners` from the map `CHAIN_OWNERS`
 /// - the unused `chains`, and the map elements that jump to them
-/// - the rules that cnm has added to other programs' firewalls to accept the packets of these chains' subnets
+/// - the accept rules of the marker chains among them
 fn plan_deletion(
     nft: &mut Nft,
     owners: Vec<Element>,
@@ -205,17 +193,12 @@ fn plan_deletion(
     // A transaction must fit into the socket's buffer, so limit the number of chains. The loop in
     // `delete_unused_chains` deletes the remaining chains in further transactions.
     chains.truncate(MAX_STEPS);
-    // Find out which of cnm's accept rules must be deleted from other programs' firewalls. cnm marks such rules by
-    // creating an empty *marker chain* that is named after their interface and subnet, like `accept-cni0-10.1.2.0/24`.
-    // So each marker chain in `chains` stands for rules to delete.
     let accepts = marker_chains::accepts(&chains);
-    // Look up the chains in the kernel, together with the map elements that jump to them.
     let snapshot = look_up(nft, &RequiredObjects { chains, ..RequiredObjects::default() }, &[])?;
 
     let mut steps: Vec<Step> = owners.into_iter().map(Step::DeleteElement).collect();
-    // Delete the map elements that jump to the chains. `wanted` is an element as cnm would create it, and `existing` is
-    // what the kernel has under the same key. Leave `existing` alone if it differs, for example because it jumps to
-    // another chain.
+    // `wanted` is an element as cnm would create it, and `existing` is what the kernel has under the same key. Leave
+    // `existing` alone if it differs, for example because it jumps to another chain.
     for (wanted, existing) in snapshot.elements {
         if existing.is_some_and(|existing| has_same_range_and_verdict(&existing, &wanted))
             && !steps.contains(&Step::DeleteElement(wanted.clone()))

@@ -2,10 +2,6 @@
 //!
 //! [`look_up`] asks the kernel for each required object, and returns the answers as a [`Snapshot`]. From the snapshot,
 //! ADD plans the creation of the missing chains, and CHECK reports what is missing.
-//!
-//! There are two kinds of required chains. A `Base` has the sets and chains that a feature, such as masquerading, needs
-//! once per host. A `SharedChain` has the rules for one interface or subnet. A plan is a list of `Step`s, each of which
-//! is one netlink message of a transaction.
 
 use model::KernelError;
 
@@ -15,7 +11,7 @@ use crate::wire::{Element, Nft, Reply, Request, Rule, Step, Table, View};
 
 /// The chains and set elements that a plugin needs, each with its state in the kernel at one moment.
 pub(crate) struct Snapshot {
-    /// The value of nf_tables' transaction counter when the snapshot was taken.
+    /// The generation of nf_tables when the snapshot was taken.
     pub(crate) generation: u32,
     bases: Vec<(&'static Base, Vec<ChainSnapshot>)>,
     pub(super) chains: Vec<ChainSnapshot>,
@@ -28,8 +24,7 @@ pub(crate) struct Snapshot {
 /// A required chain, and its state in the kernel.
 pub(super) struct ChainSnapshot {
     pub(super) wanted: Chain,
-    /// The chain's use count: its rules, plus the rules and elements that jump to it. `None` if the chain does not
-    /// exist.
+    /// The chain's use count. `None` if the chain does not exist.
     pub(super) use_count: Option<u32>,
 }
 
@@ -76,7 +71,6 @@ impl Snapshot {
             for chain in chains {
                 missing.extend(self.plan_chain(nft, chain)?);
             }
-            // If a chain of this `Base` is missing or incomplete, first make sure that the table and the sets exist.
             if !missing.is_empty() {
                 steps.extend(base.create_objects().chain(missing));
             }

@@ -6,9 +6,6 @@
 //! - Chains and sets keep their names, and sets keep their elements.
 //! - Some base chains get new rules.
 //! - The chain `firewall-forward` needs sets of all masqueraded subnets, so the upgrade fills these sets.
-//!
-//! The upgrade handles one firewall feature at a time, such as masquerading. A [`Base`] describes a feature's base
-//! chains and sets.
 
 use model::KernelError;
 
@@ -52,7 +49,6 @@ pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError
     if exists(LOOPBACK_CHAIN) {
         steps.push(Step::DeleteChain(table, LOOPBACK_CHAIN.into()));
     }
-    // Create the missing sets and chains, and replace the rules of the base chains that exist already.
     for base in required.bases {
         steps.extend(base.create_objects());
         for chain in (base.chains)() {
@@ -65,9 +61,7 @@ pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError
         }
     }
 
-    // Fill the sets of masqueraded subnets. The chain `firewall-forward` uses these sets to decide where to drop
-    // invalid packets and clamp the MSS. Take the subnets from the names of the existing masquerading chains, like
-    // `ipmasq-cni0-10.1.2.0/24`.
+    // Take the masqueraded subnets from the names of the existing masquerading chains, like `ipmasq-cni0-10.1.2.0/24`.
     let shared = existing.iter().filter_map(|chain| SharedChain::parse(&chain.name, &KINDS));
     let filtered =
         shared.filter(masquerade::is_masquerading_chain).filter_map(|chain| masquerade::filter_element(&chain));

@@ -3,8 +3,8 @@
 //! The old rules stay in the kernel when cnm's binary is replaced, and running containers depend on them. The first
 //! call that changes the firewall upgrades each table in one transaction, so no packet sees a partial ruleset.
 //!
-//! The format of a table's chains, sets and rules is called its *layout*. Layouts are numbered independently of
-//! releases. Since layout 2, a table states its layout in the name of an empty chain, such as `layout-4`.
+//! Layouts are numbered independently of releases. Since layout 2, a table states its layout in the name of an empty
+//! chain, such as `layout-4`.
 //!
 //! - Layout 1 (cnm 0.1.0-alpha and 0.1.0-beta) is upgraded in this file. cnm's chains and sets are deleted and created
 //!   again. As an exception, a set of published ports is kept if its name and type have not changed.
@@ -12,15 +12,7 @@
 //! - Layout 4 is the current layout.
 //!
 //! The upgrade does not read the networks' configurations. It recreates the rules from the names of the old chains and
-//! sets, which belong to two kinds of objects:
-//!
-//! - A [`Base`] is the part of a firewall feature, such as masquerading, that exists once per host: its sets, and the
-//!   chains that look packets up in them. Its rules do not depend on any network.
-//! - A [`SharedChain`] has the rules for one bridge or subnet. Its name, such as `ipmasq-cni0-10.1.2.0/24`, has all the
-//!   values that these rules need.
-//!
-//! Several networks or endpoints can use the same `SharedChain`, and are called its *owners*. The nftables map
-//! [`CHAIN_OWNERS`] has one element for each owner of each chain.
+//! sets.
 
 mod compatible;
 pub(crate) mod overlays;
@@ -46,8 +38,8 @@ use crate::nftables::required::{BASES, KINDS, RequiredObjects};
 use crate::nftables::vxlan::Overlay;
 use crate::wire::{DataType, Element, Key, ListedChain, Nft, Reply, Request, Set, Step, Table, Value};
 
-/// The name prefix of the empty chain that states a table's layout (the format of its ruleset), as in `layout-4`.
-/// Releases before 0.1.0 create no such chain.
+/// The name prefix of the empty chain that states a table's layout, as in `layout-4`. Releases before 0.1.0 create no
+/// such chain.
 const VERSION_PREFIX: &str = "layout-";
 
 /// The chain with which cnm 0.2.0 and older (table layouts 1 to 3) drop packets with forged loopback addresses.
@@ -175,7 +167,6 @@ pub(crate) fn upgrade(nft: &mut Nft, table: Table) -> Result<(), KernelError> {
     }
 
     nft.transact(|nft| {
-        // The generation is the ruleset's version counter. If it changes before the commit, `transact` starts again.
         let generation = nft.generation()?;
         let mut upgrade = Upgrade::default();
         upgrade.select_chains(nft, table)?;
@@ -205,10 +196,10 @@ fn parse_name(name: &str) -> Option<SharedChain> {
 /// The plan for replacing a table's content: the old objects to delete, and the new objects to create.
 #[derive(Default)]
 struct Upgrade {
-    /// Whether the table has the empty marker chain of the current layout ([`VERSION`]).
+    /// Whether the table has the empty chain of the current layout ([`VERSION`]).
     has_current_version: bool,
-    /// Whether the table has the empty marker chain `layout-2` (cnm 0.1.0) or `layout-3` (cnm 0.2.0). A table of the
-    /// current layout has these markers as well, so that those releases can keep using the table.
+    /// Whether the table has the empty chain `layout-2` (cnm 0.1.0) or `layout-3` (cnm 0.2.0). A table of the current
+    /// layout has these chains as well, so that those releases can keep using the table.
     has_compatible_version: bool,
     /// Whether a chain still has a name that only cnm before 0.1.0 uses.
     has_layout_1_names: bool,
@@ -251,7 +242,6 @@ impl Upgrade {
             if let Some(base) = current.get(&name).copied().or(renamed.map(|(.., base)| *base)) {
                 self.new.add_base(base);
             } else if parse_name(&name).is_none() && !name.starts_with(VERSION_PREFIX) && name != LOOPBACK_CHAIN {
-                // Keep a chain whose rules the upgrade cannot recreate, such as `admin` or another program's chain.
                 continue;
             }
             self.has_layout_1_names |= renamed.is_some() || parse_layout_1_name(&name).is_some();
@@ -279,8 +269,6 @@ impl Upgrade {
                 if let Some(base) = BASES.iter().find(|base| base.sets.contains(&set)) {
                     self.new.add_base(base);
                 }
-                // A set of published ports needs no replacement if its name and type are the same in the current
-                // layout.
                 if port_maps::BASE.sets.contains(&set) && set.name == name && set.stored_type() == existing_type {
                     continue;
                 }
@@ -302,9 +290,8 @@ impl Upgrade {
     /// Converts the marks of which container addresses cnm has added to a firewalld zone. DEL needs such a mark to
     /// remove the address from the zone again.
     ///
-    /// Before 0.1.0, each mark is a set element, and `elements` are these old marks. In the current release, each
-    /// mark is an empty chain whose name begins with `accept-` and contains the address. So this function adds one
-    /// such chain per address to the objects to create.
+    /// Before 0.1.0, each mark is a set element, and `elements` are these old marks. In the current release, each mark
+    /// is a marker chain for the address.
     fn convert_addresses(&mut self, elements: Vec<Element>) {
         for element in elements {
             let Some(tag) = OwnerTag::read(&element.comment) else { continue };
@@ -333,8 +320,7 @@ impl Upgrade {
         }
     }
 
-    /// Converts old map elements (`owners`) to elements of the map [`CHAIN_OWNERS`]. Each element says that one
-    /// network or endpoint uses a per-bridge or per-subnet chain.
+    /// Converts old map elements (`owners`) to elements of the map [`CHAIN_OWNERS`].
     ///
     /// A network that was set up before 0.1.0 may lack rules that later releases create. Every converted element
     /// therefore gets the words "from an older version" in its comment, even if a later release has written the
@@ -345,8 +331,7 @@ impl Upgrade {
             // The first 8 bytes of the key are the hash of the network or endpoint that needs the chain.
             let hash = Key::default().bytes(&chain_owner.key[..8]);
             let new = chain.owner_element(hash, OwnerTag::outdated_comment(&chain_owner.comment));
-            // cnm marks the elements that it writes, to tell them from elements that `nft -f` has restored from a saved
-            // ruleset. Mark the new element only if the old element was marked.
+            // The new element gets the writer mark only if the old element had it.
             self.new.elements.push(Element { has_writer_mark: chain_owner.has_writer_mark, ..new });
             self.add_chain(chain);
         }
@@ -378,8 +363,7 @@ impl Upgrade {
         let derived = chains.iter().flat_map(SharedChain::elements);
         let new = derived.chain(elements).filter(|element| added_keys.insert((element.set.name, element.key.clone())));
         steps.extend(new.map(Step::AddElement));
-        // cnm also keeps rules in other programs' nftables tables, so that these firewalls accept the containers'
-        // packets. Bring those rules up to date in the same transaction.
+        // Bring the accept rules in other programs' nftables tables up to date in the same transaction.
         steps.extend(other_tables::plan_correction(nft, &marker_chains::accepts(&chains))?);
         Ok(steps)
     }

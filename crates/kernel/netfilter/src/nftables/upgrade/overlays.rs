@@ -44,36 +44,31 @@ pub(crate) fn uses_old_rules(nft: &mut Nft, network: &str) -> Result<bool, Kerne
 /// The order matters. As long as the network is listed in `NETWORKS`, a running `overlay-agent` may add the network's
 /// hosts to the `SENDERS` sets again. So the network is deleted from `NETWORKS` first.
 pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
-    // Each set element names its network in its nftables comment, by a tag that is derived from the network's name.
     let shared = OwnerTag::shared(network);
     delete_elements(nft, &[&NETWORKS], &|tag| *tag == shared)?;
     delete_elements(nft, &SENDERS, &|tag| *tag == shared)
 }
 
-/// Which program calls [`upgrade`]. It matters because the upgrade deletes nftables sets to which a running
-/// `overlay-agent` of cnm 0.1.0-beta would still write.
+/// Which program calls [`upgrade`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// The new `overlay-agent`, at startup. The agent of cnm 0.1.0-beta has stopped by then, so its nftables sets can
-    /// be deleted.
+    /// The new `overlay-agent`, at startup.
     OverlayAgent,
-    /// Another program, such as a plugin. An `overlay-agent` of cnm 0.1.0-beta may still be running, and writing to
-    /// that release's nftables sets.
+    /// Another program, such as a plugin.
     Other,
 }
 
 /// Gives each overlay its own chain and sets for filtering VXLAN packets. Deletes the chain and sets that all overlays
 /// share in cnm 0.1.0-beta.
 ///
-/// If any overlay uses `overlay-agent`, only the agent may do this. A call from another program then changes nothing.
+/// If any overlay uses `overlay-agent`, a call from another program changes nothing.
 pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> {
     nft.transact(|nft| {
-        // Ask the kernel whether the old chain exists, and whether the objects that the new rules need exist.
         let required = RequiredObjects { bases: vec![&vxlan::BASE], ..RequiredObjects::default() };
         let snapshot = look_up(nft, &required, &[Request::Chain(INET, OLD_CHAIN)])?;
         let overlays = nft.elements(&[&NETWORKS])?;
-        // Find out whether any overlay uses `overlay-agent`. The set element of such an overlay has a hash of the
-        // string "overlay-agent" in its comment.
+        // The set element of an overlay that uses `overlay-agent` has a hash of the string "overlay-agent" in its
+        // comment.
         let agent_hash = OwnerTag::short_hash(vxlan::control_plane_label(ControlPlane::OverlayAgent));
         let needs_agent = overlays.iter().any(|overlay| OwnerTag::read_hash(&overlay.comment) == Some(&agent_hash));
         let has_old_rules = snapshot.replies.iter().any(Reply::exists) || !overlays.is_empty();
@@ -100,8 +95,8 @@ pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> 
                     }
                 }
             }
-            // Add the overlay to the current set of all overlays (`vxlan::OVERLAYS`). Copy the old element's comment,
-            // which identifies the overlay's network, and its control plane if it has one.
+            // Copy the old element's comment, which identifies the overlay's network, and its control plane if it has
+            // one.
             steps.push(Step::AddElement(overlay.registration(comment)));
         }
 
