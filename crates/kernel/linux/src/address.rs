@@ -45,7 +45,6 @@ pub(crate) fn add(batch: &mut Batch, index: u32, address: &Address) {
     batch.nonzero_u32(IFA_FLAGS, nodad | noprefixroute);
 }
 
-/// Deletes an address of the link `index`.
 pub(crate) fn delete(batch: &mut Batch, index: u32, address: &Address) {
     message(batch, RTM_DELADDR, 0, index, address.net);
 }
@@ -57,7 +56,7 @@ pub(crate) fn list(sockets: &mut Sockets, netns: Netns, link: u32) -> Result<Vec
     sockets.dump(netns, "list addresses", |batch| batch.list(RTM_GETADDR, &header(0, 0, link)), parse)
 }
 
-/// Returns the IPv4 and IPv6 addresses of all links, each with the index of its link. Omits IPv6 link-local addresses.
+/// Returns the IPv4 and IPv6 addresses of all links, each with the index of its link.
 pub(crate) fn list_all(sockets: &mut Sockets, netns: Netns) -> Result<Vec<(u32, IpNet)>, KernelError> {
     sockets.dump(netns, "list addresses", |batch| batch.list(RTM_GETADDR, &header(0, 0, 0)), parse)
 }

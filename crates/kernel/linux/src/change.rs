@@ -29,7 +29,6 @@ pub(crate) fn apply(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> 
 /// waiting until the kernel has freed each link.
 fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec<Result<(), KernelError>> {
     let indexes: Vec<_> = changes.iter().map(|change| link_index(sockets, netns, change)).collect();
-    // If every link lookup has failed, there is nothing to send.
     if indexes.iter().all(Result::is_err) {
         return indexes.into_iter().map(|index| index.map(drop)).collect();
     }
@@ -44,9 +43,6 @@ fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec
     };
 
     let trace = Trace::start();
-    // A process that deletes a link is blocked until the kernel has freed the link. `delete_link` avoids that wait by
-    // letting a child process send the request. So if all changes are deletions, call it for each link instead of
-    // sending a batch.
     let replies = if changes.iter().all(|change| matches!(change, Change::DeleteLink(_))) {
         indexes.iter().flatten().map(|index| link::delete_link(socket, *index)).collect()
     } else {
@@ -95,7 +91,6 @@ fn link_index(sockets: &mut Sockets, netns: Netns, change: &Change) -> Result<u3
     }
 }
 
-/// Returns the link that a change names.
 fn link_of(change: &Change) -> Option<&LinkName> {
     match change {
         Change::Up(link, _)
@@ -137,7 +132,7 @@ const fn deletes_links(change: &Change) -> bool {
     matches!(change, Change::DeleteLink(_) | Change::DeleteGroup(_) | Change::DeleteInOtherNetns(..))
 }
 
-/// Adds the message for a change to `batch`. `index` is the index of the link that the change names.
+/// Adds the message for a change to `batch`.
 fn encode(batch: &mut Batch, change: &Change, index: u32) {
     match change {
         Change::Up(_, on) => link::set_flag(batch, index, IFF_UP, *on),

@@ -38,7 +38,7 @@ const FILTER: [sock_filter; 9] = {
     ]
 };
 
-/// Builds a BPF instruction. `k` is its operand. A comparison that fails skips the next `skipped` instructions.
+/// Builds a BPF instruction. A comparison that fails skips the next `skipped` instructions.
 const fn instruction(code: u32, k: u32, skipped: u8) -> sock_filter {
     sock_filter { code: code as u16, jt: 0, jf: skipped, k }
 }

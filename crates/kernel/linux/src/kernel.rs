@@ -1,7 +1,5 @@
 //! [`Linux`], the implementation of [`model::Kernel`] for the running kernel. Most methods only delegate to other
 //! modules of this crate.
-//!
-//! A `Linux` works in the host's network namespace, and optionally in one *sandbox*: a container's network namespace.
 
 use std::fmt;
 use std::fs::File;
@@ -25,14 +23,13 @@ use crate::sockets::Sockets;
 use crate::state_files::HostStateFiles;
 use crate::{address, change, kernel_feature, link, named_netns, neighbour, netns_id, route, rule, sysctl, tc};
 
-/// Access to the running kernel. Requests go to the host's network namespace, or to one container's (the sandbox).
+/// Access to the running kernel.
 pub struct Linux {
     pub(crate) sockets: Sockets,
     firewall: HostFirewall,
     state_files: HostStateFiles,
     dns_server: Option<Box<dyn DnsServer + Send + Sync>>,
-    /// The open file `/run/cnm.lock` while that host-wide lock is held, otherwise `None`. The lock protects the links
-    /// and firewall rules that several endpoints share.
+    /// The open file `/run/cnm.lock` while the host lock is held, otherwise `None`.
     lock: Option<File>,
 }
 

@@ -56,8 +56,7 @@ fn has_action(sockets: &mut Sockets, kind: &str) -> Result<bool, KernelError> {
     has_kind(sockets, &format!("ask for the tc action {kind}"), |batch| tc::request_action_without_options(batch, kind))
 }
 
-/// Whether the kernel supports a kind of qdisc or tc action. `request` tries to create one without its required
-/// options, which fails with `EINVAL` if the kernel knows the kind, and with `ENOENT` otherwise.
+/// Whether the kernel supports a kind of qdisc or tc action.
 fn has_kind(sockets: &mut Sockets, what: &str, request: impl FnOnce(&mut Batch)) -> Result<bool, KernelError> {
     match sockets.send(Netns::Host, what, request)? {
         Err(refusal) if refusal.errno == Errno::EINVAL as i32 => Ok(true),

@@ -60,8 +60,8 @@ impl HostMonitor {
     /// Subscribes to the notifications, in the network namespace of the calling thread.
     pub fn open() -> io::Result<Self> {
         let mut socket = Netlink::open(netlink::ROUTE)?;
-        // Subscribe to the multicast groups. The first subscription uses `join`, which also binds the socket, because
-        // an unbound socket receives no notifications.
+        // The first subscription uses `join`, which also binds the socket, because an unbound socket receives no
+        // notifications.
         socket.join(RTNLGRP_LINK)?;
         for group in [
             RTNLGRP_IPV4_IFADDR,
@@ -82,8 +82,6 @@ impl HostMonitor {
     pub fn read(&mut self) -> io::Result<Vec<HostChange>> {
         let mut changes = Vec::new();
         loop {
-            // `receive_now` reads one datagram, and returns `Ok(false)` if none is waiting. It passes the datagram's
-            // messages to the closure for as long as the closure returns `true`.
             let received = self.0.receive_now(|message| {
                 changes.extend(parse(&message));
                 true
@@ -133,14 +131,12 @@ fn parse(message: &Message<'_>) -> Option<HostChange> {
         // `ifi_change` set, which would otherwise look like a change from up to down.
         RTM_NEWLINK if number_at(IFI_CHANGE) == Some(u32::MAX) => None,
         RTM_NEWLINK => number_at(IFI_INDEX).map(HostChange::LinkDegraded),
-        // Ignore link-local addresses.
         RTM_NEWADDR | RTM_DELADDR if message.payload.get(IFA_SCOPE) == Some(&RT_SCOPE_LINK) => None,
         RTM_NEWADDR => Some(HostChange::LinkImproved),
         RTM_DELADDR => number_at(IFI_INDEX).map(HostChange::LinkDegraded),
         RTM_DELROUTE if is_subnet_route(message) => {
             message.attributes(ROUTE_HEADER).find(RTA_OIF).map(read_u32).map(HostChange::LinkDegraded)
         }
-        // A default route was added.
         RTM_NEWROUTE if message.payload.get(offset::DST_LEN) == Some(&0) => Some(HostChange::LinkImproved),
         // Report a deleted rule only if it belongs to cnm or to the kernel: `rule::parse` returns `None` for other
         // rules. That function accepts only `RTM_NEWRULE`. `RTM_DELRULE` has the same layout, so change the message

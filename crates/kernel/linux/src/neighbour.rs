@@ -34,7 +34,7 @@ pub enum Entry {
     Tunnel {
         /// The MAC address.
         mac: Mac,
-        /// The tunnel address (VTEP) of the remote host to which the frames are sent.
+        /// The tunnel address of the remote host to which the frames are sent.
         vtep: IpAddr,
     },
     /// An entry in a bridge's forwarding table, which sends the frames for a MAC address to one bridge port. That port
@@ -158,7 +158,6 @@ fn write(batch: &mut Batch, kind: u16, flags: u16, index: u32, entry: Entry, ori
     }
 }
 
-/// Parses an entry that the kernel lists.
 fn parse(message: &Message<'_>) -> Option<ListedEntry> {
     let (header, attributes) = message.parts(RTM_NEWNEIGH, HEADER)?;
     parse_entry(header, attributes, parse_mac(attributes)?)

@@ -1,5 +1,4 @@
-//! Access to a container's network namespace (the *sandbox*). [`Sandbox::open`] opens and validates it, and
-//! [`SandboxNetns::enter`] runs code in it.
+//! Access to the sandbox. [`Sandbox::open`] opens and validates it, and [`SandboxNetns::enter`] runs code in it.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -146,7 +145,7 @@ impl Sandbox {
     /// Opens the network namespace at `path`. The calling thread must be in the host's network namespace.
     ///
     /// # Errors
-    /// See [`SandboxError`]. The host's own network namespace is refused.
+    /// See [`SandboxError`].
     pub fn open(path: &str) -> Result<Self, SandboxError> {
         let sandbox = Self::open_allowing_host(path)?;
         let container = sandbox.netns.file.metadata().map_err(SandboxError::Unreadable)?;

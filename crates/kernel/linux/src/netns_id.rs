@@ -1,6 +1,7 @@
 //! Assigns and reads netns IDs (`RTM_NEWNSID`, `RTM_GETNSID`; `linux/net_namespace.h`).
 //!
-//! A netns ID is the number by which one network namespace, here the host's, refers to another in netlink messages.
+//! A netns ID, which `ip netns list-id` shows, is the number by which one network namespace, here the host's, refers to
+//! another in netlink messages.
 
 use std::os::fd::RawFd;
 

@@ -1,8 +1,7 @@
 //! Adds, deletes, lists and looks up routes through rtnetlink (`RTM_NEWROUTE`, `RTM_DELROUTE` and `RTM_GETROUTE` in
 //! `linux/rtnetlink.h`).
 //!
-//! A route names its output link by interface index. An `unreachable` route has no output link, so the index 0 stands
-//! for such a route.
+//! An `unreachable` route has no output link, so the index 0 stands for such a route.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -40,7 +39,6 @@ pub const fn outside_address(family: Family) -> IpAddr {
     if family.is_v6() { FIRST_GLOBAL_IPV6 } else { IPV4_DUMMY }
 }
 
-/// Appends to `batch` a request that adds `route`.
 pub(crate) fn add(batch: &mut Batch, route: &Route) {
     route_message(batch, RTM_NEWROUTE, flags::CREATE, route);
     if let Some(source) = route.source {
@@ -54,7 +52,6 @@ pub(crate) fn add(batch: &mut Batch, route: &Route) {
     }
 }
 
-/// Appends to `batch` a request that deletes `route`.
 pub(crate) fn delete(batch: &mut Batch, route: &Route) {
     route_message(batch, RTM_DELROUTE, 0, route);
 }
@@ -98,8 +95,7 @@ fn route_message(batch: &mut Batch, kind: u16, flags: u16, route: &Route) {
     }
 }
 
-/// Returns the type of a route whose output link has the interface index `link`. The type is `unicast`, unless `link`
-/// is 0 (no link), which stands for an `unreachable` route.
+/// Returns the type of a route whose output link has the interface index `link`.
 const fn type_of(link: u32) -> u8 {
     if link == 0 { RTN_UNREACHABLE } else { RTN_UNICAST }
 }
@@ -146,8 +142,8 @@ pub fn find_lan_user(address: IpAddr) -> Result<Option<&'static str>, KernelErro
     let outside = outside_address(Family::of(address));
     let mut socket = Netlink::open(netlink::ROUTE).map_err(failed)?;
     let mut batch = socket.batch();
-    // Look up two routes. The route to `address` is local if the host has that address. The route to `outside` is the
-    // default route, which names the default gateway.
+    // The route to `address` is local if the host has that address. The route to `outside` is the default route, which
+    // names the default gateway.
     for to in [address, outside] {
         request_lookup(&mut batch, to);
         batch.add_flags(flags::ACK);
@@ -224,7 +220,7 @@ fn parse_default(message: &Message<'_>) -> Vec<DefaultRoute> {
 }
 
 /// Parses one message of a route dump. Returns a `Route` for each next hop whose output link has the interface index
-/// `index`. If `index` is 0 (no link), returns the route only if its type is `unreachable`.
+/// `index`.
 fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
     let Some((header, attributes)) = message.parts(RTM_NEWROUTE, HEADER) else { return Vec::new() };
     let family = header[offset::FAMILY];
@@ -239,8 +235,8 @@ fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
     }
 
     let metrics = Attributes::inside(attributes.find(RTA_METRICS).unwrap_or_default());
-    // If `index` is 0, this is an `unreachable` route, which has no output link. For IPv6, the kernel nevertheless
-    // reports `lo` as the link. So use an empty next hop instead of the reported one.
+    // For an IPv6 `unreachable` route, the kernel reports `lo` as the link. So use an empty next hop instead of the
+    // reported one.
     let next_hops = if index == 0 { vec![NextHop::default()] } else { next_hops(header, attributes) };
     next_hops
         .into_iter()
@@ -260,7 +256,6 @@ fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
         .collect()
 }
 
-/// A next hop of a route.
 #[derive(Default)]
 pub(crate) struct NextHop {
     /// The interface index of the output link.
@@ -269,7 +264,6 @@ pub(crate) struct NextHop {
     onlink: bool,
 }
 
-/// Returns the next hops of a route.
 pub(crate) fn next_hops(header: &[u8], attributes: Attributes<'_>) -> Vec<NextHop> {
     let Some(mut rest) = attributes.find(RTA_MULTIPATH) else {
         let link = attributes.find(RTA_OIF).map_or(0, read_u32);

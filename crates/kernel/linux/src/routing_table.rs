@@ -1,7 +1,7 @@
 //! Looks up where the kernel routes a packet, and describes the deciding route or rule in iproute2's syntax.
 //!
 //! `cnm status` and the packet trace use the descriptions to name the cause when packets are diverted or dropped, for
-//! example by a VPN's route. A *rule* is a policy routing rule (`ip rule`).
+//! example by a VPN's route.
 
 use std::net::IpAddr;
 
@@ -208,7 +208,6 @@ impl RoutingTable {
             if let Some(action) = reject_type_name(rule.action) {
                 return Ok(Some(format!("the rule {} ({action}) in the output of `ip rule`", rule.priority)));
             }
-            // If the rule looks up a table, check whether the table's most specific route for the packet rejects it.
             let of_table = routes.iter().filter(|route| rule.action == FR_ACT_TO_TBL && route.table == rule.table);
             let Some(route) = of_table.max_by_key(|route| route.dst.prefix_len()) else { continue };
             if let Some(action) = reject_type_name(route.kind) {
@@ -246,8 +245,8 @@ impl Rule {
     }
 }
 
-/// Names a route in an error or a warning. `text` is the route in the syntax of `ip route`. Unless `table` is `main` or
-/// `local`, the result also names the table, and the first of the `rules` that looks it up.
+/// Names a route in an error or a warning. Unless `table` is `main` or `local`, the result also names the table, and
+/// the first of the `rules` that looks it up.
 fn describe_route(text: &str, table: u32, rules: &[Rule]) -> String {
     if [RT_TABLE_MAIN, RT_TABLE_LOCAL].map(u32::from).contains(&table) {
         return format!("the route `{text}`");

@@ -4,8 +4,7 @@
 //! There are two kinds of rules:
 //!
 //! - A `RoutingRule` is in the host's network namespace. It matches the input interface and the destination.
-//! - A `SourceRule` is in a container's network namespace (the sandbox). It matches one source address, as in
-//!   `ip rule add from 10.1.2.3 lookup 100`.
+//! - A `SourceRule` is in the sandbox. It matches one source address, as in `ip rule add from 10.1.2.3 lookup 100`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -36,7 +35,6 @@ pub(crate) fn add(batch: &mut Batch, rule: &RoutingRule) {
     rule_message(batch, RTM_NEWRULE, flags::CREATE | flags::EXCL, rule);
 }
 
-/// Deletes a rule.
 pub(crate) fn delete(batch: &mut Batch, rule: &RoutingRule) {
     rule_message(batch, RTM_DELRULE, 0, rule);
 }
@@ -78,7 +76,7 @@ pub(crate) fn list(sockets: &mut Sockets) -> Result<Vec<RoutingRule>, KernelErro
 
 /// Parses an `RTM_NEWRULE` message that describes one of cnm's rules or one of the kernel's default rules.
 ///
-/// Both kinds are labelled `proto kernel`. A rule without that label belongs to another program, and yields `None`.
+/// A rule without the label `proto kernel` belongs to another program, and yields `None`.
 pub(crate) fn parse(message: &Message<'_>) -> Option<RoutingRule> {
     let (header, attributes) = message.parts(RTM_NEWRULE, HEADER)?;
     let unspecified = match header[offset::FAMILY] {
@@ -114,7 +112,6 @@ pub(crate) fn add_for_source(batch: &mut Batch, rule: &SourceRule) {
     batch.u8(FRA_PROTOCOL, RTPROT_KERNEL);
 }
 
-/// Deletes a rule for packets from one address.
 pub(crate) fn delete_for_source(batch: &mut Batch, rule: &SourceRule) {
     source_message(batch, RTM_DELRULE, 0, rule);
 }

@@ -1,6 +1,4 @@
 //! The rtnetlink sockets that one plugin invocation uses, and helpers that get or dump kernel objects through them.
-//!
-//! There is one socket for the host's network namespace, and one for the *sandbox*: the container's network namespace.
 
 use std::fs::File;
 use std::os::fd::RawFd;
@@ -22,8 +20,7 @@ pub(crate) struct Sockets {
     /// The sandbox's socket. Opened on first use, because most calls of DEL do not need it.
     sandbox: Option<Netlink>,
     sandbox_netns: Option<SandboxNetns>,
-    /// A cache of the names and indexes of host links that were recently looked up or created. For example, it saves
-    /// ADD a request for the bridge's index when ADD creates a veth pair.
+    /// A cache of the names and indexes of host links that were recently looked up or created.
     pub(crate) host_links: Vec<(String, u32)>,
 }
 
@@ -50,12 +47,11 @@ impl Sockets {
         self.host_links.push((name.to_owned(), index));
     }
 
-    /// Whether these sockets were opened with a sandbox (a container's network namespace), and not only for the host.
+    /// Whether these sockets were opened with a sandbox, and not only for the host.
     pub(crate) fn has_sandbox(&self) -> bool {
         self.sandbox_netns.is_some()
     }
 
-    /// The file descriptor of the sandbox's network namespace.
     pub(crate) fn sandbox_fd(&self) -> Result<RawFd, KernelError> {
         self.sandbox_netns.as_ref().map(SandboxNetns::fd).ok_or_else(no_sandbox)
     }
@@ -66,7 +62,6 @@ impl Sockets {
         netns::open_netns_of(&self.host).map_err(|error| KernelError::io("open the host's network namespace", &error))
     }
 
-    /// Returns the socket of a network namespace.
     pub(crate) fn socket(&mut self, netns: Netns) -> Result<&mut Netlink, KernelError> {
         match netns {
             Netns::Host => Ok(&mut self.host),

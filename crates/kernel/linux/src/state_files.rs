@@ -1,8 +1,6 @@
-//! Reads and writes *state files* ([`model::StateFiles`]), in which the plugin `tuning` saves a link's previous
-//! settings.
+//! Reads and writes [`model::StateFiles`], in which the plugin `tuning` saves a link's previous settings.
 //!
-//! Files are written atomically, so that no process reads a half-written file. The content first goes to a temporary
-//! file, which is then linked or renamed to the final path.
+//! Files are written atomically, so that no process reads a half-written file.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -21,7 +19,6 @@ use system::user_namespace::run_path;
 #[derive(Debug, Default)]
 pub(crate) struct HostStateFiles;
 
-/// Returns the temporary path under which a file is written before it replaces the old file.
 fn temporary_path(directory: &Path, name: &str) -> PathBuf {
     directory.join(format!(".{name}.new"))
 }
@@ -50,7 +47,7 @@ fn write_file(directory: &Path, name: &str, text: &str) -> io::Result<()> {
         if error.kind() == io::ErrorKind::NotFound {
             file::create_directory(directory, Access::Private, Durability::Volatile)?;
         }
-        // Try again, because the directory may have been missing. If linking still fails, fall back to renaming.
+        // Try again, because the directory may have been missing.
         write_then_link(directory, &path, text).or_else(|_| write_then_rename(directory, name, &path, text))
     })
 }

@@ -30,7 +30,7 @@ const NLMSG_HEADER: usize = 16;
 
 static CACHE: Mutex<Option<LinkCache>> = Mutex::new(None);
 
-/// A cache of netlink link dumps. The kernel's notifications invalidate the entries that have changed.
+/// A cache of netlink link dumps.
 pub(super) struct LinkCache {
     notifications: Netlink,
     /// The links of the host, by index. `None` if they must be listed again.
@@ -89,7 +89,6 @@ fn may_change_unnoticed(link: &Link) -> bool {
 }
 
 impl LinkCache {
-    /// Returns the links of the host.
     pub(super) fn host_links(&mut self, sockets: &mut Sockets) -> Result<impl Iterator<Item = &Link>, KernelError> {
         let links = match self.host.take() {
             Some(mut links) => {
@@ -113,7 +112,6 @@ impl LinkCache {
         Ok(self.host.insert(links).values())
     }
 
-    /// Returns the ids of the other network namespaces.
     pub(super) fn netns_ids(&mut self, sockets: &mut Sockets) -> Result<Vec<i32>, KernelError> {
         let ids = self.netns_ids.take().map_or_else(|| netns_id::list(sockets), Ok)?;
         Ok(self.netns_ids.insert(ids).clone())
@@ -133,7 +131,6 @@ impl LinkCache {
         })
     }
 
-    /// Reads all pending notifications, and invalidates the entries that they refer to.
     fn read_notifications(&mut self) {
         loop {
             match self.read_notification() {
@@ -164,7 +161,7 @@ impl LinkCache {
         let socket = self.notifications.socket().as_raw_fd();
         let received = recvmsg::<()>(socket, &mut buffers, Some(&mut control), MsgFlags::MSG_DONTWAIT)?;
         // If the change happened in another namespace, the control message `NETLINK_LISTEN_ALL_NSID` contains that
-        // namespace's ID. Discard the cached links of that namespace.
+        // namespace's ID.
         for message in received.cmsgs()? {
             if let ControlMessageOwned::Unknown(message) = message {
                 self.other_netns_links.remove(&read_u32(&message.data_bytes).cast_signed());

@@ -1,4 +1,4 @@
-//! Creates links on the host or in the container's network namespace (the *sandbox*).
+//! Creates links on the host or in the sandbox.
 //!
 //! Most links are created by one `RTM_NEWLINK` request. Two cases differ:
 //!
@@ -21,7 +21,6 @@ use crate::sockets::{Sockets, refused};
 
 /// Creates a link. If the name is taken, the error is `EEXIST` and nothing has changed.
 pub(crate) fn create(sockets: &mut Sockets, spec: &LinkSpec) -> Result<CreatedLink, KernelError> {
-    // Measure the duration if `CNM_TRACE` is set.
     let trace = Trace::start();
     let creation = Creation { spec, what: format!("create {} {} {}", spec.kind.name(), spec.name, spec.netns) };
     let created = creation.run(sockets);
@@ -38,9 +37,6 @@ struct Creation<'a> {
 impl Creation<'_> {
     fn run(&self, sockets: &mut Sockets) -> Result<CreatedLink, KernelError> {
         let Self { spec, .. } = self;
-        // The request to create a link is sent in the network namespace of its parent interface. For a container's
-        // macvlan, that is usually the host. For a link without a parent, the request is sent in the link's own
-        // namespace (`spec.netns`).
         let requested_in = spec.requested_in();
         // The index of the new link's parent or bridge, or 0 if the link has neither.
         let attached_to = match spec.attached_to() {
@@ -76,7 +72,6 @@ impl Creation<'_> {
         Ok(created)
     }
 
-    /// Returns the index of the parent or bridge of the new link.
     fn index_of(&self, sockets: &mut Sockets, netns: Netns, name: &str) -> Result<u32, KernelError> {
         if let Some((_, index)) = sockets.host_links.iter().find(|(cached, _)| netns == Netns::Host && cached == name) {
             return Ok(*index);
@@ -85,8 +80,7 @@ impl Creation<'_> {
         Ok(link.ok_or_else(|| self.error(Errno::ENODEV, format!("there is no interface {name}")))?.index)
     }
 
-    /// Returns a clearer error if creating a link has failed because its parent or bridge was deleted. Otherwise
-    /// returns `error` unchanged.
+    /// Returns a clearer error if creating a link has failed because its parent or bridge was deleted.
     ///
     /// The request refers to the parent or bridge by its index, `attached_to`. If that index does not exist any more,
     /// the kernel reports only `EINVAL`. The clearer error is `ENODEV`, and names the deleted link.
@@ -102,8 +96,8 @@ impl Creation<'_> {
         }
     }
 
-    /// Creates the link in `netns` through that namespace's own netlink socket. This is the usual case. If the link is
-    /// a veth, the same request may create its peer in the sandbox.
+    /// Creates the link in `netns` through that namespace's own netlink socket. If the link is a veth, the same request
+    /// may create its peer in the sandbox.
     fn create_in(
         &self,
         sockets: &mut Sockets,
@@ -154,8 +148,7 @@ impl Creation<'_> {
         match self.request_in_sandbox(sockets, name, references)? {
             Ok(()) => self.look_up(sockets, Netns::Sandbox, name),
             Err(refusal) if refusal.errno == Errno::EEXIST as i32 => match &self.spec.temporary_name {
-                // Kernels before 6.15 also return EEXIST if only the host has a link with this name. In that case,
-                // create the link under a temporary name, and then rename it in the sandbox.
+                // Kernels before 6.15 also return EEXIST if only the host has a link with this name.
                 Some(temporary) if get(sockets, Netns::Host, &LinkName::Name(name.clone()))?.is_some() => {
                     self.create_then_rename(sockets, temporary, references)
                 }
@@ -199,7 +192,6 @@ impl Creation<'_> {
         Err(self.refused(refusal))
     }
 
-    /// Looks up the link that was just created.
     fn look_up(&self, sockets: &mut Sockets, netns: Netns, name: &str) -> Result<CreatedLink, KernelError> {
         let link = get(sockets, netns, &LinkName::Name(name.to_owned()))?;
         let link =

@@ -1,8 +1,8 @@
 //! Deletes a link without waiting until the kernel has freed it.
 //!
-//! The kernel first removes the link from its list of links (*unlists* it). It then blocks the sender of the request
-//! for about 20 ms (RCU grace periods), until the link's memory can be freed. DEL needs only the first step. So a child
-//! process sends the request and is blocked, while the caller continues as soon as the link is unlisted.
+//! The kernel first removes the link from its list of links. It then blocks the sender of the request for about 20 ms
+//! (RCU grace periods), until the link's memory can be freed. DEL needs only the first step. So a child process sends
+//! the request and is blocked, while the caller continues as soon as the link is off the list.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -17,10 +17,9 @@ use super::message;
 /// Deletes the link `index`, and returns as soon as the kernel has removed it from the list of links. The names and
 /// addresses of the link and of its veth peer are free by then.
 ///
-/// After removing the link from the list, the kernel blocks the requesting process for about 20 ms, until the link's
-/// memory can be freed. To avoid that delay, a child process sends the request on the shared `socket`. The request has
-/// the flag `NLM_F_ECHO`, so Linux 6.2 and later send a notification as soon as the link is off the list. The calling
-/// process waits only for that notification. On older kernels it waits for the ACK, which comes after the delay.
+/// A child process sends the request on the shared `socket`. The request has the flag `NLM_F_ECHO`, so Linux 6.2 and
+/// later send a notification as soon as the link is off the list. The calling process waits only for that notification.
+/// On older kernels it waits for the ACK, which comes when the link is freed.
 pub(crate) fn delete_link(socket: &mut Netlink, index: u32) -> io::Result<Result<(), Refusal>> {
     if let Some(reply) = delete_in_child(socket, index)? {
         return Ok(reply);

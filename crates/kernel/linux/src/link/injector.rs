@@ -34,7 +34,6 @@ pub struct Injector {
     sockets: Sockets,
     /// Frames that are written to this file arrive at the temporary link.
     file: File,
-    /// The index of the temporary link.
     index: u32,
     /// The index of the link to which the tc filter currently redirects injected frames. 0 before the first frame.
     target: u32,
@@ -54,7 +53,6 @@ impl Injector {
         };
 
         let index = bring_up(&mut sockets, &name)?;
-        // Create the ingress qdisc. `inject_frame` attaches the redirect filters to it.
         send(&mut sockets, |batch| tc::encode(batch, index, &QdiscChange::CreateIngress))?;
         Ok(Self { sockets, file, index, target: 0, priority: u16::MAX })
     }

@@ -1,4 +1,4 @@
-//! Looks up one link (network interface) or lists links by rtnetlink, like `ip link show`.
+//! Looks up one link or lists links by rtnetlink, like `ip link show`.
 //!
 //! A process that handles many networks can enable a cache of the links (the module `cache`). The host's links are then
 //! listed from that cache instead of by a netlink dump.

@@ -2,7 +2,6 @@
 //! (see `linux/if_link.h`).
 //!
 //! A function that takes a [`Batch`] only appends a request or its attributes to the batch. The caller sends the batch.
-//! The *sandbox* is the container's network namespace.
 
 use std::net::IpAddr;
 use std::os::fd::RawFd;
@@ -100,7 +99,6 @@ pub(super) fn configure(batch: &mut Batch, index: u32, spec: &LinkSpec, referenc
     batch.nonzero_u32(IFLA_GROUP, spec.group);
 }
 
-/// Adds the name, MAC address and MTU to the request for a new link or for its veth peer.
 fn common_attributes(batch: &mut Batch, name: &str, mac: Option<Mac>, mtu: Option<u32>) {
     batch.text(IFLA_IFNAME, name);
     address_and_mtu(batch, mac, mtu);
@@ -189,7 +187,6 @@ pub(crate) fn delete(batch: &mut Batch, index: u32) -> u32 {
     batch.message(RTM_DELLINK, flags::ACK, &header(0, index, 0, 0))
 }
 
-/// Deletes all links of a group.
 pub(crate) fn delete_group(batch: &mut Batch, group: u32) {
     batch.message(RTM_DELLINK, flags::ACK, &header(0, 0, 0, 0));
     batch.u32(IFLA_GROUP, group);

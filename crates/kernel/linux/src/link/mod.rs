@@ -1,4 +1,4 @@
-//! Creates, lists, changes and deletes links (network interfaces), like `ip link`.
+//! Creates, lists, changes and deletes links, like `ip link`.
 //!
 //! The module `message` builds and parses the rtnetlink messages that are common to all links. The module `kind`
 //! handles the settings that are specific to one kind of link, such as a bridge.

@@ -1,4 +1,4 @@
-//! Moves links between the host's network namespace and the sandbox (the container's network namespace).
+//! Moves links between the host's network namespace and the sandbox.
 
 use std::os::fd::AsRawFd;
 
@@ -15,7 +15,6 @@ use crate::sockets::{Sockets, refused};
 /// Moves the link `index` from the host into the sandbox or back, and renames it to `name`.
 pub(crate) fn move_link(sockets: &mut Sockets, from: Netns, index: u32, name: &str) -> Result<(), KernelError> {
     let to = if from == Netns::Host { Netns::Sandbox } else { Netns::Host };
-    // Describe the move for errors and traces, like "move link 7 on the host to eth0 in the sandbox".
     let what = format!("move link {index} {from} to {name} {to}");
     // Check first that `name` is free in the target namespace. Otherwise the kernel would move the link, and only then
     // fail to rename it.

@@ -1,11 +1,10 @@
-//! Copies the GSO and GRO sizes of the host's uplink to a new veth pair and its bridge. The uplink is the link with the
-//! default route. The sizes are the maximum packet lengths for a link's segmentation offload (GSO) and receive offload
-//! (GRO), which `ip -d link` shows as `gso_max_size` and `gro_max_size`.
+//! Copies the GSO and GRO sizes of the host's uplink to a new veth pair and its bridge. The sizes are the maximum
+//! packet lengths for a link's segmentation offload (GSO) and receive offload (GRO), which `ip -d link` shows as
+//! `gso_max_size` and `gro_max_size`.
 //!
 //! If a packet is larger than the GSO size of a link on its way, the kernel splits it into MTU-sized packets, which
-//! costs three quarters of the throughput. So the veth needs the same sizes as the uplink. If the veth's sizes are
-//! smaller, the container's incoming packets are split at the veth. If they are larger, its outgoing packets are split
-//! at the uplink.
+//! costs three quarters of the throughput. If the veth's sizes are smaller, the container's incoming packets are split
+//! at the veth. If they are larger, its outgoing packets are split at the uplink.
 
 use model::{CreatedLink, KernelError, LinkName, Netns, is_shared_group};
 use netlink::{Batch, Message, flags, read_u32};

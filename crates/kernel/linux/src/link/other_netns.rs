@@ -1,7 +1,7 @@
 //! Lists and deletes links in other containers' network namespaces, without entering them.
 //!
 //! DEL and GC need this for links such as macvlans, which have no end on the host. A request names the namespace by its
-//! *netns ID* (`IFLA_TARGET_NETNSID`), the number that `ip netns list-id` shows on the host.
+//! netns ID (`IFLA_TARGET_NETNSID`).
 
 use std::borrow::Cow;
 use std::os::fd::AsRawFd;
@@ -68,13 +68,12 @@ fn get_host_id(sockets: &mut Sockets) -> Result<Option<i32>, KernelError> {
 
 /// Returns the links in the network namespace `netns_id`. `kind` is passed to the kernel as a filter.
 ///
-/// A link can have a parent in another namespace. For example, a container's macvlan usually has its parent on the
-/// host. In the result, `parent_netns` is `None` if the parent is on the host. Otherwise it is the netns ID of the
+/// In the result, `parent_netns` is `None` if a link's parent is on the host. Otherwise it is the netns ID of the
 /// parent's namespace.
 ///
 /// `host_id` is the netns ID of the host's own namespace, by which a parent on the host is recognised. It is `None` if
-/// the kernel has not assigned that ID yet. Listing the links can make the kernel assign the ID, and this function then
-/// stores it in `host_id`.
+/// the kernel has not assigned that ID yet. This function updates it, because listing the links can make the kernel
+/// assign the ID.
 fn list(
     sockets: &mut Sockets,
     netns_id: i32,
@@ -83,8 +82,7 @@ fn list(
 ) -> Result<Vec<LinkInOtherNetns>, KernelError> {
     let links = dump(sockets, netns_id, kind)?;
     if host_id.is_none() && links.iter().any(|link| link.parent_netns.is_some()) {
-        // The host's own namespace had no netns ID before this dump, but may have one now. The kernel assigns that ID
-        // when a dump first reports a link whose parent is on the host.
+        // The kernel assigns the host's own netns ID when a dump first reports a link whose parent is on the host.
         *host_id = get_host_id(sockets)?;
     }
 

@@ -1,6 +1,4 @@
 //! Creates tap devices through `/dev/net/tun` (`linux/if_tun.h`), because netlink cannot create them.
-//!
-//! If a tap must have a certain SELinux context, the command `ip tuntap` is run in that context to create it.
 
 use std::ffi::{c_int, c_short, c_ulong};
 use std::fs::{self, File};
@@ -63,8 +61,7 @@ impl OpenTap {
         Ok(Self(Some(file)))
     }
 
-    /// Returns the tap's open file, to which frames can be written. `None` for a tap with an SELinux context:
-    /// `ip tuntap` creates such a tap, so this process has never opened it.
+    /// Returns the tap's open file, to which frames can be written. `None` for a tap with an SELinux context.
     pub(super) fn into_file(self) -> Option<File> {
         self.0
     }

@@ -26,7 +26,6 @@ const IFLA_VXLAN_LOCAL6: u16 = 17;
 /// packets over receive queues and paths.
 const SOURCE_PORTS: [u16; 2] = [49152, 49152 + 128];
 
-/// Writes the settings of a new VXLAN device.
 pub(super) fn write(data: &mut Batch, vxlan: &Vxlan) {
     data.u32(IFLA_VXLAN_ID, vxlan.vni);
     data.attribute(IFLA_VXLAN_PORT, &vxlan.port.to_be_bytes());
@@ -39,7 +38,6 @@ pub(super) fn write(data: &mut Batch, vxlan: &Vxlan) {
     data.nonzero_u32(IFLA_VXLAN_LINK, vxlan.underlay);
 }
 
-/// Writes the local address of a VXLAN device.
 pub(super) fn write_local(data: &mut Batch, address: IpAddr) {
     data.ip(if address.is_ipv4() { IFLA_VXLAN_LOCAL } else { IFLA_VXLAN_LOCAL6 }, address);
 }

@@ -47,7 +47,6 @@ pub(crate) fn wait_up(sockets: &mut Sockets, name: &LinkName) -> Result<Link, Ke
         }
 
         wait_readable(&events, remaining).map_err(failed)?;
-        // The callback returns `true` to continue with the datagram's next message.
         let received = events.receive_now(|message| {
             // Skip a notification whose operational state is missing or unknown (0).
             if let Some(event) = parse(&message).filter(|event| event.index == link.index && event.operstate != 0) {

@@ -29,7 +29,7 @@ const REDIRECT_PRIORITY: u16 = 1;
 /// rate, within these bounds.
 const QUANTUM: std::ops::RangeInclusive<u32> = 1_514..=200_000;
 
-/// Appends the netlink message for a qdisc, class or filter change to `batch`. `link` is the interface index.
+/// Appends the netlink message for a qdisc, class or filter change to `batch`.
 pub(crate) fn encode(batch: &mut Batch, link: u32, change: &QdiscChange) {
     match change {
         QdiscChange::CreateTbf(bucket) => create_tbf(batch, link, bucket),
@@ -67,14 +67,13 @@ fn ratespec(rate: u64) -> [u32; 3] {
 }
 
 /// Adds `rate` to the message as a 64-bit attribute of the type `kind`, if the rate is too large for the 32-bit field
-/// in `struct tc_ratespec`. Otherwise does nothing.
+/// in `struct tc_ratespec`.
 fn rate64(batch: &mut Batch, kind: u16, rate: u64) {
     if rate > u32::MAX.into() {
         batch.attribute(kind, &rate.to_ne_bytes());
     }
 }
 
-/// Encodes a C structure that consists of 32-bit fields.
 fn encode_struct(fields: &[u32]) -> Vec<u8> {
     fields.iter().flat_map(|field| field.to_ne_bytes()).collect()
 }
@@ -197,7 +196,6 @@ fn redirect(batch: &mut Batch, link: u32, priority: u16, direction: u32, to: u32
     batch.text(TCA_KIND, "u32");
     batch.nest(TCA_OPTIONS, |options| {
         options.u32(TCA_U32_CLASSID, ROOT_HANDLE | 1);
-        // A key with the mask 0 matches every packet.
         options.attribute(TCA_U32_SEL, &encode_selector(&[U32Key { mask: 0, value: 0, offset: 0 }]));
         options.nest(TCA_U32_ACT, |actions| {
             // An action's attribute type is its position in the list, counted from 1.

@@ -82,11 +82,8 @@ pub(crate) fn request_qdisc_without_options(batch: &mut Batch, kind: &str) {
     batch.text(TCA_KIND, kind);
 }
 
-/// Probes for a kind of tc action, by asking the kernel to create such an action without its required options.
-///
-/// The request always fails. The error is `EINVAL` if the kernel supports the kind, and `ENOENT` if it does not.
+/// Probes for a kind of tc action, as [`request_qdisc_without_options`] does for a qdisc.
 pub(crate) fn request_action_without_options(batch: &mut Batch, kind: &str) {
     batch.message(RTM_NEWACTION, flags::ACK | flags::CREATE | flags::EXCL, &[0; ACTION_HEADER]);
-    // An action's attribute type is its position in the list, counted from 1.
     batch.nest(TCA_ACT_TAB, |list| list.nest(1, |action| action.text(TCA_ACT_KIND, kind)));
 }

@@ -23,7 +23,6 @@ const HTB_BUFFER: usize = 24; // `tc_htb_opt.buffer`
 const MIRRED_EACTION: usize = 20; // `tc_mirred.eaction`
 const MIRRED_IFINDEX: usize = 24; // `tc_mirred.ifindex`
 
-/// A queueing discipline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Qdisc {
     pub(super) kind: String,
@@ -34,7 +33,6 @@ pub(super) struct Qdisc {
     pub(super) default_class: Option<u16>,
 }
 
-/// A filter of a queueing discipline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Filter {
     /// Redirects all packets to the link with this index.
@@ -69,7 +67,6 @@ fn kind_and_options<'a>(message: &Message<'a>, message_type: u16) -> Option<(Str
     Some((attributes.find(TCA_KIND).map(read_text).unwrap_or_default(), Attributes::inside(options)))
 }
 
-/// Parses a queueing discipline.
 pub(super) fn parse_qdisc(message: &Message<'_>) -> Option<Qdisc> {
     let (kind, options) = kind_and_options(message, RTM_NEWQDISC)?;
     let bucket = if kind == "tbf" {
@@ -100,7 +97,6 @@ pub(super) fn parse_class(message: &Message<'_>) -> Option<HtbClass> {
     Some(HtbClass { minor: minor(field(message.payload, TCM_HANDLE)), rate, buffer: field(parameters, HTB_BUFFER) })
 }
 
-/// Parses a filter.
 pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
     let (kind, options) = kind_and_options(message, RTM_NEWTFILTER)?;
     // Besides the filters, the kernel's dump has an entry for each filter priority and for each u32 hash table. Skip
@@ -134,7 +130,6 @@ pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
     }
 }
 
-/// Parses a `struct tc_u32_key`.
 fn key(bytes: &[u8]) -> U32Key {
     U32Key { mask: u32::from_be(field(bytes, 0)), value: u32::from_be(field(bytes, 4)), offset: field(bytes, 8) }
 }
