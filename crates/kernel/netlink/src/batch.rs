@@ -21,7 +21,6 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Returns an empty batch.
     pub(crate) const fn new(first_sequence: u32) -> Self {
         Self { bytes: Vec::new(), message_start: 0, first_sequence, next_sequence: first_sequence }
     }
@@ -132,8 +131,7 @@ impl Batch {
         self.pad();
     }
 
-    /// Appends bytes to the message without an attribute header, and pads them to a multiple of 4 bytes. An example is
-    /// the `struct ifinfomsg` at the beginning of the nested attribute `VETH_INFO_PEER`.
+    /// Appends bytes to the message without an attribute header, and pads them to a multiple of 4 bytes.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
         self.pad();

@@ -18,7 +18,6 @@ pub use socket::{GENERIC, NETFILTER, Netlink, ROUTE};
 
 /// Flags of messages (`nlmsg_flags`).
 pub mod flags {
-    /// `NLM_F_REQUEST`.
     pub(crate) const REQUEST: u16 = 0x1;
     /// `NLM_F_ACK`: the kernel replies even if the request succeeds.
     pub const ACK: u16 = 0x4;

@@ -28,7 +28,7 @@ const DATAGRAM_BUFFER_SIZE: usize = 72 * 1024;
 /// Size of the socket's receive queue (`SO_RCVBUF`). All replies to one batch must fit, because the kernel drops the
 /// rest.
 const RECEIVE_QUEUE_SIZE: usize = 1 << 20;
-/// The maximum number of attempts of [`Netlink::dump`]. An attempt fails if objects change while the kernel lists them.
+/// The maximum number of attempts of [`Netlink::dump`].
 const DUMP_TRIES: usize = 10;
 /// How many interrupted dumps [`Netlink::dump_changing`] merges at most.
 const MERGED_DUMPS: usize = 3;
