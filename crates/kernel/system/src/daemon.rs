@@ -73,7 +73,6 @@ impl Daemon<'_> {
             [program].into_iter().chain(self.arguments.iter().map(Into::into)).collect();
         let systemd_command = self.systemd_run().map(|prefix| [prefix, direct_command.clone()].concat());
 
-        // Try `systemd-run` first. If it is missing or fails, start the daemon directly.
         for command in systemd_command.into_iter().chain([direct_command]) {
             if wait_until_ready(self.spawn(&command)?, &mut is_ready)? {
                 return Ok(());
@@ -142,8 +141,8 @@ pub(crate) fn detach() -> io::Result<()> {
     // Ignore errors: only a privileged process may lower its OOM score.
     let _ = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY, Mode::empty())
         .and_then(|score| nix::unistd::write(score, b"0"));
-    // Mark all descriptors above 2 as close-on-exec. `None` lets the child outlive its parent: with the parent's PID as
-    // its argument, `prepare_child` would make the kernel kill the child when the parent exits.
+    // `None` lets the child outlive its parent: with the parent's PID as its argument, `prepare_child` would make the
+    // kernel kill the child when the parent exits.
     prepare_child(None)
 }
 

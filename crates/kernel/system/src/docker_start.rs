@@ -1,7 +1,6 @@
 //! Detects that systemd is still starting Docker. During that time, cnm must avoid two things:
 //!
-//! - Enabling IPv6 forwarding. Docker protects the host by setting the policy of the `FORWARD` chain to drop, but only
-//!   if it finds forwarding still off.
+//! - Enabling IPv6 forwarding.
 //! - Waiting for Docker's API, which responds only after Docker has restarted its containers.
 
 use std::{fs, io};

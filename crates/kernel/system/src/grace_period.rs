@@ -39,7 +39,6 @@ pub fn enable_background_waits() {
 /// Sends a message from a forked child, so that the child blocks in send(2) instead of the caller.
 ///
 /// Returns a pidfd that becomes readable when the child has exited. The exit does not prove that the message was sent.
-/// If the result is `None`, the caller must send the message itself.
 ///
 /// Before it sends, the child closes all descriptors except `socket`. So while it blocks, it does not hold the caller's
 /// file locks, or keep the pipes to the container runtime open.
@@ -102,7 +101,6 @@ pub struct ParkedSocket {
 
 impl ParkedSocket {
     /// Takes a second reference to `socket`. When the `ParkedSocket` is dropped, the kernel releases this reference.
-    /// Since Linux 6.9, it does so in the background.
     ///
     /// Close `socket` before dropping the `ParkedSocket`. Otherwise `socket` may be the last reference, and closing it
     /// blocks for an RCU grace period.

@@ -1,12 +1,13 @@
-//! The file locks by which cnm's plugins, commands and daemons keep each other from making conflicting changes.
+//! The file locks by which cnm's plugins, commands and daemons keep each other from making conflicting changes. A lock
+//! is released when its file is closed.
 //!
 //! Waiting for a lock has a timeout, so that a process which hangs while it holds a lock does not block all later
-//! calls. A periodic SIGALRM interrupts the wait to check the timeout.
+//! calls.
 //!
 //! The host lock and the DNS lock are each an flock(2) on a whole file. The locks for individual objects share a few
 //! files instead: each object has a byte-range lock on a single byte. The byte's offset comes from:
-//! - the hashed name, for a network or an *endpoint* (one container's interface in one network);
-//! - the inode number, for a *sandbox* (a container's network namespace).
+//! - the hashed name, for a network or an endpoint;
+//! - the inode number, for a sandbox.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
@@ -27,14 +28,14 @@ use crate::user_namespace::run_path;
 
 /// The lock file for two independent kinds of lock:
 ///
-/// - An flock(2) on the whole file is the *host lock*. It protects the links and firewall rules that containers share.
-/// - A byte-range lock protects a single endpoint (one container's interface in one network).
+/// - An flock(2) on the whole file is the host lock.
+/// - A byte-range lock protects a single endpoint.
 ///
 /// As with `/run/xtables.lock`, only root can open the file. Otherwise any user could take a lock and block all
 /// plugins.
 pub const HOST_LOCK: &str = "/run/cnm.lock";
-/// The lock file that keeps two `cnm` commands from changing the same sandbox (a container's network namespace) at
-/// once. Each sandbox has a byte-range lock in this file.
+/// The lock file that keeps two `cnm` commands from changing the same sandbox at once. Each sandbox has a byte-range
+/// lock in this file.
 pub const SANDBOX_LOCKS: &str = "/run/cnm-sandboxes.lock";
 /// The lock file that keeps a `cnm` command from removing or pruning a network while another command connects a
 /// container to it. Each network has a byte-range lock in this file.
@@ -58,7 +59,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// rollback of the failed ADD, which needs the lock too, would wait for a second timeout.
 static TIMED_OUT: AtomicBool = AtomicBool::new(false);
 
-/// The kind of a lock.
 #[derive(Debug, Clone, Copy)]
 enum Lock {
     /// A lock on the whole file, by flock(2).
@@ -93,7 +93,6 @@ const fn byte_offset(number: u64) -> libc::off_t {
     number as libc::off_t & libc::off_t::MAX
 }
 
-/// What to do if another process holds a lock.
 #[derive(Clone, Copy)]
 enum IfHeld {
     Fail,
@@ -130,8 +129,7 @@ fn timeout() -> Duration {
     PROCESS_TIMEOUT.get().copied().unwrap_or(TIMEOUT)
 }
 
-/// Takes the host-wide lock for the links and firewall rules that containers share. It is released when the returned
-/// file is closed.
+/// Takes the host lock.
 ///
 /// # Errors
 /// If the file cannot be opened, or if another process holds the lock for more than 30 seconds.
@@ -139,8 +137,7 @@ pub fn lock_host(mode: LockMode) -> Result<File, KernelError> {
     open_and_lock(HOST_LOCK, Lock::File(mode))
 }
 
-/// Takes the lock that serializes changing the DNS server's files, starting the server and stopping it. The lock is
-/// released when the returned file is closed.
+/// Takes the lock that serializes changing the DNS server's files, starting the server and stopping it.
 ///
 /// # Errors
 /// If another process holds the lock for more than 30 seconds.
@@ -148,8 +145,7 @@ pub fn lock_dns() -> Result<File, KernelError> {
     open_and_lock(DNS_LOCK, Lock::File(LockMode::Exclusive))
 }
 
-/// Locks a sandbox (a container's network namespace) against other `cnm` commands. `namespace` is the open file of that
-/// namespace. The lock is released when the returned file is closed.
+/// Locks a sandbox against other `cnm` commands. `namespace` is the open file of that namespace.
 ///
 /// # Errors
 /// If another command holds the lock for more than 30 seconds.
@@ -158,8 +154,8 @@ pub fn lock_sandbox(namespace: &File) -> Result<File, KernelError> {
     open_and_lock(SANDBOX_LOCKS, Lock::Byte(byte_offset(inode), LockMode::Exclusive))
 }
 
-/// Locks a network against other `cnm` commands: shared to connect a container, exclusively to remove or prune
-/// the network. The lock is released when the returned file is closed.
+/// Locks a network against other `cnm` commands: shared to connect a container, exclusively to remove or prune the
+/// network.
 ///
 /// # Errors
 /// If another command holds the lock for more than 30 seconds.
@@ -168,19 +164,16 @@ pub fn lock_network(name: &str, mode: LockMode) -> Result<File, KernelError> {
     open_and_lock(NETWORK_LOCKS, Lock::Byte(byte_offset(network_group(name).into()), mode))
 }
 
-/// Locks a subnet or an interface while it is added to a zone of firewalld, or removed from it. The lock is released
-/// when the returned file is closed.
+/// Locks a subnet or an interface while it is added to a zone of firewalld, or removed from it.
 ///
 /// # Errors
 /// If another process holds the lock for more than 30 seconds.
 pub fn lock_zone_member(name: &str) -> Result<File, KernelError> {
-    // Use the networks' lock file. The name `zone …` cannot collide with a network's name, which never contains a
-    // space.
+    // The name `zone …` cannot collide with a network's name, which never contains a space.
     lock_network(&format!("zone {name}"), LockMode::Exclusive)
 }
 
-/// Locks an endpoint (one container's interface in one network), so that cnm does not repair the endpoint's links and
-/// rules while a DEL deletes them. The lock is released when the returned file is closed.
+/// Locks an endpoint, so that cnm does not repair the endpoint's links and rules while a DEL deletes them.
 ///
 /// # Errors
 /// If another process holds the lock for more than 30 seconds.
@@ -192,7 +185,7 @@ pub fn lock_endpoint(attachment: &AttachmentId) -> Result<File, KernelError> {
     )
 }
 
-/// Takes an exclusive flock(2) on a file. It is released when the file is closed.
+/// Takes an exclusive flock(2) on a file.
 ///
 /// # Errors
 /// `TimedOut` if another process holds the lock for more than 30 seconds. The error message names that process.
@@ -210,7 +203,7 @@ fn open(path: &str) -> Result<File, KernelError> {
     let opened = match options.open(path) {
         // ELOOP means that `path` is a symbolic link. This happens under RootlessKit, which gives a user a private
         // `/run` with a symlink to each entry of the host's `/run`. The link leads to root's lock file, so open the
-        // user's own lock file instead. `run_path` returns its path.
+        // user's own lock file instead.
         Err(error) if error.raw_os_error() == Some(libc::ELOOP) => options.open(run_path(path)),
         opened => opened,
     };
@@ -228,7 +221,6 @@ fn open(path: &str) -> Result<File, KernelError> {
     opened.map_err(|error| KernelError::io(format!("open {path}"), &error))
 }
 
-/// Opens a file and locks it.
 fn open_and_lock(path: &str, lock: Lock) -> Result<File, KernelError> {
     let file = open(path)?;
     let limit = if TIMED_OUT.load(Ordering::Relaxed) { Duration::ZERO } else { timeout() };
@@ -237,7 +229,6 @@ fn open_and_lock(path: &str, lock: Lock) -> Result<File, KernelError> {
     locked.map(|()| file).map_err(|error| KernelError::io(format!("lock {path}"), &error))
 }
 
-/// Takes a lock, and waits for it at most as long as `limit`.
 fn acquire(file: &File, lock: Lock, limit: Duration) -> io::Result<()> {
     match lock.try_take(file) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}

@@ -59,8 +59,6 @@ pub fn info(message: impl Display) {
 
 /// Writes a message to stderr, without a timestamp, because the journal adds one. Write errors are ignored, because
 /// they cannot be reported anywhere.
-///
-/// If a plugin has started the daemon and redirected stderr to a log file, the message is also sent to syslog.
 pub fn write(level: Level, message: impl Display) {
     if let Ok(name) = std::env::var(DAEMON_NAME)
         && let Ok(file) = io::stderr().as_fd().try_clone_to_owned().map(File::from)

@@ -1,8 +1,7 @@
 //! Runs child processes and collects their output: IPAM plugins, plugins called by `cnm`, iptables. Also has helpers
 //! for the current process: its path, user id, signal mask and inherited file descriptors.
 //!
-//! Unless [`Call::outlives_parent`] is set, a child is killed when its parent ends. On Linux 5.11 and later, a child
-//! inherits only the file descriptors 0 to 2.
+//! On Linux 5.11 and later, a child inherits only the file descriptors 0 to 2.
 //!
 //! [`run`] returns as soon as the child has ended. It does not wait for the pipes to be closed, because a grandchild
 //! may keep them open. Input that the child has not read is discarded. To notice the child's end, `run` polls a pidfd
@@ -225,7 +224,6 @@ fn restore_sigchld() {
     }
 }
 
-/// The pipes to a running child.
 struct Pipes<'a> {
     /// The input that has not been written to the child yet.
     input: &'a [u8],
@@ -236,7 +234,6 @@ struct Pipes<'a> {
     pidfd: Option<OwnedFd>,
     stdout_bytes: Vec<u8>,
     stderr_bytes: Vec<u8>,
-    /// The maximum number of bytes on stdout or stderr, see [`Limits::output`].
     output_limit: usize,
     deadline: Option<Instant>,
 }
@@ -272,9 +269,6 @@ impl<'a> Pipes<'a> {
     }
 
     /// Writes the child's input and reads its output until the child has ended. Returns the bytes of stdout and stderr.
-    ///
-    /// Kernels before 5.3 have no pidfd to report the child's end. There, this function runs until stdout and stderr
-    /// are closed.
     fn transfer(mut self) -> io::Result<(Vec<u8>, Vec<u8>)> {
         self.write()?;
         loop {

@@ -1,7 +1,7 @@
 //! Shows the progress of a long command in one line on the terminal, like `network 3 of 500, container 7 of 20`.
 //!
 //! A loop wraps its items in [`count`], which keeps the loop's position in a process-wide list. If the command has
-//! called [`show`], a background thread periodically draws the *progress line* from that list.
+//! called [`show`], a background thread periodically draws the progress line from that list.
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
@@ -30,8 +30,7 @@ fn positions() -> MutexGuard<'static, Vec<Position>> {
     POSITIONS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The iterator that [`count`] returns. It counts the items that it yields, so that the terminal can show the progress
-/// of a loop, like `network 3 of 500`.
+/// The iterator that [`count`] returns.
 #[derive(Debug)]
 pub struct Counted<I> {
     items: I,
@@ -39,7 +38,7 @@ pub struct Counted<I> {
     depth: usize,
 }
 
-/// Wraps a loop's items, so that the progress line counts them. With the `noun` "network", it shows `network 3 of 500`.
+/// Wraps a loop's items, so that the progress line counts them.
 pub fn count<I: ExactSizeIterator>(noun: &'static str, items: impl IntoIterator<IntoIter = I>) -> Counted<I> {
     let items = items.into_iter();
     let mut positions = positions();
@@ -90,7 +89,6 @@ pub fn show() -> Display {
             pause = INTERVAL;
         }
         if is_drawn {
-            // Erase the progress line.
             write_line("");
         }
     };

@@ -92,7 +92,6 @@ impl RunningProcess {
         self.read_arguments().unwrap_or_default()
     }
 
-    /// Reads the process's arguments, without `argv[0]`.
     pub(crate) fn read_arguments(&self) -> io::Result<Vec<OsString>> {
         let line = fs::read(self.path("cmdline"))?;
         let words = line.strip_suffix(b"\0").unwrap_or(&line).split(|byte| *byte == 0);

@@ -53,8 +53,8 @@ impl Relaunch {
         let output = |number| process.descriptor(number).map_or_else(|_| Stdio::null(), Stdio::from);
         command.stdin(Stdio::null()).stdout(output(STDOUT_FILENO)).stderr(output(STDERR_FILENO));
 
-        // Make the new daemon run in the same context as the old one. Between fork and exec, the new process starts its
-        // own session, and then takes on the old daemon's control group, user, namespaces and working directory.
+        // Between fork and exec, the new process starts its own session, and then takes on the old daemon's control
+        // group, user, namespaces and working directory.
         let context = ProcessContext::of(process)?;
         // SAFETY: the closure runs in the forked child before exec. It neither allocates nor takes a lock.
         unsafe { command.pre_exec(move || detach().and_then(|()| context.enter())) };
