@@ -107,7 +107,7 @@ impl WireGuard {
         let failed = |error: io::Error| KernelError::io(WHAT, &error);
         let mut socket = Netlink::open(netlink::GENERIC).map_err(failed)?;
         let mut batch = socket.batch();
-        // The request has no flags. The array is `struct genlmsghdr`: command, version and two reserved bytes.
+        // The array is `struct genlmsghdr`: command, version and two reserved bytes.
         batch.message(CONTROLLER, 0, &[CTRL_CMD_GETFAMILY, 1, 0, 0]);
         batch.text(CTRL_ATTR_FAMILY_NAME, "wireguard");
 
