@@ -1,18 +1,16 @@
-//! Traces one connection for `cnm trace`: sends the connection's first packet (the *probe*), and follows the probe and
+//! Traces one connection for `cnm trace`: sends the connection's first packet (the probe), and follows the probe and
 //! its reply.
 //!
 //! A trace has three steps:
 //!
-//! 1. A `Session` installs the *tracer*: temporary nftables chains on the host and in the containers involved. The
-//!    tracer recognises the probe and the responses to it by byte patterns, called *signatures*.
-//! 2. The probe is sent. The tracer reports each matching packet at the beginning and at the end of every netfilter
-//!    hook. Each of these reports is a `Hop`.
+//! 1. A `Session` installs the tracer on the host and in the containers involved.
+//! 2. The probe is sent. The tracer reports each matching packet as a `Hop`.
 //! 3. If a packet is lost, `Diagnosis` infers the cause from the packet's last hop.
 //!
 //! Dropping the `Session` removes the tracer.
 //!
 //! The client can also be another machine (`Source::Elsewhere`). cnm then imitates that machine: it gives the probe the
-//! machine's source address, and *injects* the probe at a local interface, as if it had arrived there (`Arrival`).
+//! machine's source address, and injects the probe at a local interface, as if it had arrived there (`Arrival`).
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -109,9 +107,7 @@ pub fn trace(host: &Namespace, request: &Request<'_>) -> Result<Report, Error> {
 /// The sending side of a traced connection.
 struct Client<'a> {
     host: &'a Namespace,
-    /// The network namespace from which the probe is sent: the client container's namespace, or else the host's. If the
-    /// client is another machine, this is the host's namespace, but the probe is injected at `arrival` instead of being
-    /// sent.
+    /// The network namespace from which the probe is sent: the client container's namespace, or else the host's.
     origin: &'a Namespace,
     /// Where to inject the probe if it imitates a packet from another machine. `None` if the client is on this host.
     arrival: Option<Arrival<'a>>,
@@ -134,8 +130,6 @@ impl Client<'_> {
     /// tracer drops that probe once it has passed the host's firewall.
     fn find_destination(&mut self) -> Result<IpAddr, Error> {
         let scout = Probe { id: random(), ..self.probe };
-        // Trace only the preliminary probe and the packets that it causes. `signatures` returns the byte patterns that
-        // identify them.
         let mut session = Session::new(scout.signatures());
         // Drop the traced packets before they leave the host or reach a socket. Make one exception: a probe that
         // imitates another host of an overlay is injected inside a VXLAN packet. Let that packet pass, because the host
@@ -156,9 +150,8 @@ impl Client<'_> {
         session.wait(timeout, &|session| session.path(Role::Request).last().is_some_and(Hop::is_dropped))?;
 
         let path = session.path(Role::Request);
-        // If the preliminary probe (`scout`) was not dropped, it may have opened a connection. The real probe has the
-        // same addresses and ports, and would count as part of that connection. So give the real probe another source
-        // port.
+        // If the preliminary probe was not dropped, it may have opened a connection. The real probe has the same
+        // addresses and ports, and would count as part of that connection. So give the real probe another source port.
         if !path.last().is_some_and(Hop::is_dropped) && scout.protocol != Protocol::Icmp {
             self.probe.source.set_port(scout.source.port() + 1);
         }
@@ -212,14 +205,12 @@ impl Client<'_> {
         Ok(Report { steps: steps.into_steps(), cause: diagnosis.find_cause()?, blind: session.blind_spots, departure })
     }
 
-    /// Starts to trace the probe and its replies in each of the `namespaces`.
     fn watch<'n>(&self, namespaces: &[&'n Namespace]) -> Result<Session<'n>, Error> {
         let mut session = Session::new(self.probe.signatures());
         for &namespace in namespaces {
             let arrival = self.arrival.as_ref().filter(|arrival| std::ptr::eq(arrival.namespace, namespace));
             // If the probe imitates another machine, the replies are addressed to that machine, but must not reach it.
-            // So tell the tracer to drop the replies in the namespace where the probe is injected. In all other
-            // namespaces, the tracer drops nothing.
+            // So tell the tracer to drop the replies in the namespace where the probe is injected.
             session
                 .watch(namespace, &|signature| arrival.map_or(Stop::Never, |arrival| arrival.stop_for(signature)))?;
         }
@@ -242,7 +233,6 @@ impl Client<'_> {
         }
     }
 
-    /// Describes the parts of the packet's path that the trace cannot see.
     fn blind_spots(&self, namespaces: &[&Namespace]) -> Vec<String> {
         let source = self.probe.source.ip();
         let mut spots = Vec::new();
@@ -281,7 +271,6 @@ fn wait_for_end(session: &mut Session<'_>) -> Result<(), Error> {
         return Ok(());
     }
 
-    // Wait longer if the packet was last seen going out on a link.
     let last = session.path(Role::Reply).pop().or(session.path(Role::Request).pop());
     if last.is_some_and(|hop| hop.is_leaving()) {
         session.wait(REMOTE_TIMEOUT, &has_ended)?;

@@ -38,8 +38,7 @@ impl<'a> Entrance<'a> {
         let of_device = Vec::from_iter(entries.iter().filter(|listed| listed.link == device.index).copied());
         let sender = find_neighbour(&of_device, next_hop);
 
-        // Find the bridge port at which to inject the packet. With VLAN filtering, a port may expect tagged frames, so
-        // choose no port and inject at the bridge itself.
+        // With VLAN filtering, a port may expect tagged frames, so choose no port and inject at the bridge itself.
         let mut port = None;
         if let (Some(mac), LinkKind::Bridge { vlan_filtering: false }) = (sender, &device.kind) {
             let learned = entries.iter().filter(|listed| listed.entry == Entry::Port { mac });
@@ -49,7 +48,6 @@ impl<'a> Entrance<'a> {
         Ok(Self { device, port, sender })
     }
 
-    /// Returns the link at which the packet is injected.
     pub(crate) fn link(&self) -> &'a Link {
         // Injecting at a bridge port takes a complete Ethernet frame, which needs the sender's MAC address.
         match self.port {

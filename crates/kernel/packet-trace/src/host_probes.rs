@@ -1,15 +1,11 @@
-//! Sends the test packets (*probes*) of `cnm status`. They show whether published ports can be reached, and whether
-//! containers can reach other machines.
+//! Sends the probes of `cnm status`. They show whether published ports can be reached, and whether containers can reach
+//! other machines.
 //!
 //! Each probe goes through these steps:
 //!
 //! 1. It is injected at one of the host's links (its `Entrance`), as if a container or another machine had sent it.
-//! 2. The *tracer*, a set of temporary nftables chains, reports the probe at each netfilter hook.
+//! 2. The tracer reports the probe at each netfilter hook.
 //! 3. After the host's last firewall rule, the tracer drops the probe, so that no container or other machine gets it.
-//!
-//! A `Session` installs the tracer and collects its reports. Each report is a `Hop`, whose field `checkpoint` has the
-//! packet's headers at that hook. The list of a packet's hops is its *path*. If the path ends early, its last hop shows
-//! where the packet was lost.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -84,8 +80,8 @@ impl<'a> HostProbes<'a> {
         }
 
         let id = random();
-        // Collect the byte patterns (signatures) by which the tracer recognises probes. All probes carry the same `id`,
-        // so the patterns of a dummy probe also match the real probes of its family and protocol.
+        // All probes carry the same `id`, so the signatures of a dummy probe also match the real probes of its family
+        // and protocol.
         let mut signatures = Vec::new();
         for any in [IpAddr::from(Ipv4Addr::UNSPECIFIED), Ipv6Addr::UNSPECIFIED.into()] {
             let any = SocketAddr::new(any, 0);
@@ -151,7 +147,7 @@ impl<'a> HostProbes<'a> {
             }
             Observation::Passed { .. } => {}
         }
-        // The request has passed, so probe the reply next. `exit` is the request as it would have left the host.
+        // `exit` is the request as it would have left the host.
         let exit = path.last().map(|hop| hop.checkpoint);
         let Some((exit, connection)) = exit.zip(probe.connection()) else { return Ok(None) };
 
@@ -160,7 +156,7 @@ impl<'a> HostProbes<'a> {
         let mut conntrack = Conntrack::open()?;
         conntrack.create_tcp(connection, exit.headers.source)?;
         let reply_loss = self.probe_reply(container, probe, exit);
-        // Delete the conntrack entry again. A failure means that the entry has expired or was flushed during the test.
+        // A failed deletion means that the entry has expired or was flushed during the test.
         let is_conclusive = conntrack.delete_one(connection).is_ok();
         // If the entry has disappeared early, a firewall may have dropped the reply for that reason alone. So report no
         // fault.
@@ -232,8 +228,6 @@ impl<'a> HostProbes<'a> {
         packet: &[u8],
     ) -> Result<Vec<Hop<'a>>, Error> {
         let name = &entrance.device.name;
-        // Avoid links with a rate limit, because they queue packets. A probe could wait in the queue until the tracer's
-        // nftables chains are deleted. Nothing would then drop the probe, and it would reach a real server.
         let entrance = entrance.avoid_queues(self.host)?;
         let entrance = entrance.ok_or_else(|| {
             Error::internal(format!("cnm sends no probes through {name}, which has a bandwidth limit"))
@@ -267,7 +261,6 @@ impl<'a> HostProbes<'a> {
         // `is_stopped` means that the tracer has dropped the probe, after the probe has passed all firewalls.
         if let Some(last) = path.last().filter(|hop| hop.checkpoint.is_stopped) {
             let destination = last.checkpoint.headers.destination;
-            // If DNAT has changed the destination, find the last hop that still had another destination.
             let before_nat = path.iter().rfind(|hop| hop.checkpoint.headers.destination != destination);
             let redirection = before_nat.map(|hop| describe_redirection(hop, &destination.to_string())).transpose()?;
             return Ok(Observation::Passed { destination, redirection, output: last.checkpoint.output });

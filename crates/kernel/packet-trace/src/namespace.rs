@@ -80,7 +80,6 @@ impl Namespace {
         format!("{} {}", if self.is_host() { "on" } else { "in" }, self.name)
     }
 
-    /// Runs `work` in this network namespace.
     pub(crate) fn run<T>(&self, work: impl FnOnce() -> T) -> Result<T, Error> {
         match &self.sandbox {
             Some(sandbox) => Ok(sandbox.run(work)?),

@@ -1,15 +1,14 @@
-//! The path of one packet through the traced network namespaces, as a list of *hops*.
+//! The path of one packet through the traced network namespaces, as a list of hops.
 //!
 //! The tracer adds a chain at the beginning and at the end of each netfilter hook. These chains are the *checkpoints*,
-//! and the kernel reports when the packet reaches one. A hop consists of one such report, and the firewall rules that
-//! the packet has matched from there to the next checkpoint.
+//! and the kernel reports when the packet reaches one.
 
 use netfilter::tracer::{Action, Checkpoint, Event, HookPoint, Layer, MatchedRule, Position};
 
 use crate::namespace::Namespace;
 
-/// One step of a packet's path. It starts at a checkpoint, which is the beginning or the end of a netfilter hook. It
-/// includes the firewall rules that the packet has matched on its way to the next checkpoint.
+/// One step of a packet's path. It starts at a checkpoint, and includes the firewall rules that the packet has matched
+/// on its way to the next checkpoint.
 #[derive(Debug, Clone)]
 pub(crate) struct Hop<'a> {
     pub(crate) namespace: &'a Namespace,

@@ -1,9 +1,9 @@
-//! Builds the test packet (*probe*) that `cnm trace` and `cnm status` follow through the firewalls. Also builds the
-//! byte patterns (*signatures*) by which the trace's nftables rules recognise the probe and its reply.
+//! Builds the probe that `cnm trace` and `cnm status` follow through the firewalls. Also builds the signatures by which
+//! the trace's nftables rules recognise the probe and its reply.
 //!
-//! NAT may change every address and port, so the patterns match a random id instead. A probe carries this id in a field
-//! that NAT does not change, and that shows up in the reply: TCP's sequence number, the data of an echo request, or the
-//! name in a DNS query.
+//! NAT may change every address and port, so the signatures match a random id instead. A probe carries this id in a
+//! field that NAT does not change, and that shows up in the reply: TCP's sequence number, the data of an echo request,
+//! or the name in a DNS query.
 
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -105,7 +105,6 @@ pub(crate) struct Probe {
     pub(crate) size: u16,
 }
 
-/// Returns a random number.
 pub(crate) fn random() -> u32 {
     RandomState::new().hash_one(()) as u32
 }
@@ -231,7 +230,6 @@ impl Probe {
         segment.extend(sequence.to_be_bytes());
         segment.extend(acknowledgement.to_be_bytes());
         segment.extend([HEADER_WORDS << 4, flags]);
-        // The window size carries the probe's serial number.
         segment.extend(self.encoded_number());
         // Zeros for the checksum, which `ip_packet` fills in, and for the urgent pointer.
         segment.extend([0; 4]);
@@ -243,7 +241,7 @@ impl Probe {
     /// the probe's `id` in hexadecimal.
     fn dns_packet(&self, flags: u8) -> Vec<u8> {
         let mut message = self.dns_id();
-        // The flags, QDCOUNT 1, ANCOUNT 0 and NSCOUNT 0. The next field, ARCOUNT, carries the probe's serial number.
+        // The flags, QDCOUNT 1, ANCOUNT 0 and NSCOUNT 0.
         message.extend([flags, 0, 0, 1, 0, 0, 0, 0]);
         message.extend(self.encoded_number());
         message.push(self.dns_label().len() as u8);
@@ -285,7 +283,6 @@ impl Probe {
         Family::of(self.source.ip()).ip_header_length()
     }
 
-    /// Returns the protocol number of ICMP or ICMPv6.
     const fn icmp_protocol(&self) -> u8 {
         if self.source.is_ipv6() { ICMPV6 } else { ICMP }
     }

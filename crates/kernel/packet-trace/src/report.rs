@@ -1,6 +1,4 @@
 //! The result of a trace. Its JSON form is the output of `cnm trace --json`.
-//!
-//! A trace sends one test packet, the probe, and follows the probe and its reply through this host and its containers.
 
 use std::net::{IpAddr, SocketAddr};
 

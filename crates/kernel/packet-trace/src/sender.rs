@@ -1,8 +1,6 @@
-//! Sends the test packet (probe) of `cnm trace`.
+//! Sends the probe of `cnm trace`.
 //!
-//! A probe from the host or a container is sent through a raw socket in that network namespace. A probe "from another
-//! machine" is imitated: it is built on this host, and injected at the link where that machine's packets would arrive.
-//! If they would arrive through a VXLAN tunnel, the probe is wrapped in a VXLAN packet.
+//! A probe from the host or a container is sent through a raw socket in that network namespace.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -20,7 +18,7 @@ use crate::namespace::{Container, Namespace, find_neighbour};
 use crate::packet::udp_packet;
 use crate::probe::{Role, Signature, random_port};
 
-/// The sender of the test packet (probe) of `cnm trace`.
+/// The sender of the probe of `cnm trace`.
 #[derive(Debug, Clone)]
 pub enum Source {
     /// This host, optionally with one of its addresses.
@@ -128,11 +126,10 @@ impl<'a> Arrival<'a> {
         self.entrance.inject(&mut self.injector, &udp_packet(*peer, (device.local, device.port).into(), &data))
     }
 
-    /// Decides whether `cnm trace` drops one kind of traced packet, or lets it pass. `signature` describes the kind:
-    /// for example the probe, its reply or an ICMP error.
+    /// Decides whether `cnm trace` drops the packets that match `signature`, or lets them pass.
     ///
     /// The probe only pretends to come from another machine, so that machine must not get a response. Replies and ICMP
-    /// errors are therefore dropped before they leave this host. All other packets pass.
+    /// errors are therefore dropped before they leave this host.
     pub(crate) fn stop_for(&self, signature: &Signature) -> Stop {
         let is_response = matches!(signature.role, Role::Reply | Role::IcmpError);
         // If the probe has arrived through a tunnel, the trace sees the response twice: first as a plain packet, then

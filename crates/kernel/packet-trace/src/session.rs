@@ -1,8 +1,6 @@
-//! Follows a test packet (probe) and its replies through several network namespaces at once.
+//! Follows a probe and its replies through several network namespaces at once.
 //!
-//! Each namespace gets a `Tracer`: temporary nftables chains that report matching packets at each netfilter hook. A
-//! `Signature` is the byte pattern of one kind of packet, such as the request or the reply. The reported events are
-//! joined into a path: the list of places (hops) at which one packet was seen.
+//! Each namespace gets a `Tracer`: temporary nftables chains that report matching packets at each netfilter hook.
 
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
@@ -41,8 +39,7 @@ impl<'a> Session<'a> {
     /// Begins to trace a network namespace.
     ///
     /// The tracer can also drop the packets that it traces. `stop` is called for each kind of packet, and returns the
-    /// point at which to drop it, or `Stop::Never`. For example, if a probe has another machine's source address, the
-    /// reply must be dropped before it goes to that machine.
+    /// point at which to drop it, or `Stop::Never`.
     pub(crate) fn watch(&mut self, namespace: &'a Namespace, stop: &dyn Fn(&Signature) -> Stop) -> Result<(), Error> {
         let patterns =
             self.signatures.iter().map(|signature| Pattern { stop: stop(signature), ..signature.pattern.clone() });
@@ -102,7 +99,6 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Forgets the collected events.
     pub(crate) fn clear(&mut self) {
         self.traced.iter_mut().for_each(|traced| traced.events.clear());
     }

@@ -1,8 +1,6 @@
 //! Turns the raw trace of a packet into the lines (steps) that `cnm trace` prints, like `masqueraded as 192.0.2.1`.
 //!
-//! The raw trace is a list of *hops*. A [`Hop`] is a point at which the packet was seen: the beginning or the end of a
-//! netfilter hook. Only hops at which something happens, such as routing, NAT or delivery, become steps. The traced
-//! packets are a *test packet*, which `cnm trace` sends, and the reply to it.
+//! Only hops at which something happens, such as routing, NAT or delivery, become steps.
 
 use std::net::SocketAddr;
 
@@ -14,7 +12,7 @@ use crate::namespace::Container;
 use crate::path::{Hop, routed_hops};
 use crate::report::{Step, StepKind};
 
-/// Collects the steps of a request (the test packet) and its reply.
+/// Collects the steps of the probe and its reply.
 pub(crate) struct StepList<'a> {
     containers: &'a [Container],
     /// Whether each firewall rule that matches gets a step (`cnm trace --verbose`).
@@ -36,10 +34,7 @@ impl<'a> StepList<'a> {
         self.steps
     }
 
-    /// Adds the steps for the path of the test packet.
     pub(crate) fn add_request(&mut self, path: &[Hop<'_>]) -> Result<(), Error> {
-        // With `br_netfilter`, a bridged packet passes the IP hooks although it is not routed. `routed` has only the
-        // hops at which the packet is really routed.
         let routed = routed_hops(path);
         for (index, hop) in path.iter().enumerate() {
             let previous = path[..index].last();
@@ -65,7 +60,6 @@ impl<'a> StepList<'a> {
                 self.push(StepKind::Route, format!("bridged by {}", hop.namespace.link_name(port.master)));
             }
             self.add_rules(hop)?;
-            // Name the rules of Kubernetes NetworkPolicies that have allowed the packet.
             for text in policy::describe_permits(hop)? {
                 self.push(StepKind::Policy, text);
             }
@@ -76,7 +70,6 @@ impl<'a> StepList<'a> {
         Ok(())
     }
 
-    /// Adds the steps for the path of the reply to the test packet.
     pub(crate) fn add_reply(&mut self, path: &[Hop<'_>]) -> Result<(), Error> {
         let Some(first) = path.first() else { return Ok(()) };
         // A reply without an input link (0) comes from the traced namespace itself.

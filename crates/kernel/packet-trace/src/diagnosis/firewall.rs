@@ -1,9 +1,7 @@
 //! Explains why a traced packet was lost inside a netfilter hook. Names the dropping rule and the program that manages
 //! it, and advises how to allow the packet.
 //!
-//! The trace records the packet at checkpoints: the beginning and the end of each hook. A `Hop` consists of one
-//! checkpoint and the rules that matched the packet before the next checkpoint. So if a rule has dropped the packet, it
-//! is the last rule of the last hop.
+//! If a rule has dropped the packet, it is the last rule of the last hop.
 
 use cni_protocol::Error;
 use model::{is_endpoint_group, is_shared_group};
@@ -49,8 +47,7 @@ const POLICY_ENGINES: [&str; 5] =
 /// The chains that cnm and Docker create for the administrator's own rules.
 const ADMINISTRATOR_CHAINS: [&str; 2] = ["admin", "DOCKER-USER"];
 
-/// Explains why a traced packet has entered a netfilter hook, but has not left it. `path` lists the places where the
-/// packet was seen, and `hop` is the last of them.
+/// Explains why a traced packet has entered a netfilter hook, but has not left it.
 pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error> {
     let is_in_forward_hook = hop.is_at(Layer::Ip, HookPoint::Forward, Position::First);
     let Some(rule) = hop.rules.last().filter(|rule| matches!(rule.action, Action::Drop | Action::Divert)) else {
@@ -169,9 +166,8 @@ fn advise_for_ufw(hop: &Hop<'_>, rule: &MatchedRule, protocol: Protocol) -> Opti
     let headers = hop.checkpoint.headers;
     let port = format!("to any port {} proto {protocol}", headers.destination.port());
     let input = hop.namespace.links.get(&hop.checkpoint.input);
-    // The packet comes from a container if it has arrived on one of cnm's links, such as a network's bridge (a shared
-    // link) or the host's end of a container's veth pair (an endpoint link). cnm recognises both kinds by their link
-    // group (`ip link set … group`).
+    // The packet comes from a container if it has arrived on one of cnm's links, such as a network's bridge or the
+    // host's end of a container's veth pair. cnm recognises both kinds by their link group (`ip link set … group`).
     let is_from_container = input.is_some_and(|link| is_shared_group(link.group) || is_endpoint_group(link.group));
     // If the client is a container or another host of the cluster, advise a ufw rule for only its address.
     let from =

@@ -1,8 +1,8 @@
 //! Finds out why a traced packet was lost on a link: between two network namespaces, or after leaving the host.
 //!
-//! `cnm trace` sees a packet only in the netfilter hooks of the *traced namespaces*: the host's and some containers'.
-//! It records each sighting as a `Hop`. If a link drops the packet, the hops simply end. This module then infers the
-//! cause from the state of the links, bridge ports and neighbour entries that the packet needed next.
+//! `cnm trace` sees a packet only in the netfilter hooks of the traced namespaces: the host's and some containers'. If
+//! a link drops the packet, the packet's hops simply end. This module then infers the cause from the state of the
+//! links, bridge ports and neighbour entries that the packet needed next.
 
 use std::net::IpAddr;
 
@@ -19,8 +19,7 @@ use crate::report::{Cause, CauseKind};
 /// A link and its network namespace.
 type Interface<'a> = (&'a Namespace, &'a Link);
 
-/// Explains why a packet has not reached the next network namespace. `path` lists the netfilter hooks at which the
-/// packet was seen, and ends with `last`. `namespaces[0]` is the host.
+/// Explains why a packet has not reached the next network namespace. `namespaces[0]` is the host.
 pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace]) -> Result<Cause, Error> {
     let host = namespaces[0];
     let headers = last.checkpoint.headers;
@@ -52,8 +51,9 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     let place = format!("{} {}", last.namespace.link_name(index), last.namespace.place());
     let is_tunnel = last.namespace.links.get(&index).is_some_and(|link| matches!(link.kind, LinkKind::Vxlan(_)));
 
-    // No faulty link was found. The trace should have seen the packet again if the receiver is in a traced namespace,
-    // or if the packet was not yet leaving its last namespace. In both cases, suspect a filter outside netfilter.
+    // No faulty link was found, but the trace should have seen the packet again if the receiver is in a traced
+    // namespace, or if the packet was not yet leaving its last namespace. In both cases, suspect a filter outside
+    // netfilter.
     if receiver.is_some() || !last.is_leaving() {
         let text =
             format!("the packet vanishes after {place}; a `tc` or XDP filter may drop it, but cnm cannot trace those");
@@ -69,8 +69,7 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
         );
         return Ok(Cause::new(CauseKind::Link, text).with_advice("run `cnm status` to check the other hosts"));
     }
-    // The packet has gone out on a link. If its destination is in one of the traced namespaces, a route has sent it the
-    // wrong way.
+    // If the packet's destination is in one of the traced namespaces, a route has sent it the wrong way.
     let destination = headers.destination.ip();
     if let Some(destination_netns) = namespaces.iter().find(|namespace| namespace.link_with(destination).is_some()) {
         let route = routing::describe_exit(path)?;
@@ -147,7 +146,7 @@ fn has_gateway_address(host: &Namespace, link: &Link) -> bool {
 
 /// Looks for a fault in the sender's neighbour entry for `next_hop`: the entry is missing, or has a wrong MAC address.
 ///
-/// The first argument is the sending interface. `receiver` is the interface that has the address `next_hop`.
+/// `receiver` is the interface that has the address `next_hop`.
 fn examine_neighbour(
     (namespace, link): Interface<'_>,
     next_hop: IpAddr,

@@ -1,10 +1,5 @@
-//! Finds out why a test packet (probe) of `cnm trace` or `cnm status`, or its reply, was lost.
+//! Finds out why a probe of `cnm trace` or `cnm status`, or its reply, was lost.
 //!
-//! `cnm trace` normally sends a probe through a socket. To simulate a client on another machine, it instead *injects*
-//! the probe with that machine's source address: at one of the host's links, or at the interface of a container that is
-//! directly on the LAN. `cnm status` injects all of its probes at the host's links.
-//!
-//! The trace reports a packet at the beginning and at the end of each netfilter hook. Each such sighting is a *hop*.
 //! The last hop of a lost packet shows which part of the kernel got the packet next: a firewall, routing, a link or a
 //! server's socket. The submodules `firewall`, `routing`, `link` and `server` then search that part for the cause.
 
@@ -54,7 +49,6 @@ impl<'a> Diagnosis<'a> {
             return Ok(self.examine_reply()?.map(|cause| Cause { is_for_reply: true, ..cause }));
         }
         let cause = match self.request_hops.last() {
-            // The probe has passed the input hook and was not dropped, so examine the server.
             Some(hop) if hop.is_delivered() && !hop.is_dropped() => server::explain(hop, self.probe.protocol)?,
             _ => self.explain_loss(&self.request_hops)?,
         };
@@ -126,7 +120,7 @@ impl<'a> Diagnosis<'a> {
         Ok(None)
     }
 
-    /// Explains why a packet was not delivered. `path` lists the hops at which the packet was seen.
+    /// Explains why a packet was not delivered.
     pub(crate) fn explain_loss(&self, path: &[Hop<'a>]) -> Result<Cause, Error> {
         let Some(hop) = path.last() else { return self.explain_unsent() };
         if hop.dropping_rule().is_some() {
@@ -154,8 +148,7 @@ impl<'a> Diagnosis<'a> {
                     .with_advice("compare the VNI and UDP port on both hosts: ip -details link show type vxlan"))
             }
             _ => {
-                // After the remaining hooks, the packet is on its way to a link. If the links show no fault, a TCP
-                // reset or an ICMP error may explain the loss.
+                // If the links show no fault, a TCP reset or an ICMP error may explain the loss.
                 let cause = link::explain(path, hop, self.namespaces)?;
                 let rejection = if cause.kind == CauseKind::Unknown { self.explain_rejection() } else { None };
                 Ok(rejection.unwrap_or(cause))

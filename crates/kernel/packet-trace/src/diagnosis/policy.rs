@@ -1,11 +1,7 @@
 //! Explains to the user of `cnm trace` whether Kubernetes NetworkPolicies have allowed or refused the traced packet.
 //!
-//! cnm enforces the policies with nftables rules. A `Hop` is one point on the packet's path through the netfilter
-//! hooks, with the rules that the packet has matched there. If such a rule is in a pod's policy chain, it yields a
-//! `Decision`: which policies isolate the pod, and which policy rule, if any, has allowed the packet.
-//!
-//! As in Kubernetes, a pod is *isolated* if a policy selects it. It then gets only the connections that a policy
-//! allows.
+//! cnm enforces the policies with nftables rules. If a matched rule is in a pod's policy chain, it yields a `Decision`:
+//! which policies isolate the pod, and which policy rule, if any, has allowed the packet.
 
 use cni_protocol::Error;
 use model::pod_policy::Direction;
@@ -33,8 +29,7 @@ pub(crate) fn describe_permits(hop: &Hop<'_>) -> Result<Vec<String>, Error> {
     Ok(decisions(hop)?.iter().filter_map(describe).collect())
 }
 
-/// Returns an explanation for the user if a pod's NetworkPolicies have dropped the traced packet at `hop`, a point on
-/// the packet's path.
+/// Returns an explanation for the user if a pod's NetworkPolicies have dropped the traced packet at `hop`.
 pub(super) fn explain_network_policy_drop(hop: &Hop<'_>) -> Result<Option<Cause>, Error> {
     let Some(decision) = decisions(hop)?.pop().filter(|decision| decision.allowed_by.is_none()) else {
         return Ok(None);

@@ -1,7 +1,6 @@
 //! Explains how a packet is routed, or why it is not.
 //!
-//! The trace sees a packet only in netfilter hooks. Each such sighting is a `Hop`, and a packet's hops form its path. A
-//! hop does not include the packet's route, so these functions repeat the kernel's route lookup, as `ip route get`
+//! A hop does not include the packet's route, so these functions repeat the kernel's route lookup, as `ip route get`
 //! does.
 
 use std::net::IpAddr;
@@ -16,8 +15,7 @@ use crate::namespace::Namespace;
 use crate::path::{Hop, routed_hops};
 use crate::report::{Cause, CauseKind};
 
-/// Returns the inputs of a route lookup for the traced packet: its addresses, input link and firewall mark. They are
-/// taken from `hop`, which describes the packet in one netfilter hook.
+/// Returns the inputs of a route lookup for the packet seen at `hop`: its addresses, input link and firewall mark.
 fn packet_at<'a>(hop: &Hop<'a>) -> Packet<'a> {
     let checkpoint = hop.checkpoint;
     let mut input = checkpoint.input;
@@ -37,15 +35,14 @@ fn packet_at<'a>(hop: &Hop<'a>) -> Packet<'a> {
     Packet { to: checkpoint.headers.destination.ip(), from: Some(source), mark: checkpoint.mark }
 }
 
-/// Returns the inputs of a route lookup for a locally generated packet.
 pub(super) const fn local_packet(source: IpAddr, destination: IpAddr) -> Packet<'static> {
     Packet { from: Some(Source::local(source)), ..Packet::to(destination) }
 }
 
 /// Describes the route that the packet seen at `hop` has taken, in the syntax of `ip route`.
 ///
-/// The trace records only the packet's output link, so this function repeats the route lookup. If the lookup does not
-/// yield exactly that link, the real route is unknown, and the result is just "a route through LINK".
+/// If the repeated route lookup does not yield exactly the packet's output link, the real route is unknown, and the
+/// result is just "a route through LINK".
 pub(crate) fn describe(hop: &Hop<'_>) -> Result<String, Error> {
     let link = hop.namespace.link_name(hop.checkpoint.output);
     let mut table = hop.namespace.routing_table()?;
@@ -112,7 +109,7 @@ pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error>
 const FORWARDING_ADVICE: &str =
     "set this sysctl to 1, and make sure that no file in /etc/sysctl.d and no program resets it to 0";
 
-/// Explains why `namespace` finds no route for a packet. `origin` is the namespace that has sent the packet.
+/// Explains why `namespace` finds no route for a packet.
 pub(crate) fn explain_missing_route(
     namespace: &Namespace,
     packet: Packet<'_>,

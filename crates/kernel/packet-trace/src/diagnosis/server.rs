@@ -1,7 +1,5 @@
 //! Explains why a traced packet gets no reply although it has passed the input hook of its destination. For example,
 //! the server may listen only on 127.0.0.1.
-//!
-//! In this file, `hop` is the last sighting of the packet: its network namespace, and its headers after NAT.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,16 +10,15 @@ use crate::path::Hop;
 use crate::probe::Protocol;
 use crate::report::{Cause, CauseKind};
 
-/// Explains why no server has accepted a packet that has passed the destination's firewall. `hop` is where the packet
-/// was last seen.
+/// Explains why no server has accepted a packet that has passed the destination's firewall.
 pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error> {
     let namespace = hop.namespace;
     let place = namespace.place();
     let destination = hop.checkpoint.headers.destination;
     let port = format!("port {}/{protocol}", destination.port());
 
-    // The kernel has delivered the packet locally. If the destination is not one of this namespace's addresses, the
-    // cause is policy routing. Transparent proxies use such routing.
+    // If the destination is not one of this namespace's addresses, the cause is policy routing. Transparent proxies use
+    // such routing.
     if !namespace.run(|| linux::is_own_address(destination.ip()))?? && namespace.link_with(destination.ip()).is_none() {
         let text =
             format!("policy routing {place} diverts the packet to a local transparent proxy, but no proxy accepts it");
@@ -41,7 +38,6 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error>
         return Ok(Cause::new(CauseKind::Server, text).with_advice(format!("let the server listen on {wildcard}")));
     }
 
-    // Check that the reply has a route.
     let reply = routing::local_packet(destination.ip(), hop.checkpoint.headers.source.ip());
     if namespace.routing_table()?.route(reply)?.is_none() {
         return Ok(Cause { is_for_reply: true, ..routing::explain_missing_route(namespace, reply, namespace)? });
@@ -57,7 +53,7 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error>
         )));
     }
 
-    // The packet is a ping, and its reply has a route. So assume that the kernel is set to ignore pings.
+    // The packet is a ping, and its reply has a route, so assume that the kernel is set to ignore pings.
     let key = if destination.is_ipv6() { "net/ipv6/icmp/echo_ignore_all" } else { "net/ipv4/icmp_echo_ignore_all" };
     let value = namespace.read_proc(&format!("sys/{key}"));
     Ok(Cause::new(
@@ -74,7 +70,6 @@ pub(super) fn has_listener(hop: &Hop<'_>, protocol: Protocol) -> bool {
     listeners(hop, protocol).iter().any(|address| *address == destination || is_wildcard(address))
 }
 
-/// Returns the addresses of the sockets that listen on the destination port of a delivered packet.
 fn listeners(hop: &Hop<'_>, protocol: Protocol) -> Vec<IpAddr> {
     let port = hop.checkpoint.headers.destination.port();
     let mut addresses = Vec::new();
