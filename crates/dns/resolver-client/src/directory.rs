@@ -1,14 +1,12 @@
-//! Reads and writes the files in `/run/cnm-dns`, from which `cnm-resolver`, the DNS server for containers, learns what
-//! to serve:
+//! Reads and writes the files in `/run/cnm-dns`, from which `cnm-resolver` learns what to serve:
 //!
-//! - `networks/NAME`, the *network's DNS file*, lists the DNS names of the network's containers on this host. For an
+//! - `networks/NAME`, the network's DNS file, lists the DNS names of the network's containers on this host. For an
 //!   internal network, the file is called `NAME%int`.
 //! - `domains/NAME` has the network's DNS domain.
 //! - `hosts/NAME/ADDRESS` lists the DNS names of an overlay's containers on the remote host with that address.
-//! - `sandboxes/TAG`, a *sandbox file*, says which network namespace an attachment is in.
+//! - `sandboxes/TAG`, a sandbox file, says which network namespace an attachment is in.
 //!
-//! `NAME` is the network's name, or its hash if the name is very long. A *tag* identifies an attachment: it consists of
-//! hashes of the network name, the container id and the interface name.
+//! `NAME` is the network's name, or its hash if the name is very long.
 
 use std::fs::{self, File};
 use std::io;
@@ -49,8 +47,6 @@ pub struct Directory {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StoredNetwork {
     pub(crate) file: NetworkFile,
-    /// Whether the network is internal: the resolver answers for container names, but the host forwards no other
-    /// queries.
     pub(crate) internal: bool,
 }
 
@@ -105,19 +101,16 @@ impl Directory {
         self.root.join("sandboxes")
     }
 
-    /// Returns the directory that stores the DNS domain of each network, one file per network.
     fn domains(&self) -> PathBuf {
         self.root.join("domains")
     }
 
-    /// Returns the directory with the DNS entries of containers on other hosts. It has one subdirectory per overlay
-    /// network, with one file per host.
+    /// Returns the directory with the DNS entries of containers on other hosts.
     pub(crate) fn hosts(&self) -> PathBuf {
         self.root.join("hosts")
     }
 
-    /// Returns the directory with the DNS entries of one network's containers on other hosts. `name` is the network's
-    /// name, or its hash if the name is too long for a file name.
+    /// Returns the directory with the DNS entries of one network's containers on other hosts.
     #[must_use]
     pub fn hosts_of(&self, name: &str) -> PathBuf {
         self.hosts().join(name)
@@ -138,8 +131,7 @@ impl Directory {
         Ok(list(&self.networks())?.into_iter().filter(|file| file != AARDVARK_PID_FILE).map(name).collect())
     }
 
-    /// Lists the file names in `sandboxes/`. Each attachment that uses the resolver has one file, whose name consists
-    /// of hashes of the network name, container id and interface name.
+    /// Lists the file names in `sandboxes/`.
     pub fn list_sandboxes(&self) -> Result<Vec<String>, KernelError> {
         list(&self.sandboxes())
     }
@@ -149,8 +141,7 @@ impl Directory {
         exists(&self.sandboxes().join(tag))
     }
 
-    /// Reads the file that says which network namespace an attachment is in. `tag` identifies the attachment. Returns
-    /// `None` if the file is missing or invalid.
+    /// Reads an attachment's [`SandboxFile`]. Returns `None` if the file is missing or invalid.
     pub fn read_sandbox(&self, tag: &str) -> Result<Option<SandboxFile>, KernelError> {
         Ok(read(&self.sandboxes().join(tag))?.and_then(|text| SandboxFile::parse(&text)))
     }
@@ -159,13 +150,12 @@ impl Directory {
         replace(&self.sandboxes().join(tag), &self.temporary(), &file.to_string())
     }
 
-    /// Deletes the file that says which network namespace an attachment is in. `tag` identifies the attachment.
+    /// Deletes an attachment's [`SandboxFile`].
     pub fn remove_sandbox(&self, tag: &str) -> Result<(), KernelError> {
         remove(&self.sandboxes().join(tag))
     }
 
-    /// Returns the saved DNS domain of a network. An empty string means that the network has no domain. `name` is the
-    /// network's name, or its hash if the name is too long for a file name.
+    /// Returns the saved DNS domain of a network. An empty string means that the network has no domain.
     ///
     /// COMPAT(0.1.0): cnm 0.1.0 and earlier did not save the domain. For a network that such a release has set up, the
     /// result is `None` until the first ADD after the upgrade saves the domain.
@@ -188,13 +178,12 @@ impl Directory {
         remove(&self.domains().join(file_name(network)))
     }
 
-    /// Returns the path of a network's DNS file. `suffix` is [`INTERNAL_SUFFIX`] or empty.
+    /// Returns the path of a network's DNS file.
     fn network_path(&self, network: &str, suffix: &str) -> PathBuf {
         self.networks().join(file_name(network) + suffix)
     }
 
-    /// Reads a network's DNS file, which lists the DNS names of the network's containers on this host. Returns `None`
-    /// if the file does not exist.
+    /// Reads a network's DNS file. Returns `None` if the file does not exist.
     pub(crate) fn read(&self, network: &str) -> Result<Option<StoredNetwork>, KernelError> {
         for suffix in ["", INTERNAL_SUFFIX] {
             if let Some(text) = read(&self.network_path(network, suffix))? {
@@ -207,8 +196,7 @@ impl Directory {
         Ok(None)
     }
 
-    /// Writes a network's DNS file, which lists the DNS names of the network's containers on this host. If there is no
-    /// such container, deletes the file instead.
+    /// Writes a network's DNS file. If there is no container on this host, deletes the file instead.
     pub(crate) fn write(&self, network: &str, content: &StoredNetwork) -> Result<(), KernelError> {
         let suffix = if content.internal { INTERNAL_SUFFIX } else { "" };
         let path = self.network_path(network, suffix);
@@ -220,8 +208,7 @@ impl Directory {
         self.remove_stale_network_file(network, content)
     }
 
-    /// Deletes the stale file that remains when a network's option `internal` changes. The file name depends on that
-    /// option: `NAME%int` for an internal network, and `NAME` otherwise.
+    /// Deletes the stale file that remains when a network's option `internal` changes.
     pub(crate) fn remove_stale_network_file(&self, network: &str, content: &StoredNetwork) -> Result<(), KernelError> {
         let other_suffix = if content.internal { "" } else { INTERNAL_SUFFIX };
         remove(&self.network_path(network, other_suffix))
@@ -254,7 +241,7 @@ impl Directory {
     }
 
     /// Returns the remote hosts whose containers have DNS entries in an overlay network. Each host is identified by its
-    /// tunnel address (VTEP), which is the name of its file in `hosts/NAME/`.
+    /// tunnel address, which is the name of its file in `hosts/NAME/`.
     pub(crate) fn remote_hosts(&self, network: &str) -> Result<Vec<IpAddr>, KernelError> {
         Ok(list(&self.hosts_of(&file_name(network)))?.iter().filter_map(|name| name.parse().ok()).collect())
     }

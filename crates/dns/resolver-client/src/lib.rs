@@ -1,16 +1,7 @@
-//! Container DNS: writes the files from which the DNS server `cnm-resolver` (the resolver) learns the containers'
-//! names, and notifies the resolver through its control socket.
+//! Container DNS: writes the files from which the DNS server `cnm-resolver` learns the containers' names, and notifies
+//! the resolver through its control socket.
 //!
-//! There are three kinds of files:
-//!
-//! - A *network file* lists this host's containers in one network. The plugin `dnsname` writes it while holding the
-//!   lock `/run/cnm-dns.lock`.
-//! - `overlay-agent` lists the containers of other hosts in one file per network and host.
-//! - A *sandbox file* holds the path of a container's network namespace (its sandbox). The resolver needs the path
-//!   because it listens for queries inside that namespace. Each attachment has one sandbox file.
-//!
-//! A sandbox file is named after the attachment's *tag*, which consists of hashes of the network name, the container id
-//! and the interface name.
+//! The module `directory` lists the files.
 //!
 //! Two earlier DNS servers may still run: the dnsmasq of podman's own `dnsname` plugin, and the aardvark-dns of cnm
 //! 0.1.0-beta. ADD takes over the DNS names that they serve, and stops both servers.
@@ -43,8 +34,7 @@ pub use sandbox_file::SandboxFile;
 /// A plugin's handle for container DNS: it writes the files with container names, and notifies `cnm-resolver`.
 #[derive(Debug)]
 pub struct HostDns {
-    /// The path of the container's network namespace (the sandbox). `None` if the plugin was called without a
-    /// namespace.
+    /// The path of the container's network namespace. `None` if the plugin was called without a namespace.
     sandbox: Option<String>,
     /// The cookie (`SO_NETNS_COOKIE`) of the sandbox's network namespace, if the kernel supports cookies.
     netns_cookie: Option<u64>,
@@ -59,8 +49,7 @@ pub struct HostDns {
 impl HostDns {
     /// Prepares access to container DNS for one plugin call.
     ///
-    /// `sandbox` is the path of the container's network namespace, which ADD saves for the resolver. With
-    /// `prefers_saved_path`, a path that an earlier ADD has saved is never replaced.
+    /// `sandbox` is the path of the container's network namespace, which ADD saves for the resolver.
     #[must_use]
     pub fn new(sandbox: Option<&str>, prefers_saved_path: bool) -> Self {
         Self { sandbox: sandbox.map(str::to_owned), netns_cookie: None, prefers_saved_path }
@@ -128,8 +117,8 @@ impl DnsServer for HostDns {
         let tag = attachment.tag().to_string();
         let has_sandbox_file = directory.read_sandbox(&tag)?.is_some();
         // If the attachment has a sandbox file, the resolver should be listening inside the container. The request
-        // `check TAG` verifies that; `TAG` identifies the attachment. A plain `check` verifies only that the resolver
-        // listens on the networks' gateway addresses.
+        // `check TAG` verifies that. A plain `check` verifies only that the resolver listens on the networks' gateway
+        // addresses.
         let check = if has_sandbox_file { format!("check {tag}") } else { "check".into() };
         let response = request::ask(&directory, &check)?;
         // COMPAT(0.1.0): containers that 0.1.0 or 0.1.0-beta connected may send their DNS queries to the gateway
@@ -220,8 +209,7 @@ pub fn gateways() -> Result<Vec<IpAddr>, KernelError> {
 /// Removes attachments from the network `name`, and notifies the resolver, which exits if no container is left.
 ///
 /// - `remove` deletes the attachments' lines from the network's file of DNS names.
-/// - `find_sandboxes` returns the names of these attachments' sandbox files, which are then deleted. A sandbox file
-///   holds the path of a container's network namespace.
+/// - `find_sandboxes` returns the names of these attachments' sandbox files, which are then deleted.
 ///
 /// All steps run even if there is nothing to remove, because an earlier DEL may have been killed halfway.
 fn remove_entries(
@@ -241,9 +229,7 @@ fn remove_entries(
         if network.file == before && !before.is_unused() {
             // Do not rewrite an unchanged file, because the resolver would then read all networks again.
             //
-            // The network may still have a second, stale file, which must be deleted. The file is called `NAME%int` for
-            // an internal network and `NAME` otherwise, so a change of the option `internal` can leave the old file
-            // behind.
+            // The network may still have a second, stale file, which must be deleted.
             directory.remove_stale_network_file(name, network)?;
         } else {
             directory.write(name, network)?;
@@ -262,7 +248,7 @@ fn remove_entries(
 
     let was_last_container = is_unused && directory.list_networks()?.is_empty();
     if was_last_container {
-        // COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, may still run.
+        // COMPAT(0.1.0-beta): that release's aardvark-dns may still run.
         upgrade::stop_aardvark(&directory)?;
         directory::remove(&directory.log())?;
     } else {

@@ -1,9 +1,9 @@
 //! Parses and prints a network's file, from which the resolver learns the DNS names of the network's containers. The
-//! format comes from aardvark-dns, the DNS server that cnm 0.1.0-beta uses.
+//! format comes from aardvark-dns (cnm 0.1.0-beta).
 //!
-//! The first line is `GATEWAYS UPSTREAM_SERVERS`. The gateways are the host's addresses in the network, and the
-//! resolver listens on them. The upstream servers are optional, and replace the host's DNS servers. Every further line
-//! is the entry of one container: `ID IPV4 IPV6 NAMES`. Commas separate the values within a field.
+//! The first line is `GATEWAYS UPSTREAM_SERVERS`. The upstream servers are optional, and replace the host's DNS
+//! servers. Every further line is the entry of one container: `ID IPV4 IPV6 NAMES`. Commas separate the values within a
+//! field.
 //!
 //! In the line of a container on this host, the last item of `NAMES` is not a DNS name. It is the *endpoint hash*: a
 //! hash of the container id and the interface name, by which DEL finds the line.
@@ -26,13 +26,13 @@ const REMOTE_PREFIX: char = '@';
 /// `@192.0.2.2/c1+5000` gives a time of 5000 microseconds.
 const ROUND_TRIP_SEPARATOR: char = '+';
 /// The placeholder in a line that was imported from podman's own `dnsname` plugin. That plugin stores only addresses
-/// and names, so the placeholder stands in for the container id and for the hash that identifies the attachment.
+/// and names, so the placeholder stands in for the container id and for the endpoint hash.
 const IMPORTED_ID: &str = "-";
 
 /// A container on another host of an overlay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoteEntry {
-    /// The tunnel address (VTEP) of the container's host.
+    /// The tunnel address of the container's host.
     pub host: IpAddr,
     /// The round-trip time from this host to the container's host. If several containers have the same name, the
     /// resolver sorts them by this time, nearest first. Zero if the time is negligible or unknown.
@@ -95,8 +95,6 @@ impl Container {
         let v6 = fields.next().unwrap_or_default();
         let names = fields.next().unwrap_or_default();
 
-        // A local container's list of names ends with a hash that identifies the attachment. The hash is not a DNS
-        // name, so omit it.
         let is_name = |name: &&str| {
             let is_hash = is_local && *name == endpoint_hash(line);
             !name.is_empty() && !is_hash
@@ -115,13 +113,13 @@ impl Container {
 pub struct NetworkFile {
     /// The host's addresses in the network (the gateways). The resolver listens on them.
     pub gateways: BTreeSet<IpAddr>,
-    /// The network's upstream servers. If the list is empty, the host's DNS servers are used.
+    /// The network's upstream servers.
     pub upstream_servers: Vec<IpAddr>,
     /// The lines of containers on this host.
     local: Vec<String>,
     /// COMPAT(0.1.0-beta): the lines of containers on other hosts. Normally this list is empty, because these lines are
-    /// stored in separate files, one per host. But aardvark-dns, the DNS server of 0.1.0-beta, reads only the network's
-    /// main file. So while aardvark-dns runs, cnm copies the lines into the main file.
+    /// stored in separate files, one per host. But aardvark-dns reads only the network's main file. So while
+    /// aardvark-dns runs, cnm copies the lines into the main file.
     pub(crate) remote: Vec<String>,
 }
 
@@ -220,8 +218,8 @@ impl NetworkFile {
     pub(crate) fn retain(&mut self, valid: &[AttachmentId]) {
         let mut hashes: BTreeSet<String> = valid.iter().map(|attachment| attachment.tag().endpoint).collect();
         if !valid.is_empty() {
-            // Keep the lines that were imported from podman's `dnsname` plugin. Such a line does not say which
-            // attachment it belongs to, so it may belong to one of the `valid` attachments.
+            // Keep the lines that were imported from podman's `dnsname` plugin: they may belong to one of the `valid`
+            // attachments.
             hashes.insert(IMPORTED_ID.to_owned());
         }
         self.local.retain(|line| hashes.contains(endpoint_hash(line)));
@@ -249,14 +247,12 @@ impl fmt::Display for NetworkFile {
     }
 }
 
-/// Returns the last item of a line. For a local container, that item is the hash of the container id and the interface
-/// name.
+/// Returns the last item of a line, which for a local container is the endpoint hash.
 fn endpoint_hash(line: &str) -> &str {
     line.rsplit([',', ' ']).next().unwrap_or_default()
 }
 
-/// Formats the line of a container on this host: `ID IPV4 IPV6 NAMES,HASH`. `HASH` is a hash of the container id and
-/// the interface name, by which DEL finds the line.
+/// Formats the line of a container on this host: `ID IPV4 IPV6 NAMES,HASH`.
 fn local_line(entry: &DnsEntry) -> String {
     let hash = entry.attachment.tag().endpoint;
     let names: Vec<&str> = entry.names.iter().map(String::as_str).chain([hash.as_str()]).collect();
@@ -275,7 +271,6 @@ fn parse_addresses(list: &str) -> impl Iterator<Item = IpAddr> {
     list.split(',').filter_map(|ip| ip.parse().ok())
 }
 
-/// Formats `items` as a comma-separated list.
 fn join<T: fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
     let mut text = String::new();
     for item in items {

@@ -1,12 +1,10 @@
 //! Lets the daemon `overlay-agent` read and write the files from which cnm's DNS server learns the containers' names.
-//! The agent reads the names of this host's (*local*) containers, and writes the names of other hosts' (*remote*)
+//! The agent reads the names of this host's (local) containers, and writes the names of other hosts' (remote)
 //! containers.
 //!
-//! A network's local containers are listed in its *network file* ([`NetworkFile`](crate::NetworkFile)). Its remote
-//! containers are listed in *per-host files*, one for each other host, so that a change rewrites only a few lines. A
-//! host is identified by its tunnel address. The per-host files need no lock, because only `overlay-agent` writes them.
-//!
-//! In both kinds of file, a container's entry is a line of the form `ID IPV4 IPV6 NAMES`.
+//! A network's local containers are listed in its [`NetworkFile`](crate::NetworkFile). Its remote containers are listed
+//! in *per-host files*, one for each other host, so that a change rewrites only a few lines. A host is identified by
+//! its tunnel address. The per-host files need no lock, because only `overlay-agent` writes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -28,7 +26,7 @@ impl Directory {
         Ok(self.read(network)?.map(|network| network.file.local_names()).unwrap_or_default())
     }
 
-    /// Replaces the DNS entries of a network's remote containers (the containers on other hosts) with `entries`.
+    /// Replaces the DNS entries of a network's remote containers with `entries`.
     ///
     /// Just after a restart, `overlay-agent` does not know all remote containers yet, so `entries` may be incomplete.
     /// To preserve a host's old entries, the caller makes `keeps_old_entries` return true for that host's tunnel
@@ -54,16 +52,15 @@ impl Directory {
                 self.write_host(network, host, &format_entries(&lines))?;
             }
         }
-        // COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, does not read the per-host files. If it still
-        // runs, copy the entries into the network file, which it does read.
+        // COMPAT(0.1.0-beta): that release's aardvark-dns does not read the per-host files.
         upgrade::copy_remote_for_aardvark(self, network)
     }
 
     /// Removes the remote containers `old` from a network, and adds the remote containers `new`.
     pub fn change_remote(&self, network: &str, old: &[RemoteEntry], new: &[RemoteEntry]) -> Result<(), KernelError> {
         let hosts: BTreeSet<IpAddr> = old.iter().chain(new).map(|entry| entry.host).collect();
-        // Each host's entries are in a separate file. First write the files that gain entries, then the files that only
-        // lose entries. If a container has moved to another host, its name then resolves at all times.
+        // First write the files that gain entries, then the files that only lose entries. If a container has moved to
+        // another host, its name then resolves at all times.
         let (with_new_entries, with_removals_only): (Vec<_>, Vec<_>) =
             hosts.into_iter().partition(|host| new.iter().any(|entry| entry.host == *host));
         for host in with_new_entries.into_iter().chain(with_removals_only) {
@@ -80,12 +77,9 @@ impl Directory {
             text.push_str(&format_entries(&new));
             self.write_host(network, host, &text)?;
         }
-        // COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, does not read the per-host files. So while it
-        // runs, `copy_remote_for_aardvark` copies their entries into the network file, which it does read.
-        //
-        // If aardvark-dns has exited, `copy_remote_for_aardvark` deletes those copies instead. So call it whenever an
-        // entry is removed, even without aardvark-dns. Otherwise, a leftover copy would keep the removed name
-        // resolvable.
+        // COMPAT(0.1.0-beta): if aardvark-dns has exited, `copy_remote_for_aardvark` deletes the entries that it has
+        // copied into the network file. So call it whenever an entry is removed, even without aardvark-dns. Otherwise,
+        // a leftover copy would keep the removed name resolvable.
         if !old.is_empty() || upgrade::is_aardvark_running(self)? {
             upgrade::copy_remote_for_aardvark(self, network)?;
         }

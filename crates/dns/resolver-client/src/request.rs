@@ -1,8 +1,4 @@
-//! Sends requests to the control socket of `cnm-resolver`, the DNS server for containers.
-//!
-//! The resolver listens inside each container's network namespace (the *sandbox*), with separate DNS sockets for each
-//! attachment. An attachment is identified by a *tag*, which consists of hashes of the network name, the container id
-//! and the interface name. The resolver reads the sandbox's path from the file `/run/cnm-dns/sandboxes/TAG`.
+//! Sends requests to the control socket of `cnm-resolver`.
 //!
 //! A request is a line of text. The response is `ok` or an error message. These are the requests:
 //! - `update TAG`: opens the attachment's DNS sockets, or closes them if the attachment's file is gone. The resolver
@@ -34,7 +30,6 @@ pub const PING: &str = "ready";
 pub const OK: &str = "ok";
 /// The prefix of the response to a request that the resolver does not know.
 pub const UNKNOWN_REQUEST: &str = "unknown request";
-/// How long to wait for the resolver's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends a request to the resolver, and returns its response. Returns `None` if the resolver is not running, or exits

@@ -1,7 +1,4 @@
-//! Starts `cnm-resolver`, the DNS server for containers, and notifies it when its input files have changed.
-//!
-//! Plugins write these files to `/run/cnm-dns`. They list the containers' names, and the network namespaces (sandboxes)
-//! in which the resolver must open DNS sockets. The notifications are requests on the resolver's control socket.
+//! Starts `cnm-resolver`, and notifies it when its input files have changed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -37,8 +34,7 @@ pub(crate) fn catch_up(directory: &Directory) -> Result<bool, KernelError> {
     Ok(ask_unless_outdated(directory, "catch-up")?.is_some() || upgrade::update_outdated(directory)?)
 }
 
-/// Makes the resolver open its DNS sockets in a container's network namespace. `tag` identifies the container's
-/// attachment: it consists of hashes of the network name, the container id and the interface name.
+/// Makes the resolver open its DNS sockets in the sandbox of the attachment `tag`.
 ///
 /// Starts the resolver first if none is running.
 pub(crate) fn update(directory: &Directory, tag: &str) -> Result<(), KernelError> {
@@ -65,7 +61,7 @@ pub(crate) fn update(directory: &Directory, tag: &str) -> Result<(), KernelError
 /// new resolver replaces it.
 pub fn start_resolver(program: &Path) -> Result<(), KernelError> {
     let directory = Directory::unlocked();
-    // COMPAT(0.1.0-beta): that version's DNS server is aardvark-dns, which may still be running.
+    // COMPAT(0.1.0-beta): that version's aardvark-dns may still be running.
     upgrade::stop_aardvark(&directory)?;
     Daemon { name: PROGRAM, program, arguments: &[], log: &directory.log() }
         .start(|| matches!(ask_unless_outdated(&directory, "version"), Ok(Some(_))))

@@ -1,6 +1,5 @@
-//! Parses and prints the *sandbox files*, from which the resolver learns the network namespaces (sandboxes) of
-//! containers. The resolver opens its DNS sockets inside these namespaces. Each attachment has one file, with up to
-//! three lines:
+//! Parses and prints the sandbox files, from which the resolver learns the network namespaces of containers. The
+//! resolver opens its DNS sockets inside these namespaces. Each attachment has one file, with up to three lines:
 //!
 //! - `INODE NETWORK PATH`: the namespace's inode, the network, and the namespace's path.
 //! - `cookie NUMBER`, optional: the kernel's unique id of the namespace.
@@ -14,13 +13,11 @@ use std::os::unix::fs::MetadataExt;
 use model::KernelError;
 use model::errno::is_temporary;
 
-/// The prefix of the optional line with the network namespace's cookie.
 const COOKIE: &str = "\ncookie ";
 /// The optional last line, which marks a sandbox in which the runtime has its own resolver.
 const OWN_RESOLVER: &str = "\nown-resolver";
 
-/// The content of a file in `/run/cnm-dns/sandboxes`. It names a container's network namespace, in which the resolver
-/// must open its DNS sockets.
+/// The content of a file in `/run/cnm-dns/sandboxes`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SandboxFile {
     /// The path of the sandbox's network namespace.
@@ -57,8 +54,7 @@ impl SandboxFile {
 
     /// Whether two sandbox files refer to the same network namespace.
     ///
-    /// The inodes must be equal. That alone is no proof, because the kernel reuses the inodes of deleted namespaces. So
-    /// the cookies (`SO_NETNS_COOKIE`), which are never reused, must be equal, too.
+    /// The inodes must be equal, and so must the cookies.
     ///
     /// If either cookie is unknown, the paths decide instead. They must be the same path, or both must still lead to a
     /// namespace with this inode.

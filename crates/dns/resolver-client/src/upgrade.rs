@@ -1,14 +1,10 @@
 //! Keeps container DNS working after an upgrade, while the DNS server or the files of an earlier release still exist.
 //!
-//! cnm's DNS server is `cnm-resolver` (the resolver). It reads a network's local containers from the *network file*,
-//! and the containers of other hosts from one file per host. Plugins send it one-line requests through a control
-//! socket; the module `request` lists them.
-//!
 //! The earlier releases differ as follows:
 //!
 //! - 0.1.0-beta ran aardvark-dns instead of the resolver. The network files have the same format for both servers, so
 //!   no name is lost when aardvark-dns is stopped.
-//! - 0.1.0 has an *outdated* resolver, which knows fewer requests. It responds with `unknown request` to `catch-up`,
+//! - 0.1.0 has an outdated resolver, which knows fewer requests. It responds with `unknown request` to `catch-up`,
 //!   `add`, `version`, and to `check` without an argument.
 //! - Neither release saved the DNS domain of a network.
 
@@ -39,8 +35,7 @@ pub(crate) fn update_outdated(directory: &Directory) -> Result<bool, KernelError
 /// Some containers depend on that, because they send their DNS queries only to the gateway address: all containers that
 /// 0.1.0-beta has connected, and the Docker containers that 0.1.0 has connected.
 ///
-/// `response` must be the resolver's response to the request `check` without an argument. The resolver of 0.1.0 does
-/// not know that request, so the response `unknown request` shows that this resolver is running.
+/// `response` must be the resolver's response to the request `check` without an argument.
 pub(crate) fn serves_gateways(directory: &Directory, response: Option<&str>) -> Result<bool, KernelError> {
     Ok(response.is_some_and(|response| response.starts_with(UNKNOWN_REQUEST)) || is_aardvark_running(directory)?)
 }
@@ -57,15 +52,14 @@ fn find_aardvark_processes(directory: &Directory) -> Result<Vec<RunningProcess>,
         .map_err(|error| KernelError::io("look for aardvark-dns", &error))
 }
 
-/// Whether aardvark-dns is running.
 pub(crate) fn is_aardvark_running(directory: &Directory) -> Result<bool, KernelError> {
     Ok(exists(&aardvark_lock_file(directory))? && !find_aardvark_processes(directory)?.is_empty())
 }
 
-/// Lets aardvark-dns, the DNS server of cnm 0.1.0-beta, resolve the names of containers on other hosts.
+/// Lets aardvark-dns resolve the names of containers on other hosts.
 ///
-/// These names are stored in one file per host, but aardvark-dns reads only the network file, which lists the local
-/// containers. So while aardvark-dns is running, this function copies the remote names into the network file.
+/// These names are stored in one file per host, but aardvark-dns reads only the network file. So while aardvark-dns is
+/// running, this function copies the remote names into the network file.
 ///
 /// Once aardvark-dns has stopped, this function removes all remote names from the network file, including the names
 /// that the `overlay-agent` of 0.1.0-beta wrote there.
